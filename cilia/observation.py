@@ -25,12 +25,21 @@ _decoder = msgspec.json.Decoder(FlowBatch)
 
 
 async def announce(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
-    """Tell all agents which flows are wanted, until cancelled; a while later they forget it."""
+    """Tell all agents which flows are wanted, until cancelled; a while later they forget it.
+
+    ``wants_position`` is sent as given in the first announcement, and is set after each reconnect.
+    """
     clock = asyncio.get_running_loop().time
     began = now = clock()
+    reconnects, is_first = bus.counters.reconnects, True
     while True:
         try:
-            await bus.publish(bus.subjects.observe(), msgspec.json.encode(replace(wanted(), age_seconds=now - began)))
+            if bus.connected:  # A buffered announcement would arrive with an outdated age.
+                message, count = wanted(), bus.counters.reconnects
+                wants_position = count > reconnects or (is_first and message.wants_position)
+                message = replace(message, age_seconds=now - began, wants_position=wants_position)
+                await bus.publish(bus.subjects.observe(), msgspec.json.encode(message))
+                reconnects, is_first = count, False
         except Unavailable as error:
             log.debug("failed to request flows from the agents, will retry: %s", error)
         await asyncio.sleep(ANNOUNCE_SECONDS)

@@ -210,9 +210,9 @@ class Session:
             while True:
                 yield await arrived.get()
 
-    async def watch_bus(self) -> None:
+    async def watch_bus(self, outcome: str = "events during the outage were not shown") -> None:
         """Tell people when the bus goes and returns, until cancelled."""
-        self.bus.on_reconnect(lambda: note("reconnected to the bus; events during the outage were not shown"))
+        self.bus.on_reconnect(lambda: note(f"reconnected to the bus; {outcome}"))
         was_connected = True
         while True:
             await asyncio.sleep(SILENCE_SECONDS)

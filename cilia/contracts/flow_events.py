@@ -231,6 +231,34 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
         return [name for bit, name in enumerate(TCP_FLAGS) if self.tcp_flags >> bit & 1]
 
 
+class AgentRun(Message, frozen=True, gc=False):
+    """One process of a node's agent. Sequence numbers restart with each run."""
+
+    started_ns: Natural = 0
+    """Unix time in ns."""
+    is_first: bool = False
+    """No agent has run on this node before, so the node has no earlier flows."""
+
+
+class StreamPosition(Message, frozen=True, gc=False):
+    """Where a batch is in its stream, so that an observer can fetch missed flows from the ring.
+
+    Times are Unix time in ns by the agent's clock.
+    """
+
+    run: AgentRun
+    since_ns: Natural
+    """Start of the stream. Offsets and totals restart when it changes."""
+    after: Count
+    through: Count
+    """The batch covers the sequence numbers above ``after`` and up to ``through``."""
+    sent_ns: Natural
+    """Time of the last flow in the stream's earlier batches; 0 if they had none."""
+    now_ns: Natural
+    totals: tuple[Count, Count, Count]
+    """Sums of ``lost``, ``limited`` and ``skipped`` over this batch and all earlier ones."""
+
+
 class FlowBatch(Message, frozen=True):
     """Flow events of one node, in the order in which its kernel saw them."""
 
@@ -246,6 +274,8 @@ class FlowBatch(Message, frozen=True):
     """Number of flows in the stream's earlier batches. A gap shows that the bus lost some."""
     is_refused: bool = False
     """The agent does not serve this stream, because it has reached its limit of streams."""
+    position: StreamPosition | None = None
+    """None from older agents, and outside of observers' streams."""
 
 
 class PeerFilter(Message, frozen=True, omit_defaults=True):
@@ -262,9 +292,7 @@ class PeerFilter(Message, frozen=True, omit_defaults=True):
     ports: tuple[int, ...] = ()
     """Layer 4 port numbers."""
     workloads: tuple[str, ...] = ()
-    """Workloads, each as ``namespace/name``, without the suffix that a controller adds to each
-    pod's name.
-    """
+    """Workloads, each as ``namespace/name``, such as a Deployment or a Compose service."""
     labels: tuple[str, ...] = ()
     """Label selectors in the syntax of ``kubectl -l``."""
     services: tuple[str, ...] = ()
@@ -337,6 +365,8 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     """Interval between records of an open connection; 0 means no records."""
     age_seconds: float = 0.0
     """How long the observer has been listening. An agent that missed the start catches up."""
+    wants_position: bool = False
+    """The observer may have missed batches. Each agent sends a batch now, even an empty one."""
 
     @property
     def wants_dns(self) -> bool:
@@ -382,6 +412,8 @@ class RingState(Message, frozen=True):
     capacity: Count = 0
     oldest_ns: Natural = 0
     now_ns: Natural = 0
+    run: AgentRun | None = None
+    """None from older agents."""
 
     @property
     def overwritten(self) -> int:
@@ -401,6 +433,15 @@ class FlowStatus(Message, frozen=True):
     """Namespaces seen in flows during the last hour."""
 
 
+class HistoryGap(Message, frozen=True, order=True, gc=False):
+    """A period in which the history may lack flows. Times are Unix time in ns."""
+
+    since_ns: Natural
+    until_ns: Natural
+    node: NodeName = NodeName("")
+    """Empty means all nodes."""
+
+
 class RecalledFlows(Message, frozen=True):
     """Response to ``flows``, in the requested order."""
 
@@ -412,3 +453,11 @@ class RecalledFlows(Message, frozen=True):
     ring: RingState = RingState()
     caveat: str = ""
     """Explains why the history may lack flows of the requested period."""
+    gaps: tuple[HistoryGap, ...] | None = None
+    """The history's gaps that overlap this page. None from agents and from older histories."""
+    whole_nodes: tuple[NodeName, ...] = ()
+    """Nodes whose very first flow is in the history, so that ``since_ns`` does not apply to them.
+    Only the first page of a request that starts before ``since_ns`` lists them.
+    """
+    shifts: tuple[int, ...] = ()
+    """Between replicas: for each flow, the distance in ns from its time to its cursor value."""

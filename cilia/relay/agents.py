@@ -18,7 +18,8 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 from cilia.contracts.tables import Node
 from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.relay.live import Backlog, observe
+from cilia.relay.live import Backlog
+from cilia.relay.recovery import observe_with_recovery
 
 R = TypeVar("R")
 ANSWER_SECONDS: Final = 3.0
@@ -27,7 +28,10 @@ STALE_ANSWER_SECONDS: Final = 0.5
 AT_ONCE: Final = 512
 """Agents that are asked at a time: the answers of thousands would not be read before they are due.
 """
-HISTORY_SECONDS: Final = 30.0
+HISTORY_SECONDS: Final = (10.0, 30.0)
+"""Timeouts of the attempts to get a page. NATS drops a hung replica during the first attempt."""
+RECONNECT_SECONDS: Final = 3.0
+"""Time for the relay and the agents to reconnect before a request is repeated."""
 WAITING_BATCHES: Final = 5000
 """Batches of events that wait for a reader: a change of policy brings one from each node."""
 
@@ -90,20 +94,40 @@ class ClusterAgents:
     async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
         """Ask an agent; None: it doesn't tell."""
         timeout = STALE_ANSWER_SECONDS if node in self.silent() else ANSWER_SECONDS
-        try:
-            return await self.bus.request(self.bus.subjects.node(node, call), request, reply, timeout=timeout)
-        except (Refused, Unavailable):
-            return None
+        subject, before = self.bus.subjects.node(node, call), self._connection()
+        with suppress(Refused, Unavailable):
+            return await self.bus.request(subject, request, reply, timeout=timeout)
+        if await self._has_reconnected(before):
+            with suppress(Refused, Unavailable):
+                return await self.bus.request(subject, request, reply, timeout=timeout)
+        return None
+
+    def _connection(self) -> tuple[bool, int]:
+        return self.bus.connected, self.bus.counters.reconnects
+
+    async def _has_reconnected(self, before: tuple[bool, int]) -> bool:
+        """Tell whether the connection broke during a request, and is back after a short wait.
+
+        NATS disconnects a command that blocks on its output, for example behind a pager.
+        """
+        if self._connection() == before:
+            return False
+        await asyncio.sleep(RECONNECT_SECONDS)
+        return self.bus.connected
 
     async def history(self, request: RecallFlows) -> RecalledFlows | None:
         """Ask a replica of hubble; None: none keeps a history."""
         subject = self.bus.subjects.request("hubble", "flows")
-        try:
-            return await self.bus.request(subject, request, RecalledFlows, timeout=HISTORY_SECONDS)
-        except NoResponders:
-            return None
-        except (Refused, Unavailable) as error:
-            return RecalledFlows((), caveat=f"failed to fetch the flow history: {error}")
+        failure: Exception | None = None
+        for timeout in HISTORY_SECONDS:
+            try:
+                return await self.bus.request(subject, request, RecalledFlows, timeout=timeout)
+            except (NoResponders, Refused) as error:
+                failure = failure if isinstance(error, NoResponders) else error
+                break
+            except Unavailable as error:
+                failure = error
+        return RecalledFlows((), caveat=f"failed to fetch the flow history: {failure}") if failure else None
 
     @asynccontextmanager
     async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
@@ -112,7 +136,7 @@ class ClusterAgents:
         Raises:
             Unavailable: The bus is away.
         """
-        async with observe(self.bus, wanted) as backlog:
+        async with observe_with_recovery(self.bus, wanted) as backlog:
             await self.bus.flush()
             yield backlog
 

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -15,6 +15,7 @@ from cilia.bus import Bus
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
 from cilia.notify import Wakeup
 from cilia.observation import announce, decode_batch
+from cilia.relay.cursors import Cursors, Missed
 
 log = logging.getLogger(__name__)
 
@@ -23,41 +24,70 @@ FLOWS_PER_SECOND: Final = 50_000
 BACKLOG_BYTES: Final = 1 << 20
 """Messages that wait for a reader: packed, some 30,000 flows."""
 
+Received = tuple[FlowBatch, Missed | None]
+"""A batch, and the flows that were missed just before it."""
+
 
 class Backlog:
-    """Batches that wait for one reader. The oldest make room; their counts stay."""
+    """Batches that wait for one reader. The oldest make room; their counts stay.
 
-    def __init__(self) -> None:
-        self._waiting: deque[tuple[str, bytes]] = deque()
+    Args:
+        past_seconds: How long before now the reader's interest starts.
+    """
+
+    def __init__(self, past_seconds: float = 0.0) -> None:
+        self._clock = asyncio.get_running_loop().time
+        self._began = self._clock() - past_seconds
+        self._waiting: deque[tuple[str, bytes, int, int]] = deque()
         self._size = 0
-        self._dropped: dict[str, FlowBatch] = {}
-        self._offsets: dict[str, int] = {}
+        self._dropped: dict[str, Received] = {}
+        self._cursors = Cursors()
         self._arrived = Wakeup()
 
-    def put(self, node: str, payload: bytes) -> None:
-        """Take a message of a node."""
-        self._waiting.append((node, payload))
+    def put(self, node: str, payload: bytes, outages: int = 0) -> None:
+        """Take a message of a node. ``outages`` counts the reconnects of the bus so far."""
+        self._waiting.append((node, payload, self._age_ns(), outages))
         self._size += len(payload)
         while self._size > BACKLOG_BYTES and len(self._waiting) > 1:
-            if (batch := self._pop()) is not None:
-                counts = replace(batch, flows=(), lost=batch.lost + len(batch.flows))
-                self._dropped[batch.node] = self._with_dropped(counts)
+            if received := self._pop():
+                self._drop(*received)
         self._arrived.set()
 
     async def get(self, timeout_seconds: float | None = None) -> FlowBatch | None:
         """Return the next batch; None: there is none yet."""
-        await (asyncio.sleep(0) if self._waiting or self._dropped else self._arrived.wait(timeout_seconds))
-        if self._waiting and (batch := self._pop()) is not None:
-            return self._with_dropped(batch)
+        await (asyncio.sleep(0) if self._has_batches else self._arrived.wait(timeout_seconds))
+        received = self._take()
+        return received[0] if received else None
+
+    @property
+    def _has_batches(self) -> bool:
+        return bool(self._waiting or self._dropped)
+
+    def _age_ns(self) -> int:
+        return int((self._clock() - self._began) * 1e9)
+
+    def _take(self) -> Received | None:
+        if self._waiting and (received := self._pop()):
+            return self._with_dropped(*received)
         return self._dropped.popitem()[1] if self._dropped else None
 
-    def _with_dropped(self, batch: FlowBatch) -> FlowBatch:
-        counts = self._dropped.pop(batch.node, FlowBatch(batch.node, ()))
-        lost, limited = counts.lost + batch.lost, counts.limited + batch.limited
-        return replace(batch, lost=lost, limited=limited, skipped=counts.skipped + batch.skipped)
+    def _drop(self, batch: FlowBatch, missed: Missed | None) -> None:
+        if batch.flows and (position := batch.position):
+            own = Missed(position.run, position.after, position.through, len(batch.flows), is_exact=True)
+            missed = missed.extend(own) if missed else own
+        counts = replace(batch, flows=(), lost=batch.lost + len(batch.flows))
+        self._dropped[batch.node] = self._with_dropped(counts, missed)
 
-    def _pop(self) -> FlowBatch | None:
-        node, payload = self._waiting.popleft()
+    def _with_dropped(self, batch: FlowBatch, missed: Missed | None) -> Received:
+        if batch.node not in self._dropped:
+            return batch, missed
+        counts, earlier = self._dropped.pop(batch.node)
+        lost, limited = counts.lost + batch.lost, counts.limited + batch.limited
+        batch = replace(batch, lost=lost, limited=limited, skipped=counts.skipped + batch.skipped)
+        return batch, earlier.extend(missed) if earlier else missed
+
+    def _pop(self) -> Received | None:
+        node, payload, age_ns, outages = self._waiting.popleft()
         self._size -= len(payload)
         try:
             batch = decode_batch(payload)
@@ -66,11 +96,7 @@ class Backlog:
             return None
         if {batch.node, *(flow.node for flow in batch.flows)} != {node}:
             return None  # none speaks for another
-        if batch.is_refused:
-            return batch
-        missed = batch.offset - self._offsets.get(node, batch.offset)
-        self._offsets[node] = batch.offset + len(batch.flows)
-        return replace(batch, lost=batch.lost + missed) if missed > 0 else batch
+        return self._cursors.advance(batch, age_ns, outages)
 
 
 @asynccontextmanager
@@ -86,14 +112,14 @@ async def meanwhile(loop: Coroutine[None, None, None]) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def observe(bus: Bus, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
+async def observe(bus: Bus, wanted: ObserveFlows, into: Backlog | None = None) -> AsyncIterator[Backlog]:
     """Have agents send flows for the block. The more of them send some, the fewer each may."""
-    backlog, heard = Backlog(), set[str]()
+    backlog, heard = into or Backlog(), set[str]()
 
     async def deliver(message: Msg) -> None:
         node = message.subject.split(".")[-2]
         heard.add(node)
-        backlog.put(node, message.data)
+        backlog.put(node, message.data, bus.counters.reconnects)
 
     def announcement() -> ObserveFlows:
         rate = max(1, min(wanted.rate, FLOWS_PER_SECOND // max(1, len(heard))))
@@ -106,11 +132,3 @@ async def observe(bus: Bus, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
             yield backlog
     finally:
         await bus.unsubscribe(subscription)
-
-
-async def follow_batches(bus: Bus, wanted: ObserveFlows) -> AsyncGenerator[FlowBatch, None]:
-    """Yield batches of wanted flows as they come, until closed."""
-    async with observe(bus, wanted) as backlog:
-        while True:
-            if (batch := await backlog.get()) is not None:
-                yield batch

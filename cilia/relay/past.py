@@ -1,7 +1,7 @@
 """Merges past flows from the agents' ring buffers and the history, page by page.
 
-An agent's first response states the range that its buffer covers. The history supplies only earlier
-flows, and the live stream only later ones.
+An agent's first response states the range that its buffer covers. The live stream supplies only
+later flows. The history supplies earlier flows, and those that leave the buffer during the query.
 """
 
 import asyncio
@@ -14,13 +14,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows, RingState
+from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.ids import NodeName
-from cilia.errors import Unavailable
 from cilia.pace import Pace
 from cilia.relay.agents import Agents, ask_all
+from cilia.relay.gaps import FOREVER, describe
+from cilia.relay.history import HistoryReader
 from cilia.relay.notices import Caveat, Horizon, Item, Loss, LossCause, NodeNotice, NodeState
 from cilia.relay.query import FlowQuery
+from cilia.relay.rings import DISORDER_NS, RingProgress
 from cilia.selection import Selection, filters_by_name
 
 MAX_LAST: Final = 100_000
@@ -30,8 +32,6 @@ PAGES_FLOWS: Final = 20_000
 LARGEST_PAGE: Final = 256
 PAGES_SECONDS: Final = 15.0
 CHUNK: Final = 256
-DISORDER_NS: Final = 50_000_000
-"""Time by which a flow may be older than one before it: processors report side by side."""
 AHEAD_SECONDS: Final = 1.0
 """Lead of a node's clock from which on it is allowed for."""
 
@@ -45,11 +45,15 @@ class Past:
         self._recheck = Selection(query.wanted) if filters_by_name(query.wanted) else None
         self._nodes = sorted(set(query.wanted.nodes or agents.nodes()))
         page = max(1, PAGES_FLOWS // max(1, len(self._nodes)))
-        page = min(page, query.number) if query.number and query.keeps is None else page
+        if query.number:  # Pages grow if ``keeps`` rejects more than this allows for.
+            page = min(page, query.number if query.keeps is None else 4 * query.number)
         self._request = RecallFlows(query.wanted, page, query.since_ns, query.until_ns, 0, not query.is_backwards)
-        self._rings: dict[NodeName, RingState] = {}
+        self._rings: dict[NodeName, RingProgress] = {}
         self._leads_ns: dict[NodeName, int] = {}
-        self._history_ns = 0
+        self._has_times = bool(query.since_ns or query.until_ns)
+        self._history = HistoryReader(agents)
+        self._history_from_ns: int | None = None
+        self._sources: list[AsyncGenerator[Flow, None]] = []
         self._spare = PAGES_FLOWS
         self._waited: dict[NodeName, float] = {}
         self._notices: list[Item] = []
@@ -58,7 +62,7 @@ class Past:
     def covers(self, flow: Flow) -> bool:
         """Tell whether a live flow was there already when its ring was asked."""
         ring = self._rings.get(flow.node)
-        return ring is not None and 0 < flow.sequence <= ring.seen and flow.time_ns <= ring.now_ns
+        return ring is not None and 0 < flow.sequence <= ring.state.seen and flow.time_ns <= ring.state.now_ns
 
     async def items(self) -> AsyncGenerator[Item, None]:
         """Yield the flows, the oldest first, and what is missing of them.
@@ -68,12 +72,12 @@ class Past:
         """
         query, found, count = self._query, list[Flow](), 0
         number = min(query.number, MAX_LAST) if query.is_backwards else query.number
-        sources = await self._open()
+        await self._open()
         if self.silent:
             yield NodeNotice(NodeState.UNAVAILABLE, tuple(sorted(self.silent)))
-        async with aclosing(_merge(sources, self._rank)) as merged:
+        async with aclosing(_merge(self._sources, self._rank)) as merged:
             async for flow in merged:
-                if self._recheck and not self._recheck.matches(flow):
+                if not self._is_new(flow) or (self._recheck and not self._recheck.matches(flow)):
                     continue
                 if query.keeps is None or query.keeps(flow):
                     found.append(flow)
@@ -84,6 +88,7 @@ class Past:
                     found = []
         if query.is_backwards:
             found.reverse()
+        self._note_losses()
         if count == number < query.number:
             self._notices.append(Horizon(found[0].time_ns, tuple(self._nodes), 0))
         elif not query.is_backwards or count < number:
@@ -95,21 +100,26 @@ class Past:
         time_ns = flow.time_ns - self._leads_ns.get(flow.node, 0)
         return -time_ns if self._query.is_backwards else time_ns
 
-    async def _open(self) -> list[AsyncGenerator[Flow, None]]:
+    async def _open(self) -> None:
         clock = asyncio.get_running_loop().time
         began = clock()
         asked = await ask_all(self._agents, "flows", self._request, RecalledFlows, self._nodes)
         pages = {node: page for node, page in asked.items() if page}
-        self._rings = {node: page.ring for node, page in pages.items()}
+        self._rings = {node: RingProgress(page.ring) for node, page in pages.items()}
         self.silent = set(self._nodes) - pages.keys()
-        rings = [self._read_ring(node, page) for node, page in pages.items()]
-        if self._query.since_ns or self._query.until_ns:  # times as the nodes told them
-            return [self._read_history(), *rings]
-        self._leads_ns = _leads_ns(self._rings, clock() - began)
-        return rings
+        self._sources += (self._read_ring(node, page) for node, page in pages.items())
+        if self._has_times:  # times as the nodes told them
+            self._open_history(self._query.since_ns)
+        else:
+            self._leads_ns = _leads_ns({node: page.ring for node, page in pages.items()}, clock() - began)
+
+    def _open_history(self, since_ns: int) -> None:
+        if self._history_from_ns is None:
+            self._history_from_ns = since_ns
+            self._sources.append(self._read_history(since_ns))
 
     async def _read_ring(self, node: NodeName, page: RecalledFlows) -> AsyncGenerator[Flow, None]:
-        ring, request = page.ring, self._request
+        ring, request, progress = page.ring, self._request, self._rings[node]
         while True:
             for flow in page.flows:
                 if flow.sequence <= ring.seen:
@@ -121,13 +131,15 @@ class Past:
             self._spare -= more
             request = replace(request, before=page.next, last=request.last + more)
             following = await self._ask_again(node, request)
-            if following is None or following.ring.seen < ring.seen:  # the latter has started anew
+            if following and (following.ring.seen < ring.seen or following.ring.run != ring.run):
+                following = None  # The agent has restarted.
+            if (following is None or progress.note_page(request, following)) and request.oldest_first:
+                self._open_history(self._rank(page.flows[-1]) - DISORDER_NS)
+            if following is None:
                 self.silent.add(node)
                 self._notices.append(NodeNotice(NodeState.UNAVAILABLE, (node,)))
                 return
             page = following
-            if (count := _overwritten(ring, request, page)) > 0:
-                self._notices.append(Loss(node, LossCause.OVERWRITTEN, count))
 
     async def _ask_again(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
         """Return a node's next page, unless it has kept all others waiting for long enough."""
@@ -136,41 +148,54 @@ class Past:
         self._waited[node] = self._waited.get(node, 0.0) + clock() - began
         return page if self._waited[node] < PAGES_SECONDS else None
 
-    async def _read_history(self) -> AsyncGenerator[Flow, None]:
-        request = replace(self._request, last=PAGES_FLOWS, until_ns=self._query.until_ns or time.time_ns())
-        while (page := await self._agents.history(request)) is not None:
-            self._history_ns = page.since_ns
-            self._notices += [Caveat(page.caveat)] if page.caveat else []
-            for flow in page.flows:
-                ring = self._rings.get(flow.node)
-                if ring is None or flow.sequence <= ring.overwritten or flow.time_ns < ring.oldest_ns - DISORDER_NS:
+    async def _read_history(self, since_ns: int) -> AsyncGenerator[Flow, None]:
+        """Yield the history's flows. A query without times gets only those that the rings had."""
+        until_ns = self._query.until_ns or max([time.time_ns(), *(ring.state.now_ns for ring in self._rings.values())])
+        request = replace(self._request, last=PAGES_FLOWS, since_ns=since_ns, until_ns=until_ns)
+        async with aclosing(self._history.flows(request)) as flows:
+            async for flow in flows:
+                if self._has_times or ((ring := self._rings.get(flow.node)) and not ring.follows(flow)):
                     yield flow
-            if not page.next:
-                return
-            request = replace(request, before=page.next)
-        if request.before:
-            raise Unavailable("hubble", "the flow history stopped responding")
+
+    def _is_new(self, flow: Flow) -> bool:
+        """Tell whether a flow comes for the first time: a ring and the history may both have it."""
+        ring = self._rings.get(flow.node)
+        return ring is None or ring.follows(flow) or ring.claim(flow)
+
+    def _note_losses(self) -> None:
+        """Note the flows that neither the rings nor the history could supply."""
+        for node, ring in self._rings.items():
+            since_ns = max(ring.state.oldest_ns, self._history_from_ns or 0)
+            if (count := ring.count_missing()) and not self._history.has_all(node, since_ns, ring.state.now_ns):
+                self._notices.append(Loss(node, LossCause.OVERWRITTEN, count))
+        if self._has_times:
+            self._notices += map(Caveat, filter(None, (*self._history.caveats, describe(self._open_gaps()))))
+
+    def _open_gaps(self) -> Sequence[HistoryGap]:
+        """Return the history's gaps that the rings have not filled."""
+        if self._query.wanted.records_seconds:  # Rings have no connection records.
+            return self._history.gaps
+        intact = (node for node, ring in self._rings.items() if not ring.overwritten and node not in self.silent)
+        filled_ns = {node: self._rings[node].since_ns for node in intact}
+        if filled_ns and len(filled_ns) == len(self._nodes):
+            filled_ns[NodeName("")] = max(filled_ns.values())
+        since_ns = self._query.since_ns
+        return [gap for gap in self._history.gaps if max(gap.since_ns, since_ns) < filled_ns.get(gap.node, FOREVER)]
 
     def _note_horizon(self) -> None:
-        """Note the rings that were asked for more than they, and the history, still have."""
-        query = self._query
+        """Note the nodes that had flows in the requested period which are no longer stored."""
+        query, history_ns = self._query, self._history.since_ns if self._has_times else 0
         short = {
             node: known_ns
             for node, ring in self._rings.items()
-            if query.since_ns < (known_ns := min(ring.oldest_ns, self._history_ns or ring.oldest_ns))
-            and (ring.overwritten or (query.since_ns and self._history_ns))
-            and (query.since_ns or not 0 < query.number <= ring.capacity)
+            if query.since_ns < (known_ns := min(ring.since_ns, history_ns or FOREVER))
+            and not (history_ns and node in self._history.whole_nodes)
+            and (ring.state.overwritten or (query.since_ns and (history_ns or ring.state.run)))
+            and (query.since_ns or not 0 < query.number <= ring.state.capacity)
         }
         if short:
-            overwritten = 0 if self._history_ns else sum(self._rings[node].overwritten for node in short)
+            overwritten = 0 if history_ns else sum(self._rings[node].state.overwritten for node in short)
             self._notices.append(Horizon(max(short.values()), tuple(short), overwritten))
-
-
-def _overwritten(ring: RingState, request: RecallFlows, page: RecalledFlows) -> int:
-    """Return how many flows of a ring as it was are gone that a later page was to go through."""
-    if request.oldest_first:
-        return min(page.ring.overwritten, ring.seen) - request.before + 1
-    return 0 if page.next else min(page.ring.overwritten, request.before) - ring.overwritten
 
 
 def _leads_ns(rings: Mapping[NodeName, RingState], asking_seconds: float) -> dict[NodeName, int]:
@@ -183,19 +208,22 @@ def _leads_ns(rings: Mapping[NodeName, RingState], asking_seconds: float) -> dic
 async def _merge(
     sources: Sequence[AsyncGenerator[Flow, None]], rank: Callable[[Flow], int]
 ) -> AsyncGenerator[Flow, None]:
-    """Yield flows by their rank; the order within each source stays."""
+    """Yield flows by their rank; the order within each source stays. ``sources`` may grow."""
     heads: list[tuple[int, int, Flow]] = []
 
     async def advance(index: int) -> None:
         if (flow := await anext(sources[index], None)) is not None:
             heapq.heappush(heads, (rank(flow), index, flow))
 
-    pace = Pace()
+    pace, opened = Pace(), 0
     async with AsyncExitStack() as stack:
-        for index, source in enumerate(sources):
-            stack.push_async_callback(source.aclose)
-            await advance(index)
-        while heads:
+        while True:
+            while opened < len(sources):
+                stack.push_async_callback(sources[opened].aclose)
+                await advance(opened)
+                opened += 1
+            if not heads:
+                return
             _, index, flow = heapq.heappop(heads)
             yield flow
             await advance(index)

@@ -56,6 +56,7 @@ from services.agent.probes.subsystem import ProbeSubsystem
 from services.agent.routes.entry_nodes import EntryNodeSubsystem
 from services.agent.routes.subsystem import RouteSubsystem
 from services.agent.sockets.subsystem import SocketSubsystem
+from services.agent.state_owner import has_state
 from services.agent.subsystem import Subsystem, join_loops
 from services.agent.workloads.redirects import Redirects
 from services.agent.workloads.subsystem import WorkloadSubsystem
@@ -67,8 +68,10 @@ async def run(config: Config) -> None:
     """Run the agent until a signal says stop; pods keep talking after it, and before the bus is
     there.
     """
+    is_first_run = not has_state(config)
     with lock_node(config):
         async with stop_on_signals(SIGTERM, SIGINT) as stop, open_kernel(config) as kernel:
+            kernel.is_first_run = is_first_run
             await run_over(kernel, config, stop)
 
 

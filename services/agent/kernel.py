@@ -35,7 +35,10 @@ class Kernel(Subsystem):
     Attributes:
         links: Thread for what blocks on RTNL.
         readers: Thread for what blocks on an RCU grace period, or reads whole maps.
+        is_first_run: No agent has run on this node before.
     """
+
+    is_first_run = False
 
     def __init__(
         self,

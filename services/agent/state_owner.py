@@ -5,6 +5,7 @@ cause that node's pods to be removed from the cluster.
 """
 
 import logging
+import os
 from pathlib import Path
 from typing import Final
 
@@ -39,6 +40,11 @@ class StateOwner(Struct, frozen=True):
 def owner_file(config: Config) -> Path:
     """Return the file that names the owner of the state directory."""
     return Path(config.state_directory) / OWNER_FILE
+
+
+def has_state(config: Config) -> bool:
+    """Tell whether an agent has claimed the state directory before."""
+    return os.path.lexists(owner_file(config))
 
 
 def claim_state(config: Config) -> None:

@@ -1,7 +1,7 @@
 """The hubble component: relays all nodes' flows; serves Hubble's API, the web page and history.
 
-It is optional and read-only, with an observer's permissions and no access to etcd. Replicas know
-only which time ranges of history the others have.
+It is optional and read-only, with an observer's permissions and no access to etcd. Replicas record
+their histories separately, and merge them for each query.
 """
 
 from collections.abc import Callable

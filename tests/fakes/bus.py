@@ -105,6 +105,7 @@ class FakeBus(Bus):
     def reconnect(self) -> None:
         """Have the connection again."""
         self._stands = True
+        self.counters.reconnects += 1
         self._returned.notify()
         for listener in self._listeners:
             listener()

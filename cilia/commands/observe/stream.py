@@ -47,7 +47,8 @@ async def print_stream(
         Unavailable: It has ended with nothing, and no node has answered.
     """
     is_live, missing, count = False, set[NodeName](), 0
-    async with aclosing(items), meanwhile(session.watch_bus()):
+    watching = session.watch_bus("fetching any missed flows") if noun == "flows" else session.watch_bus()
+    async with aclosing(items), meanwhile(watching):
         async for item in items:
             match item:
                 case list():
@@ -60,7 +61,7 @@ async def print_stream(
                 case NodeNotice(nodes=nodes) if not is_live:
                     missing.update(nodes)
                     warn(f"no response from {name_some(nodes)}: their {noun} are missing")
-                case _ if session.bus.connected:
+                case _ if session.bus.connected or not isinstance(item, NodeNotice):
                     _tell(item, noun)
     if missing and not count and missing >= agents.nodes().keys():
         raise Unavailable(name_some(missing), f"no agent returned its {noun}")

@@ -11,7 +11,7 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
+from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.notify import Wakeup
 from cilia.pace import Steps
@@ -53,6 +53,8 @@ class Observers:
         self._refused: set[str] = set()
         self.recent: Sequence[Flow] = ()
         """The node's ring, for observers who listened while they weren't heard."""
+        self.agent_run = AgentRun(unix_ns())
+        """The run that numbers the flows of ``recent``."""
         self.unshown_with_dns = unshown
         """Like ``unshown``, but including DNS events, for the observers that want them."""
         self.wants_records = Wakeup()
@@ -72,11 +74,16 @@ class Observers:
             except (msgspec.DecodeError, ValueError) as error:
                 log.warning("ignoring an invalid request to observe flows: %s", error)
 
+        self._bus.on_reconnect(self._report_positions)
         subscription = await self._bus.subscribe(self._bus.subjects.observe(), deliver)
         try:
             await asyncio.Event().wait()
         finally:
             await self._bus.unsubscribe(subscription)
+
+    def _report_positions(self) -> None:
+        for stream in self._streams.values():
+            stream.owes_position = True
 
     def hear(self, wanted: ObserveFlows, local: str = "") -> None:
         """Take an announcement: of the bus, or for one of the streams in ``local``.
@@ -103,9 +110,14 @@ class Observers:
             raise ValueError(reason)
         former, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
         unshown = self.unshown_with_dns if wanted.wants_dns else self._unshown
-        stream = former if former and now - age <= former.ends else Stream(wanted, now, unshown())
-        stream.began, since_ns = now, self._unix_ns() - int(age * 1e9) if age > 0 else 1 << 63
-        stream.resume(self.recent, since_ns, is_exact=stream is former or now - age <= self._started)
+        since_ns = max(self._unix_ns() - int(max(age, 0) * 1e9), 0)
+        if former and now - age <= former.ends:
+            stream = former
+        else:
+            stream = Stream(wanted, now, unshown(), run=self.agent_run, since_ns=since_ns)
+        stream.began, stream.owes_position = now, age > 0
+        is_exact = stream is former or now - age <= self._started
+        stream.resume(self.recent, since_ns if age > 0 else 1 << 63, is_exact=is_exact)
         return stream
 
     def offer(self, flows: Sequence[Flow]) -> Steps[None]:
@@ -135,7 +147,7 @@ class Observers:
         taken = []
         for name, stream in self.streams().items():
             unshown = with_dns() if stream.wanted.wants_dns else without_dns()
-            while (batch := stream.take(self._node, now, unshown)) is not None:
+            while (batch := stream.take(self._node, now, unshown, self._unix_ns())) is not None:
                 taken.append((name, batch))
         taken += [(name, FlowBatch(self._node, (), is_refused=True)) for name in self._refused]
         self._refused.clear()

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallFlows, RingState
+from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
@@ -28,9 +28,11 @@ class RecentFlows:
 
     Args:
         clock: Seconds.
+        run: The agent's process, which numbers the flows.
     """
 
-    def __init__(self, limit: int, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, limit: int, clock: Callable[[], float] = time.monotonic, run: AgentRun | None = None) -> None:
+        self._run = run
         self._flows: deque[Flow] = deque(maxlen=limit)
         self._seen = 0
         self._clock = clock
@@ -63,7 +65,8 @@ class RecentFlows:
     def state(self) -> RingState:
         """Return how much it has, and since when."""
         flows, now_ns = self._flows, time.time_ns()
-        return RingState(self._seen, len(flows), flows.maxlen or 0, flows[0].time_ns if flows else now_ns, now_ns)
+        oldest_ns = flows[0].time_ns if flows else now_ns
+        return RingState(self._seen, len(flows), flows.maxlen or 0, oldest_ns, now_ns, self._run)
 
     def status(self, version: str) -> FlowStatus:
         """Return its state, and what has gone through it lately."""

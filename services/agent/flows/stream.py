@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
-from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows, StreamPosition
 from cilia.contracts.ids import NodeName
 from cilia.pace import Steps
 from cilia.selection import Selection
@@ -23,9 +25,12 @@ class Stream:
 
     Args:
         unshown: Events lost, and those above a limit, until now.
+        since_ns: Unix time from which the stream has flows.
     """
 
-    def __init__(self, wanted: ObserveFlows, now: float, unshown: tuple[int, int]) -> None:
+    def __init__(
+        self, wanted: ObserveFlows, now: float, unshown: tuple[int, int], *, run: AgentRun, since_ns: int
+    ) -> None:
         self.wanted = wanted
         self._selection = Selection(wanted)
         self._told = unshown
@@ -37,10 +42,15 @@ class Stream:
         self._refilled = self._rated = now
         self.rate = wanted.rate
         self.began = self.ends = now
+        self._position = StreamPosition(run, since_ns, 0, 0, 0, 0, (0, 0, 0))
+        self._offered = self._sent_ns = 0
+        self.owes_position = False
+        """Send a batch even if it is empty, so that observers notice the batches they missed."""
 
     def renew(self, wanted: ObserveFlows, now: float) -> None:
         """Go on for as long as an announcement says."""
         self.ends = max(self.ends, now + min(wanted.seconds, MAX_SECONDS))
+        self.owes_position |= wanted.wants_position
         if wanted.rate >= self.rate or now - self._rated > RATE_SECONDS:
             self.rate, self._rated = wanted.rate, now
 
@@ -55,15 +65,20 @@ class Stream:
         if self._owed and self._owed[0] is recent[0]:
             gone = recent[0].sequence - self._latest - 1
             self._told = (self._told[0] - (gone if is_exact else min(gone, 1)), self._told[1])
-        self._room = float(max(self.rate, len(self._owed)))
+        self._room = float(self.rate)
         self._latest = recent[-1].sequence if recent else 0
+        if not self._offered:
+            self._offered = self._owed[0].sequence - 1 if self._owed else self._latest
+            self._position = replace(self._position, through=self._offered)
 
     def follow(self, flows: Sequence[Flow]) -> Steps[None]:
         """Offer it what it is owed and the node's next flows: in steps, for filters may be slow."""
+        self._room += len(self._owed)
         due, self._owed = [*self._owed, *flows], []
         self._latest = flows[-1].sequence if flows else self._latest
         for at in range(0, len(due), STEP):
-            self.offer(due[at : at + STEP])
+            self.offer(step := due[at : at + STEP])
+            self._offered = step[-1].sequence
             yield
 
     def offer(self, flows: Sequence[Flow]) -> None:
@@ -78,14 +93,31 @@ class Stream:
         """Count flows that there was no room to make."""
         self._skipped += count
 
-    def take(self, node: NodeName, now: float, unshown: tuple[int, int]) -> FlowBatch | None:
+    def take(self, node: NodeName, now: float, unshown: tuple[int, int], unix_ns: int) -> FlowBatch | None:
         """Return what there is to send, if anything."""
         self._room = min(self.rate, self._room + self.rate * (now - self._refilled))
         self._refilled = now
         lost, limited = unshown[0] - self._told[0], unshown[1] - self._told[1]
-        if not self._flows and not ((lost or limited or self._skipped) and now - self._told_at >= COUNTS_SECONDS):
+        has_counts = (lost or limited or self._skipped) and now - self._told_at >= COUNTS_SECONDS
+        if not (self._flows or has_counts or self.owes_position):
             return None
         batch = FlowBatch(node, tuple(self._flows[:BATCH_FLOWS]), lost, limited, self._skipped, self._sent)
         self._sent += len(batch.flows)
         self._flows, self._skipped, self._told, self._told_at = self._flows[BATCH_FLOWS:], 0, unshown, now
-        return batch
+        self.owes_position = False
+        return replace(batch, position=self._advance(batch, unix_ns))
+
+    def _advance(self, batch: FlowBatch, unix_ns: int) -> StreamPosition:
+        """Return the position of the batch that was just taken."""
+        after, (lost, limited, skipped) = self._position.through, self._position.totals
+        through = max(flow.sequence for flow in batch.flows) if self._flows else self._offered
+        self._position = replace(
+            self._position,
+            after=after,
+            through=max(after, through),
+            sent_ns=self._sent_ns,
+            now_ns=unix_ns,
+            totals=(lost + max(batch.lost, 0), limited + max(batch.limited, 0), skipped + batch.skipped),
+        )
+        self._sent_ns = batch.flows[-1].time_ns if batch.flows else self._sent_ns
+        return self._position

@@ -2,29 +2,27 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from ipaddress import ip_network
-from itertools import pairwise
 from pathlib import Path
+from sqlite3 import Connection
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.calls import Calls
 from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Coverage, Span
-from cilia.contracts.times import format_rfc3339
 from cilia.errors import Unavailable
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.policy.engine.options import Options
-from cilia.relay.live import follow_batches
+from cilia.relay.recovery import observe_with_recovery
 from services.hubble.history.config import HistoryConfig
 from services.hubble.history.database import FOREVER
 from services.hubble.history.flows.archive import FlowArchive
+from services.hubble.history.flows.pages import with_downtime
 from services.hubble.history.flows.search import read_beginning
 from services.hubble.history.replicas import Replicas
 from services.hubble.history.timeline.journal import SILENCE_NS
@@ -66,36 +64,31 @@ async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics, *, clu
 
 async def _feed(bus: Bus, wanted: ObserveFlows, archive: FlowArchive) -> None:
     await bus.wait_connected()
-    async with aclosing(follow_batches(bus, wanted)) as batches:
-        async for batch in batches:
-            archive.offer(batch)
+    async with observe_with_recovery(bus, wanted, await archive.resume()) as backlog:
+        while True:
+            if (batch := await backlog.get()) is not None:
+                archive.offer(batch)
+                await archive.make_room()
+
+
+def _read_uptime(sql: Connection) -> tuple[Span, ...]:
+    """Return the periods in which this replica was recording. The current period never ends."""
+    spans = read_spans(sql)
+    if spans and abs(time.time_ns() - spans[-1].until_ns) < SILENCE_NS:
+        return (*spans[:-1], Span(spans[-1].since_ns, FOREVER))
+    return spans
 
 
 async def _survey(archive: FlowArchive, recorder: TimelineRecorder, replica: str) -> Coverage:
-    spans = await recorder.database.transact(read_spans)
-    if spans and abs(time.time_ns() - spans[-1].until_ns) < SILENCE_NS:
-        spans = (*spans[:-1], Span(spans[-1].since_ns, FOREVER))
+    spans = await recorder.database.transact(_read_uptime)
     return Coverage(replica, spans, await archive.database.transact(read_beginning))
 
 
 async def _recall(archive: FlowArchive, recorder: TimelineRecorder, request: RecallFlows) -> RecalledFlows:
     page = await archive.recall(request)
     with suppress(Unavailable):  # the other file's trouble
-        return replace(page, caveat=describe_gaps(await recorder.database.read(read_spans), request, page.next))
-    return page
-
-
-def describe_gaps(spans: Sequence[Span], request: RecallFlows, following: int) -> str:
-    """Return the gaps that a page leaves behind, in words: the next may be another replica's."""
-    first, last = (request.before, following) if request.oldest_first else (following, request.before)
-    first, last = first or request.since_ns, last or request.until_ns or FOREVER
-    gaps = [(one.until_ns, other.since_ns) for one, other in pairwise(spans)]
-    gaps = [(since, until) for since, until in gaps if first < until and since < last and not since < following < until]
-    if not gaps:
-        return ""
-    since, until = map(format_rfc3339, gaps[-1])
-    others = f", and in {len(gaps) - 1} earlier gaps" if gaps[1:] else ""
-    return f"hubble may have missed flows from {since} to {until}{others}"
+        return with_downtime(page, request, await recorder.database.read(_read_uptime))
+    return with_downtime(page, request, ())
 
 
 def _measure(metrics: Metrics, archive: FlowArchive, recorder: TimelineRecorder) -> None:

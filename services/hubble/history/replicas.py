@@ -1,9 +1,12 @@
-"""Forwards a history request to a replica that covers more of the requested time range.
+"""Answers a history request with the help of the other replicas.
 
 Replicas record independently, and the bus can deliver any request or page to any of them. Each
 replica therefore announces its time ranges. Only hubble may use the NATS subjects involved.
+
+Flows are merged from all replicas. A timeline request goes to the replica that covers its time.
 """
 
+import asyncio
 import logging
 import secrets
 import time
@@ -17,7 +20,7 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.calls import Calls, serve_alone
-from cilia.contracts.flow_events import RecallFlows
+from cilia.contracts.flow_events import RecalledFlows, RecallFlows
 from cilia.contracts.messages import Message, ProblemCode
 from cilia.contracts.timeline import Coverage, ExplainAt, ListAt
 from cilia.deadline import seconds_left
@@ -25,6 +28,7 @@ from cilia.errors import Refused, Unavailable
 from cilia.lifecycle import Loop
 from cilia.notify import Wakeup
 from services.hubble.history.database import FOREVER
+from services.hubble.history.flows.pages import merge_pages, with_downtime
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +63,7 @@ class Replicas:
 
     @property
     def calls(self) -> Calls:
-        """The calls, each answered by the replica that has most for it."""
+        """The calls that clients make, answered from the files of all replicas."""
         return {call: (kind, partial(self._answer, call)) for call, (kind, _) in self._own.items()}
 
     async def _announce(self) -> None:
@@ -85,6 +89,8 @@ class Replicas:
         return {name: heard for name, heard in self._heard.items() if heard[0] > time.monotonic()}
 
     async def _answer(self, call: str, request: Message) -> Any:
+        if isinstance(request, RecallFlows):
+            return await self._merge_flows(request)
         for name in better_than(self._name, (coverage for _, coverage in self._valid().values()), request):
             subject = self._bus.subjects.request("history", f"{name}-{call}")
             try:
@@ -94,6 +100,33 @@ class Replicas:
                     raise
                 log.debug("failed to query a replica that has more history: %s", error)
         return await self._own[call][1](request)
+
+    async def _merge_flows(self, request: RecallFlows) -> RecalledFlows:
+        """Return a page with the flows of all replicas that respond."""
+        others = [coverage for name, (_, coverage) in self._valid().items() if name != self._name]
+        timeout = min(seconds_left() / 2, ANSWER_SECONDS)
+        asked = (self._recall_from(coverage, request, timeout) for coverage in others)
+        own = asyncio.wait_for(self._own["flows"][1](request), timeout if others else None)
+        results = await asyncio.gather(own, *asked, return_exceptions=True)
+        errors = [each for each in results if isinstance(each, BaseException)]
+        for error in errors:
+            if not isinstance(error, Refused | Unavailable | TimeoutError):
+                raise error
+            log.debug("failed to read the flow history of a replica: %r", error)
+        if pages := [each for each in results if isinstance(each, RecalledFlows)]:
+            return merge_pages(request, pages)
+        raise (
+            Unavailable("history", "no replica responded in time") if isinstance(errors[0], TimeoutError) else errors[0]
+        )
+
+    async def _recall_from(self, coverage: Coverage, request: RecallFlows, timeout: float) -> RecalledFlows:
+        subject = self._bus.subjects.request("history", f"{coverage.replica}-flows")
+        try:
+            page = await self._bus.request(subject, request, RecalledFlows, timeout=timeout)
+        except Unavailable:
+            self._heard.pop(coverage.replica, None)  # Later pages skip it until it announces itself again.
+            raise
+        return with_downtime(page, request, coverage.spans) if page.gaps is None else page
 
 
 def better_than(replica: str, coverages: Iterable[Coverage], request: Message) -> list[str]:
@@ -105,11 +138,5 @@ def better_than(replica: str, coverages: Iterable[Coverage], request: Message) -
 
 
 def _covered_ns(coverage: Coverage, request: Message) -> int:
-    match request:
-        case RecallFlows():
-            since, until = max(request.since_ns, coverage.flows_since_ns), request.until_ns or FOREVER
-        case ListAt() | ExplainAt():
-            since = until = request.time_ns
-        case _:
-            since, until = 0, FOREVER
+    since, until = (request.time_ns, request.time_ns) if isinstance(request, ListAt | ExplainAt) else (0, FOREVER)
     return sum(max(min(until, each.until_ns) - max(since, each.since_ns) + 1, 0) for each in coverage.spans)

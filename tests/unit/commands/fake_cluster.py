@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from cilia.bus import Bus
+from cilia.bus.client import BusCounters
 from cilia.commands.cli import main
 from cilia.commands.session import Session
 from cilia.contracts.flow_events import ObserveFlows
@@ -84,6 +85,7 @@ class FakeBus:
 
     def __init__(self, cluster: "FakeCluster") -> None:
         self.subjects = Subjects(cluster.name)
+        self.counters = BusCounters()
         self._cluster = cluster
         self._listeners: list[tuple[str, Callable[[Any], Any]]] = []
 

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from cilia.calls import Calls, serve, serve_node
-from cilia.contracts.flow_events import Flow, FlowStatus, ObserveFlows, RecalledFlows, RecallFlows
+from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Node
@@ -40,14 +40,22 @@ class FakeNode:
 
     def __init__(self, broker: Broker, name: str, capacity: int) -> None:
         self.name, self.bus = NodeName(name), broker.bus()
-        self.recent = RecentFlows(capacity, now)
-        self.observers = Observers(self.bus, self.name, lambda: (0, 0), now, unix_ns)
-        self.observers.recent = self.recent.flows
+        self.skew_ns = self.meanwhile = 0
+        self.recent = RecentFlows(capacity, now, run := AgentRun(unix_ns(), is_first=True))
+        self.observers = Observers(self.bus, self.name, lambda: (0, 0), now, lambda: unix_ns() + self.skew_ns)
+        self.observers.recent, self.observers.agent_run = self.recent.flows, run
         self.events = EventSubsystem(self.bus, self.name)
         self.seen: list[Flow] = []
-        self.skew_ns = self.meanwhile = 0
+        self.answer_seconds = 0.001
         self.hangs = False
         self.pause_seconds = 0.2
+
+    def restart(self) -> None:
+        """Forget the ring and the observers, as a new agent process does."""
+        self.recent = RecentFlows(self.recent.state().capacity, now, run := AgentRun(unix_ns()))
+        self.observers.recent, self.observers.agent_run = self.recent.flows, run
+        self.observers.streams().clear()
+        self.observers._lapsed.clear()
 
     def see(self, count: int = 1, like: Flow = DROP, **fields: Any) -> list[Flow]:
         first = self.recent.state().seen + 1
@@ -78,7 +86,7 @@ class FakeNode:
                     await self.bus.publish(self.bus.subjects.flow(stream, self.name), encode_batch(batch))
 
     async def _recall(self, request: RecallFlows) -> RecalledFlows:
-        await asyncio.sleep(3600 if self.hangs else 0.001)
+        await asyncio.sleep(3600 if self.hangs else self.answer_seconds)
         answer = await in_steps(self.recent.recall(request))
         self.see(self.meanwhile)
         return replace(answer, ring=replace(answer.ring, now_ns=unix_ns() + self.skew_ns + answer.ring.seen))
@@ -117,13 +125,14 @@ class Nodes(list[FakeNode]):
             await settle()
             yield found
 
-    async def serve_history(self, since_ns: int = 1) -> None:
+    async def serve_history(self, since_ns: int = 1, **fields: Any) -> None:
         """Answer as a history that has all flows."""
 
         async def recall(request: RecallFlows) -> RecalledFlows:
             archive = RecentFlows(10**6)
             archive.add(by_time(flow for node in self for flow in node.seen if flow.time_ns >= since_ns))
-            return replace(await in_steps(archive.recall(replace(request, last=7))), since_ns=since_ns)
+            page = await in_steps(archive.recall(replace(request, last=7 + len(archive.flows) // 20)))
+            return replace(page, since_ns=since_ns, **{"gaps": (), **fields})
 
         await serve(self.broker.bus(), "hubble", {"flows": (RecallFlows, recall)})
 

@@ -82,7 +82,7 @@ async def test_a_peak_is_one_loss_a_second_with_the_true_count_and_is_over_at_on
 @in_fake_time
 async def test_a_reader_that_stalls_is_told_exactly_what_he_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.relay.live.BACKLOG_BYTES", 10_000)
-    async with running_nodes() as nodes, aclosing(nodes.relay.flows(FlowQuery(ALL, follow=True))) as coming:
+    async with running_nodes(10) as nodes, aclosing(nodes.relay.flows(FlowQuery(ALL, follow=True))) as coming:
         items = [await anext(coming)]
         for _ in range(50):
             nodes[0].see(100)
@@ -94,8 +94,8 @@ async def test_a_reader_that_stalls_is_told_exactly_what_he_missed(monkeypatch: 
 
 
 @in_fake_time
-async def test_flows_that_the_bus_loses_are_counted() -> None:
-    async with running_nodes() as nodes, nodes.following() as items:
+async def test_flows_that_the_bus_loses_are_counted_if_the_ring_has_lost_them_too() -> None:
+    async with running_nodes(1) as nodes, nodes.following() as items:
         for count in (1, 7, 1):
             nodes[0].hangs = count == 7
             nodes[0].see(count)
@@ -144,7 +144,7 @@ async def test_following_until_a_time_ends_then() -> None:
         assert (flows_of(items), nodes.relay.queries) == (nodes[0].seen[:2], 0)
 
 
-@pytest.mark.parametrize(("capacity", "lost"), [(100, 0), (10, 20)])
+@pytest.mark.parametrize(("capacity", "lost"), [(100, 0), (10, 24)])
 @in_fake_time
 async def test_a_node_that_was_cut_off_makes_up_from_its_ring_and_counts_the_rest(capacity: int, lost: int) -> None:
     async with running_nodes(capacity) as nodes, nodes.following() as items:
@@ -156,8 +156,8 @@ async def test_a_node_that_was_cut_off_makes_up_from_its_ring_and_counts_the_res
         nodes[0].see(30)  # its observers are forgotten by now
         nodes[0].bus.reconnect()
         await asyncio.sleep(3)
-    assert flows_of(items) == nodes[0].seen[:3] + nodes[0].seen[7 + lost :]
-    assert sum(loss.count for loss in only(Loss, items)) == 4 + lost
+    assert flows_of(items) == nodes[0].seen[:3] + nodes[0].seen[3 + lost :]
+    assert sum(loss.count for loss in only(Loss, items)) == lost
 
 
 @in_fake_time

@@ -6,18 +6,26 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from sqlite3 import Connection
 from typing import Final
+
+from msgspec.structs import replace
 
 from cilia.contracts.flow_events import FlowBatch, RecalledFlows, RecallFlows
 from cilia.errors import Unavailable
 from services.hubble.history.config import Retention
-from services.hubble.history.database import Database
+from services.hubble.history.database import Database, scalar
 from services.hubble.history.flows.backlog import Backlog, FlowCounters
+from services.hubble.history.flows.completeness import add_first_flows, add_gaps
 from services.hubble.history.flows.rows import SCHEMA
 from services.hubble.history.flows.search import Search
-from services.hubble.history.flows.writing import append, trim
+from services.hubble.history.flows.writing import append, trim, without_stored
 
 FLUSH_SECONDS: Final = 1.0
+OVERLAP_NS: Final = 60 * 10**9
+"""How far before the archive's end the rings are read at a start. It covers the flows that a crash
+left unwritten, and in a new cluster those of agents that started before hubble.
+"""
 
 
 class FlowArchive:
@@ -35,6 +43,20 @@ class FlowArchive:
         """Take flows without waiting."""
         self._backlog.offer(batch, self._clock())
 
+    async def make_room(self) -> None:
+        """Write early if flows arrive in a burst, as they do after an outage."""
+        if self._backlog.is_filling:
+            await self.flush()
+
+    async def resume(self) -> float:
+        """Return how many seconds of past flows to fetch from the agents' rings at a start."""
+        end_ns = now_ns = self._clock()
+        with suppress(Unavailable):
+            query = "SELECT coalesce((SELECT max(place) FROM flows WHERE place <= ?), (SELECT since FROM archive))"
+            end_ns = min(await self.database.transact(lambda sql: scalar(sql, query, now_ns)) or now_ns, now_ns)
+        self._backlog.since_ns = end_ns
+        return min(now_ns - end_ns + OVERLAP_NS, self._retention.age_ns) / 1e9
+
     async def run(self) -> None:
         """Write until cancelled."""
         while True:
@@ -43,15 +65,32 @@ class FlowArchive:
     async def flush(self) -> None:
         """Write the backlog, or count it as lost, and keep to the retention."""
         async with self._writing:  # or callers would queue backlogs in front of a slow disk
-            flows, since_ns, self._taken_ns = self._backlog.take(), self._taken_ns, self._clock()
-            try:
-                written = await self.database.transact(lambda sql: append(sql, flows, since_ns))
-                self.counters.written += written
-                self.counters.invalid += len(flows) - written
-            except Unavailable:
-                self.counters.dropped += len(flows)
+            count = await self._write()
             with suppress(Unavailable):
-                await self._trim(len(flows))
+                await self._trim(count)
+
+    async def _write(self) -> int:
+        backlog = self._backlog
+        flows, since_ns, self._taken_ns = backlog.take(), self._taken_ns, self._clock()
+        gaps, first_flows = backlog.gaps.values(), backlog.first_flows
+        backlog.gaps, backlog.first_flows = {}, {}
+
+        def write(sql: Connection) -> tuple[int, int]:
+            add_gaps(sql, gaps)
+            add_first_flows(sql, first_flows)
+            new = without_stored(sql, flows)
+            return len(new), append(sql, new, since_ns)
+
+        try:
+            offered, written = await self.database.transact(write)
+            self.counters.written += written
+            self.counters.invalid += offered - written
+        except Unavailable:
+            for gap in gaps:
+                backlog.add_gap(gap)
+            for _, flow in flows:
+                backlog.drop(flow)
+        return len(flows)
 
     async def _trim(self, added: int) -> None:
         """Remove more than comes, and a great deal over several flushes."""
@@ -65,7 +104,10 @@ class FlowArchive:
         if not request.before:
             await self.flush()
         async with self._searching, self._writing:  # a flush waits for one search, not one at each step
-            return await self.database.read(lambda sql: Search(sql, request).page())
+            page = await self.database.read(lambda sql: Search(sql, request).page())
+        nodes = request.wanted.nodes
+        unwritten = (gap for node, gap in self._backlog.gaps.items() if not nodes or node in nodes)
+        return replace(page, gaps=(*(page.gaps or ()), *unwritten))
 
     async def close(self) -> None:
         """Write what waits, and close the file."""

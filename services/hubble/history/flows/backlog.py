@@ -7,9 +7,10 @@ from typing import Final
 
 import msgspec
 
-from cilia.contracts.flow_events import Flow, FlowBatch
+from cilia.contracts.flow_events import Flow, FlowBatch, HistoryGap
+from cilia.contracts.ids import NodeName
 from cilia.metrics import counter
-from services.hubble.history.flows.rows import MAX_SHIFT_NS
+from cilia.relay.history import MAX_SHIFT_NS
 from services.hubble.history.flows.writing import Placed
 
 BACKLOG_BYTES: Final = 16 << 20
@@ -17,6 +18,8 @@ BACKLOG_BYTES: Final = 16 << 20
 FLOW_BYTES: Final = 32 << 10
 AHEAD_NS: Final = 3600 * 10**9
 """Most by which a node's clock may be ahead; flows of a far future would never age."""
+REPORT_NS: Final = 1_500_000_000
+"""Time within which an agent reports that it has skipped flows or refused the stream."""
 
 
 @dataclass(slots=True)
@@ -40,23 +43,60 @@ class Backlog:
         self._room = limit_bytes
         self._held = Counter[str]()
         self._latest: dict[str, tuple[int, int]] = {}  # node -> time and place of its last flow
+        self._heard_ns: dict[NodeName, int] = {}
+        self.since_ns = 0
+        """Unix time from which flows are expected."""
+        self.gaps: dict[NodeName, HistoryGap] = {}
+        """For each node, the period of its losses that are not recorded yet."""
+        self.first_flows: dict[NodeName, int] = {}
+        """Places of nodes' very first flows that are not recorded yet."""
+
+    @property
+    def is_filling(self) -> bool:
+        """Whether a few more batches could exceed a node's share."""
+        return self._room < self._limit_bytes * 3 // 4
 
     def offer(self, batch: FlowBatch, now_ns: int) -> None:
         """Take what there is room for. No node holds more than is left for the others."""
         self._counters.missed += max(batch.lost + batch.limited + batch.skipped, 0)
         self._counters.refusals += batch.is_refused
         times = range(max(now_ns - self._age_ns, 1), now_ns + AHEAD_NS)
+        self._note_losses(batch, times, now_ns)
         for flow in batch.flows:
             size = len(msgspec.json.encode(flow))
             has_ends = _is_end(flow.source, flow.source_port) and _is_end(flow.destination, flow.destination_port)
             if not (has_ends and flow.time_ns in times and size <= FLOW_BYTES):
                 self._counters.invalid += 1
             elif self._held[flow.node] + size > self._room:
-                self._counters.dropped += 1
+                self.drop(flow)
             else:
                 self._held[flow.node] += size
                 self._room -= size
                 self._flows.append((self._place(flow), flow))
+                if flow.sequence == 1 and batch.position and batch.position.run.is_first:
+                    self.first_flows[flow.node] = self._flows[-1][0]
+
+    def drop(self, flow: Flow) -> None:
+        """Count a flow that cannot be stored, and note the gap."""
+        self._counters.dropped += 1
+        self.add_gap(HistoryGap(flow.time_ns - 1, flow.time_ns + 1, flow.node))
+
+    def add_gap(self, gap: HistoryGap) -> None:
+        """Extend a node's unrecorded gap."""
+        known = self.gaps.get(gap.node, gap)
+        self.gaps[gap.node] = HistoryGap(min(known.since_ns, gap.since_ns), max(known.until_ns, gap.until_ns), gap.node)
+
+    def _note_losses(self, batch: FlowBatch, times: range, now_ns: int) -> None:
+        """Note a gap if a batch reports losses. Events above a pod's limit never were flows."""
+        until_ns = batch.position.now_ns if batch.position else now_ns
+        first_ns, last_ns = (batch.flows[0].time_ns, batch.flows[-1].time_ns) if batch.flows else (until_ns, until_ns)
+        since_ns = self._heard_ns.get(batch.node, self.since_ns)
+        if not batch.lost:
+            since_ns = max(since_ns, first_ns - REPORT_NS)
+        if (batch.lost or batch.skipped or batch.is_refused) and until_ns in times:
+            self.add_gap(HistoryGap(max(min(since_ns, first_ns, until_ns - 1), times.start), until_ns, batch.node))
+        if batch.flows:
+            self._heard_ns[batch.node] = last_ns
 
     def take(self) -> list[Placed]:
         """Remove and return all."""

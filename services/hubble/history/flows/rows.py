@@ -30,6 +30,8 @@ CREATE TABLE IF NOT EXISTS flows (
     numbers TEXT,
     PRIMARY KEY (place, serial)
 ) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS gaps (node TEXT, since INTEGER, until INTEGER, PRIMARY KEY (node, since)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS first_flows (node TEXT PRIMARY KEY, place INTEGER) WITHOUT ROWID;
 CREATE TRIGGER IF NOT EXISTS added AFTER INSERT ON flows BEGIN
     UPDATE terms SET uses = uses + 1, node = iif(uses, node, new.node)
     WHERE id IN (new.context, new.source, new.destination);
@@ -52,8 +54,8 @@ IS_DNS: Final = 2
 CONTEXTS: Final = "terms WHERE json >= '{'"
 PEERS: Final = "terms WHERE json < '{'"
 """Kinds of terms: objects and arrays."""
-MAX_SHIFT_NS: Final = 1_000_000
-"""Greatest distance of a flow's place from its time."""
+OWNER_LABEL: Final = "cilia:owner="
+"""A peer's owner is stored as its last label, because older versions reject a fifth element."""
 
 
 class Peer(NamedTuple):
@@ -63,6 +65,7 @@ class Peer(NamedTuple):
     identity: int = 0
     pod: str = ""
     labels: tuple[str, ...] = ()
+    owner: str = ""
 
 
 class Row(NamedTuple):
@@ -78,7 +81,7 @@ class Row(NamedTuple):
     numbers: str
 
 
-decode_term: Final = msgspec.json.Decoder(Flow | Peer).decode
+_decode_term: Final = msgspec.json.Decoder(Flow | Peer).decode
 _decode_numbers: Final = msgspec.json.Decoder(tuple[int, int, int, tuple[int, int, int, int, int, bool] | None]).decode
 _NOBODY: Final = Peer()
 _UNSPECIFIED: Final = {4: Peer("0.0.0.0"), 6: Peer("::")}
@@ -90,11 +93,29 @@ def encode_terms(flow: Flow) -> tuple[str, str, str]:
     context = replace(flow, time_ns=0, source_port=0, destination_port=0, sequence=0, bytes=0, totals=None)
     if flow.dns:
         context = replace(context, dns=replace(flow.dns, ttl=0, latency_us=0))
+    source_labels = _with_owner(flow.source_labels, flow.source_owner)
+    destination_labels = _with_owner(flow.destination_labels, flow.destination_owner)
     return (
         to_json(between(context, _UNSPECIFIED[flow.family] if flow.source or flow.destination else _NOBODY, _NOBODY)),
-        to_json((flow.source, flow.source_identity, flow.source_endpoint, flow.source_labels)),
-        to_json((flow.destination, flow.destination_identity, flow.destination_endpoint, flow.destination_labels)),
+        to_json((flow.source, flow.source_identity, flow.source_endpoint, source_labels)),
+        to_json((flow.destination, flow.destination_identity, flow.destination_endpoint, destination_labels)),
     )
+
+
+def _with_owner(labels: tuple[str, ...], owner: str) -> tuple[str, ...]:
+    return (*labels, OWNER_LABEL + owner) if owner or _ends_with_owner(labels) else labels
+
+
+def _ends_with_owner(labels: tuple[str, ...]) -> bool:
+    return bool(labels) and labels[-1].startswith(OWNER_LABEL)
+
+
+def decode_term(text: str) -> Flow | Peer:
+    """Return a stored context or peer."""
+    term: Flow | Peer = _decode_term(text)
+    if isinstance(term, Peer) and _ends_with_owner(term.labels):
+        return term._replace(labels=term.labels[:-1], owner=term.labels[-1].removeprefix(OWNER_LABEL))
+    return term
 
 
 def encode_numbers(flow: Flow, place: int) -> str:
@@ -129,8 +150,10 @@ def between(flow: Flow, source: Peer, destination: Peer) -> Flow:
         source_identity=source.identity,
         source_endpoint=source.pod,
         source_labels=source.labels,
+        source_owner=source.owner,
         destination=destination.address,
         destination_identity=destination.identity,
         destination_endpoint=destination.pod,
         destination_labels=destination.labels,
+        destination_owner=destination.owner,
     )

@@ -13,10 +13,15 @@ import msgspec
 from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
+from cilia.relay.gaps import bounded
+from cilia.relay.history import MAX_SHIFT_NS
 from cilia.selection import Selection, too_costly
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
+from services.hubble.history.flows.completeness import read_gaps, read_whole_nodes
+from services.hubble.history.flows.pages import period_of
 from services.hubble.history.flows.pushdown import Pushdown
-from services.hubble.history.flows.rows import CONTEXTS, IS_DNS, MAX_SHIFT_NS, PEERS, Row, decode_flow, decode_term
+from services.hubble.history.flows.rows import CONTEXTS, IS_DNS, PEERS, Row, decode_flow, decode_term
+from services.hubble.history.flows.writing import Placed
 
 PAGE_SECONDS: Final = 1.0
 """Time after which a page ends, even an empty one: the writer and other callers wait."""
@@ -57,13 +62,13 @@ class Search:
 
     def page(self) -> RecalledFlows:
         """Return the next flows. A page ends between two places, so that any replica can go on."""
-        found, room = list[Flow](), PAGE_BYTES
+        found, room = list[Placed](), PAGE_BYTES
         for place, flows in self._places():
             if found and len(found) + len(flows) > self._request.last:
                 return self._answer(found, place)
             for flow in flows[: max(self._request.last, 0)]:
                 if room > -PAGE_BYTES:  # only forged times crowd one place so
-                    found.append(flow)
+                    found.append((place, flow))
                     room -= len(msgspec.json.encode(flow))
             if room <= 0 or len(found) >= self._request.last or self._clock() > self._began + PAGE_SECONDS:
                 return self._answer(found, place + self._step)
@@ -79,9 +84,18 @@ class Search:
                 )
             )
 
-    def _answer(self, flows: list[Flow], following: int) -> RecalledFlows:
-        flows.sort(key=attrgetter("time_ns"), reverse=not self._request.oldest_first)
-        return RecalledFlows(tuple(flows), following, max((read_beginning(self._sql), *self._nodes.values())))
+    def _answer(self, found: list[Placed], following: int) -> RecalledFlows:
+        request, since_ns = self._request, max((read_beginning(self._sql), *self._nodes.values()))
+        found.sort(key=lambda placed: placed[1].time_ns, reverse=not request.oldest_first)
+        starts_earlier = request.since_ns < since_ns and not request.before
+        return RecalledFlows(
+            tuple(flow for _, flow in found),
+            following,
+            since_ns,
+            gaps=bounded(read_gaps(self._sql, request.wanted.nodes, *period_of(request, following))),
+            whole_nodes=read_whole_nodes(self._sql, request.wanted.nodes) if starts_earlier else (),
+            shifts=tuple(place - flow.time_ns for place, flow in found),
+        )
 
     def _places(self) -> Iterator[tuple[int, list[Flow]]]:
         """Yield places up to which all was searched, each with the wanted flows that it has."""

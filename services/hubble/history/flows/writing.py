@@ -9,6 +9,7 @@ from typing import Final
 from cilia.contracts.flow_events import Flow, FlowKind
 from services.hubble.history.config import Retention
 from services.hubble.history.database import excess_bytes, find_cut, scalar, select, to_json
+from services.hubble.history.flows.completeness import forget_before
 from services.hubble.history.flows.rows import IS_DNS, TERM_BYTES, encode_numbers, encode_terms
 
 ROWS: Final = 2000
@@ -31,6 +32,19 @@ def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> int:
     for first in range(0, len(flows), ROWS):
         _insert(sql, flows[first : first + ROWS])
     return len(flows)
+
+
+def without_stored(sql: Connection, flows: Sequence[Placed]) -> Sequence[Placed]:
+    """Return the flows that are not stored yet. After a restart, the rings repeat some flows."""
+    columns = "place - json_extract(numbers, '$[0]') AS time, name, json_extract(numbers, '$[1]') AS sequence"
+    rows = f"""(
+        SELECT {columns} FROM flows JOIN nodes ON id = node
+        WHERE place IN (SELECT value FROM json_each(?)) AND is_record != 1
+    )"""
+    stored = {*map(tuple, select(sql, "time, name, sequence", rows, to_json([place for place, _ in flows])))}
+    if not stored:
+        return flows
+    return [(place, flow) for place, flow in flows if (flow.time_ns, flow.node, flow.sequence) not in stored]
 
 
 def _uncrowded(sql: Connection, flows: Sequence[Placed]) -> list[Placed]:
@@ -81,6 +95,7 @@ def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
         removed = sql.execute("DELETE FROM flows WHERE place <= ?", expired[-1]).rowcount
         sql.execute("UPDATE archive SET since = max(since, ? + 1)", expired[-1])
         sql.execute("DELETE FROM nodes WHERE weight = 0 AND since < ?", (horizon,))
+        forget_before(sql, horizon)
         return removed
     excess = excess_bytes(sql, retention.size_bytes)
     return _evict(sql, excess) if excess else 0

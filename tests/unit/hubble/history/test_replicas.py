@@ -9,12 +9,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from cilia.contracts.flow_events import RecalledFlows
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.timeline import Coverage, ListAt, Page, Span
 from cilia.errors import Unavailable
 from cilia.relay.live import meanwhile
 from services.hubble.history.database import FOREVER
-from services.hubble.history.part import describe_gaps
+from services.hubble.history.flows.pages import with_downtime
 from services.hubble.history.replicas import Replicas, better_than
 from tests.fakes.bus import Broker
 from tests.unit.hubble.history.archives import ALL
@@ -32,9 +33,7 @@ EMPTIED = Coverage("emptied", (Span(10, FOREVER),), 90)
         ("new", ListAt(80), []),
         ("new", ListAt(5), []),
         ("new", Empty(), ["emptied", "old"]),
-        ("new", replace(ALL, before=55), ["old"]),
-        ("old", replace(ALL, since_ns=55), ["new"]),
-        ("without files", ALL, ["old", "new", "emptied"]),
+        ("without files", Empty(), ["emptied", "old", "new"]),
     ],
 )
 def test_a_question_goes_to_who_has_most_of_its_time(asked: str, question: Message, better: list[str]) -> None:
@@ -71,7 +70,11 @@ async def test_a_replica_answers_itself_if_the_better_one_fails_or_is_gone() -> 
 @pytest.mark.parametrize("step", [1, -1])
 def test_a_gap_is_told_once_by_the_page_that_passes_it(step: int) -> None:
     told = [
-        bool(describe_gaps(OLD.spans, replace(ALL, before=before, oldest_first=step > 0), following))
+        bool(
+            with_downtime(
+                RecalledFlows((), following), replace(ALL, before=before, oldest_first=step > 0), OLD.spans
+            ).caveat
+        )
         for before, following in pairwise((0, 30, 65, 80, 0)[::step])
     ]
     assert told == [False, False, True, False]

@@ -106,8 +106,8 @@ async def test_terms_that_only_other_nodes_still_use_make_room_too(tmp_path: Pat
 
 async def test_a_node_cannot_heap_flows_on_one_place(tmp_path: Path) -> None:
     async with opened(tmp_path) as archive:
-        for _ in range(2):
-            await write(archive, [flow(1), flow(5)] * 200)
+        for sequence in (1, 2):
+            await write(archive, [flow(1, sequence=sequence), flow(5, sequence=sequence)] * 200)
         await write(archive, [flow(1, node="other")])
         assert archive.counters == FlowCounters(written=513, invalid=288)
         assert len(await kept(archive)) == 513

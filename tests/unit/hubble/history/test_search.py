@@ -11,12 +11,14 @@ from msgspec.structs import replace
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import (
     DnsDetails,
+    EgressVerdict,
     Flow,
     FlowFilter,
     FlowKind,
     FlowVerdict,
     ObserveFlows,
     PeerFilter,
+    PolicyMatch,
     RecallFlows,
     Totals,
 )
@@ -113,6 +115,7 @@ def test_any_query_gives_what_selection_gives(monkeypatch: pytest.MonkeyPatch, i
 def test_every_field_comes_back() -> None:
     values: dict[str, Any] = {"direction": Direction.INGRESS, "totals": Totals(1, 2**64 - 1, 3, 4, 5, True)}
     values |= {"source": "fd00::1", "destination": "fd00::2", "bytes": 1 << 48, "names_expired_ns": NOW}
+    values |= {"match": PolicyMatch.L3_L4, "egress": EgressVerdict("a/b", PolicyMatch.ALL, ("a/c",), True, True)}
     values["dns"] = DnsDetails("a.test", "A", 1, ("::1",), ("b.test",), ("A",), 2, 3, True)
     for number, field in enumerate(msgspec.structs.fields(Flow)[4:], start=1):
         by_type = {int: number, bool: True, str: f"'\"\0ü{number}", tuple[str, ...]: (str(number), "\\")}
