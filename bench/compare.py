@@ -1,7 +1,7 @@
 """Benchmarks of this tree beside those of a former revision, in turns in one run.
 
 ``python -m bench.compare REVISION [BENCHMARK ...] [--rounds N] [--json]``; a benchmark is one of
-:data:`SCRIPTS`, by default all. A round takes one, four, a half and two minutes for each side.
+:data:`SCRIPTS`, by default all. A round takes up to four minutes for each side.
 
 The former tree is unpacked and built in a scratch folder and runs on this environment's packages.
 What is printed is the quotient, this tree's figure by the former one's, of each round: median,
@@ -32,6 +32,10 @@ SCRIPTS: Final[Mapping[str, str]] = MappingProxyType(
         "resolution": "import time\ntime.perf_counter = time.process_time\nfrom bench.policy_scale import measure\n"
         "figures = []\nmeasure(type('Pipe', (), {'send': figures.extend}))",
         "policy": "from bench.policy_nodes import measure_nodes\nfigures = measure_nodes()",
+        **{
+            f"flows.{part}": f"from bench.flows.{part} import measure\nfigures = measure(False)"
+            for part in ("pipeline", "overhead", "history")
+        },
     }
 )
 """Benchmark -> what runs it in either tree; leaves ``figures``.
