@@ -13,11 +13,13 @@ from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.flow_stream import FlowStream
 from cilia.hubble.masks import read_mask
 from cilia.hubble.notices import encode_event
+from cilia.hubble.policy_events import PolicyEdits
 from cilia.hubble.requests import EventSelection, read_query, read_span
 from cilia.hubble.schema import Proto, message_class
 from cilia.hubble.transport import Method, Replies
 from cilia.relay.agents import ask_all
 from cilia.relay.events import agent_events
+from cilia.relay.past import CHUNK
 from cilia.relay.relay import Relay
 
 NAMED_NODES: Final = 10
@@ -61,9 +63,17 @@ class Observer:
         return row.labels if (row := self._agents.nodes().get(node)) else ()
 
     async def _agent_events(self, request: Proto) -> Replies:
+        policies = PolicyEdits(self._agents.bus)
         async with aclosing(agent_events(self._agents, read_span(request))) as items:
             async for item in items:
-                yield [encode_event(event, self._cluster) for event in item] if isinstance(item, list) else []
+                responses: list[Proto] = []
+                for event in item if isinstance(item, list) else ():
+                    edits = await policies.behind(event) or (None,)
+                    responses += (encode_event(event, self._cluster, edit) for edit in edits)
+                    if len(responses) >= CHUNK:
+                        yield responses
+                        responses = []
+                yield responses
 
     async def _debug_events(self, request: Proto) -> Replies:
         """Yield nothing, as Cilium does unless its data plane is compiled to be debugged."""
