@@ -1,6 +1,7 @@
 """Reserved identities and ranges, numbered as in Cilium (pkg/identity/numericidentity.go)."""
 
 from enum import IntEnum
+from functools import cached_property
 from typing import Final
 
 from msgspec import Struct
@@ -26,7 +27,7 @@ class Reserved(IntEnum):
     POD = 255
     """Any pod of the cluster that no policy on the peer's node distinguishes. Not in Cilium."""
 
-    @property
+    @cached_property
     def label(self) -> str:
         """The label that selects it, such as ``reserved:remote-node``."""
         return f"reserved:{self.name.lower().replace('_', '-')}"
@@ -108,8 +109,7 @@ class Numbering(Struct, frozen=True):
 
 def is_remote_node(identity: Identity) -> bool:
     """Return True for ``remote-node`` and for the identity of another node's labels."""
-    # as plain numbers: a range looks for a member of an enum by walking
-    return int(identity) == Reserved.REMOTE_NODE or int(identity) in node_range()
+    return NODE_SCOPE < identity < NODE_SCOPE + PREFIX_SCOPE or int(identity) == Reserved.REMOTE_NODE
 
 
 def is_own_node(identity: int) -> bool:

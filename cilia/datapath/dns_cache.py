@@ -1,7 +1,7 @@
 """Reads the pods' DNS caches (bpf/maps/dns_cache.h). A pod is known by its veth's ifindex."""
 
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Final, NamedTuple
 
 from cilia.abi import maps
@@ -52,12 +52,17 @@ class DnsCaches:
 
     def names_of(self, ifindex: int, address: bytes) -> list[LearntAddress]:
         """Return a pod's records of one address, also expired ones. It takes a few system calls."""
-        found: list[LearntAddress] = []
-        for is_trusted in (1, 0):
-            if cache := self._caches.lookup(DnsSetKey(ifindex, 0, is_trusted)):
-                key = DnsSetKey(ifindex, address_set(address, cache.address_sets), is_trusted)
-                found += self._read_set(key, address)
-        return found
+        return self.reader(ifindex)(address)
+
+    def reader(self, ifindex: int) -> Callable[[bytes], list[LearntAddress]]:
+        """Return :meth:`names_of` for many addresses. It sees only the caches that exist now."""
+        keys = DnsSetKey(ifindex, 0, 1), DnsSetKey(ifindex, 0, 0)
+        sizes = [(key.is_trusted, cache.address_sets) for key in keys if (cache := self._caches.lookup(key))]
+        return lambda address: [
+            record
+            for is_trusted, sets in sizes
+            for record in self._read_set(DnsSetKey(ifindex, address_set(address, sets), is_trusted), address)
+        ]
 
     def records(self, ifindex: int) -> Iterator[LearntAddress]:
         """Yield all records of a pod, also expired ones."""

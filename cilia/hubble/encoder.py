@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
-from cilia.hubble.events import FlowEvent, Origin, events_of
-from cilia.hubble.flows import Response, response_of, uuid_of
+from cilia.hubble.events import FlowEvent, events_of
+from cilia.hubble.flows import VARIANTS, Response, response_of, uuid_parts
 from cilia.hubble.headers import WITH_PORTS
 from cilia.hubble.schema import Proto
 
@@ -66,7 +66,9 @@ class _Template(NamedTuple):
 
     flow: bytes
     response: bytes
-    origin: Origin
+    """The fields after ``flow``, up to the tag of ``time``."""
+    variant: bytes
+    """The event's own digit of the UUID."""
     has_time: bool
     has_uuid: bool
     layer4: _Layer4 | None
@@ -108,12 +110,14 @@ class FlowEncoder:
         if first.layer7 is not None and flow.dns is not None:
             layer7 = first.layer7 + _SECOND + _varint(min(flow.dns.latency_us * 1000, 1 << 63))
             shared += _L7 + _varint(len(layer7)) + layer7
-        responses = []
-        for each in templates:
-            own = shared + _UUID + uuid_of(flow, each.origin).encode() if each.has_uuid and flow.sequence else shared
-            size = _common_varint(len(each.flow) + len(own))
-            responses.append(b"".join((_FLOW, size, each.flow, own, each.response, _RESPONSE_TIME, time)))
-        return responses
+        before, after = uuid_parts(flow) if first.has_uuid and flow.sequence else (b"", b"")
+        if before:
+            shared += _UUID + before
+        size, ending = len(shared) + len(after) + bool(after), after + first.response + time
+        return [
+            b"".join((_FLOW, _common_varint(size + len(each.flow)), each.flow, shared, after and each.variant, ending))
+            for each in templates
+        ]
 
     def _build(self, key: tuple[Flow, Sequence[str]]) -> list[_Template]:
         shape, node_labels = key
@@ -140,8 +144,8 @@ class FlowEncoder:
             flow.ClearField("l7")
         has_time, has_uuid = flow.HasField("time"), _take(flow, "uuid")
         flow.ClearField("time")
-        response = Response(node_name=whole.node_name).SerializeToString()
-        return _Template(flow.SerializeToString(), response, shape.origin, has_time, has_uuid, layer4, layer7)
+        response = Response(node_name=whole.node_name).SerializeToString() + _RESPONSE_TIME
+        return _Template(flow.SerializeToString(), response, VARIANTS[shape.origin], has_time, has_uuid, layer4, layer7)
 
 
 def _shape_of(flow: Flow) -> Flow:

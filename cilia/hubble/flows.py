@@ -1,7 +1,9 @@
 """Fills Hubble's GetFlowsResponse from an event; docs/flow-fields.md lists the fields."""
 
 import zlib
+from binascii import hexlify
 from collections.abc import Sequence
+from struct import Struct
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
@@ -19,6 +21,9 @@ from cilia.hubble.schema import Proto, message_class, timestamp
 from cilia.selection import End, ends_of
 
 Response: Final = message_class("observer.GetFlowsResponse")
+VARIANTS: Final = (b"8", b"9", b"a")
+"""The digit of a UUID that stands for each origin."""
+_UUID: Final = Struct("!QII")
 MATCH_TYPES: Final = {
     PolicyMatch.NONE: 0,
     PolicyMatch.L3_ONLY: 1,
@@ -78,8 +83,13 @@ def uuid_of(flow: Flow, origin: Origin = Origin.REPORTED) -> str:
 
     It is a UUID of version 8 (RFC 9562) made of the time, node, sequence number and origin.
     """
-    text = f"{flow.time_ns:016x}{zlib.crc32(flow.node.encode()):08x}{flow.sequence & 0xFFFFFF:06x}"
-    return f"{text[:8]}-{text[8:12]}-8{text[12:15]}-{'89a'[origin]}{text[15:18]}-{text[18:]}" if flow.sequence else ""
+    return VARIANTS[origin].join(uuid_parts(flow)).decode() if flow.sequence else ""
+
+
+def uuid_parts(flow: Flow) -> tuple[bytes, bytes]:
+    """Return the IDs of a flow's events before and after the digit in which they differ."""
+    text = hexlify(_UUID.pack(flow.time_ns, zlib.crc32(flow.node.encode()), (flow.sequence & 0xFFFFFF) << 8))
+    return b"%b-%b-8%b-" % (text[:8], text[8:12], text[12:15]), text[15:18] + b"-" + text[18:30]
 
 
 def _trace_reason(event: FlowEvent) -> str:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.identities import Reserved
+from cilia.datapath.clock import UnixClock
 from cilia.datapath.dns_cache import LearntAddress
 
 MAX_NAMES: Final = 8
@@ -18,28 +19,33 @@ MAX_CHARACTERS: Final = 512
 """Total length of a flow's names, so that a batch of flows fits into a message."""
 _WORLD: Final = Reserved.WORLD.label
 
-Learnt = Callable[[int, bytes], Sequence[LearntAddress]]
-"""Returns the records that a local endpoint, given by its ID, has of an address."""
+Learnt = Callable[[int], Callable[[bytes], Sequence[LearntAddress]]]
+"""Given the ID of a local endpoint, returns a function that reads its records of an address."""
 
 
-def add_names(events: Sequence[Event], flows: list[Flow], learnt: Learnt) -> None:
-    """Replace each flow that has a named external end.
-
-    Records are cached only during this call. They are thus read after all of the events happened,
-    so a connection never misses the lookup that preceded it.
+class DnsNames:
+    """Reads each record once. Use it only for events that happened before it was created, so that
+    a connection never misses the lookup that preceded it.
     """
-    learnt = cache(learnt)
-    for at, flow in enumerate(flows):
-        if flow.source_id and _WORLD in flow.destination_labels:
-            field, records = "destination_names", learnt(flow.source_id, events[at].destination)
-        elif flow.destination_id and _WORLD in flow.source_labels:
-            field, records = "source_names", learnt(flow.destination_id, events[at].source)
-        else:
-            continue
-        if records and not flow.frontend:
-            names, expired_ns = _names_at(records, events[at].time_ns)
-            unix_ns = expired_ns and round(expired_ns + flow.time_ns - events[at].time_ns, -6)  # without jitter
-            flows[at] = replace(flow, names_expired_ns=unix_ns, **{field: names})
+
+    def __init__(self, learnt: Learnt) -> None:
+        reader_of = cache(learnt)
+        self._records = cache(lambda endpoint, address: reader_of(endpoint)(address))
+
+    def add(self, events: Sequence[Event], flows: list[Flow]) -> None:
+        """Replace each flow that has a named external end."""
+        offset_ns = UnixClock.now().offset_ns
+        for at, flow in enumerate(flows):
+            if flow.source_id and _WORLD in flow.destination_labels:
+                field, records = "destination_names", self._records(flow.source_id, events[at].destination)
+            elif flow.destination_id and _WORLD in flow.source_labels:
+                field, records = "source_names", self._records(flow.destination_id, events[at].source)
+            else:
+                continue
+            if records and not flow.frontend:
+                names, expired_ns = _names_at(records, flow.time_ns - offset_ns)
+                unix_ns = expired_ns and round(expired_ns + offset_ns, -6)  # without jitter
+                flows[at] = replace(flow, names_expired_ns=unix_ns, **{field: names})
 
 
 def _names_at(records: Sequence[LearntAddress], time_ns: int) -> tuple[tuple[str, ...], int]:

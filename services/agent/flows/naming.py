@@ -1,10 +1,9 @@
 """Converts the numeric events of the BPF programs into flows with readable names."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from functools import cache, lru_cache
-from ipaddress import IPv4Address, IPv6Address
-from math import inf
-from operator import attrgetter
+from ipaddress import IPv6Address
+from socket import inet_ntoa
 from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -25,19 +24,16 @@ KINDS: Final[dict[int, FlowKind]] = {
 }
 
 HOOKS: Final = {int(each): each.name.lower().replace("_", "-") for each in Hook}
+PROTOCOLS: Final = tuple(protocol_name(number).lower() for number in range(256))
+DIRECTIONS: Final = {int(each): Direction[each.name] for each in PolicyDirection}
 NEXT_HOPS: Final[dict[int, str]] = {
     NextHopKind.HOST: "host",
     NextHopKind.POD: "pod",
     NextHopKind.TUNNEL: "overlay",
     NextHopKind.ROUTE: "uplink",
 }
-FRESH_SECONDS: Final = 0.2
-"""Time for which events of one shape are given the same names."""
 JUDGED: Final = (DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE, DropReason.POLICY_NOT_READY)
 """Drops that the policy of one side is behind."""
-_shape: Final = attrgetter(
-    *(field for field in Event._fields if field not in ("time_ns", "port", "tcp_flags", "length"))
-)
 
 
 class Peer(NamedTuple):
@@ -88,89 +84,59 @@ class Names(Protocol):
         ...
 
 
-class Namer:
-    """Naming in bulk. Events that differ only in time, ports, flags and length have one *shape*,
-    whose names are looked up once. An event older than the pod at its address is named separately.
-
-    Args:
-        clock: Seconds.
-    """
-
-    def __init__(self, node: NodeName, names: Names, clock: Callable[[], float]) -> None:
-        self._node = node
-        self._names = names
-        self._clock = clock
-        self._named: dict[tuple[object, ...], tuple[Flow, float]] = {}
-        """Shape -> its flow, and the time after which events may use that flow."""
-        self._version = 0
-        self._expires = 0.0
-
-    async def name(self, events: Sequence[Event], sequences: Iterable[int]) -> list[Flow]:
-        """Return events as flows, each with the next of some numbers."""
-        version = await self._names.settle(events)
-        if self._clock() >= self._expires or version != self._version:
-            self._named, self._expires, self._version = {}, self._clock() + FRESH_SECONDS, version
-        named, shapes, clock = self._named, [*map(_shape, events)], UnixClock.now()
-        if new := {shape: event for shape, event in zip(shapes, events, strict=True) if shape not in named}:
-            await self._names.learn([side for event in new.values() for side in sides_of(event)])
-            for shape, event in new.items():
-                changed_ns = self._names.changed_ns(event)
-                flow = flow_of(event, self._node, clock, self._names)
-                named[shape] = flow, changed_ns if event.time_ns > changed_ns else inf
-        return [
-            replace(
-                flow if event.time_ns > since else flow_of(event, self._node, clock, self._names),
-                time_ns=event.time_ns + clock.offset_ns,
-                source_port=event.port[0],
-                destination_port=event.port[1],
-                bytes=event.length,
-                tcp_flags=0 if event.icmp_error else event.tcp_flags,
-                sequence=sequence,
-            )
-            for (flow, since), event, sequence in zip(map(named.__getitem__, shapes), events, sequences, strict=False)
-        ]
-
-
 def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flow:
-    """Name what an event is about."""
+    """Return an event as a flow with all names."""
+    return with_peers(context_of(event, node, clock, names), event, names.peer(event, 0), names.peer(event, 1))
+
+
+def with_peers(context: Flow, event: Event, source: Peer, destination: Peer) -> Flow:
+    """Add an event's addresses and their names to its context."""
+    return replace(
+        context,
+        source=_address(event.source, event.family),
+        destination=_address(event.destination, event.family),
+        source_identity=source.identity,
+        destination_identity=destination.identity,
+        source_endpoint=source.pod,
+        destination_endpoint=destination.pod,
+        source_labels=source.labels,
+        destination_labels=destination.labels,
+        source_id=source.id,
+        destination_id=destination.id,
+        source_owner=source.owner,
+        destination_owner=destination.owner,
+    )
+
+
+def context_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flow:
+    """Return the part of an event's flow that does not depend on its addresses."""
     dropped = event.kind == EventKind.DROP
     is_judged = event.kind == EventKind.VERDICT or event.reason in JUDGED
-    source, destination = names.peer(event, 0), names.peer(event, 1)
     sides = sides_of(event)
     return Flow(
         time_ns=clock.unix_ns(event.time_ns),
         node=node,
         kind=KINDS[event.kind],
         verdict=verdict_of(event),
-        protocol=protocol_name(event.protocol).lower(),
-        source=_address(event.source, event.family),
-        destination=_address(event.destination, event.family),
+        protocol=PROTOCOLS[event.protocol],
+        source="",
+        destination="",
         source_port=event.port[0],
         destination_port=event.port[1],
-        source_identity=source.identity,
-        destination_identity=destination.identity,
-        source_endpoint=source.pod,
-        destination_endpoint=destination.pod,
-        direction=Direction.of(event.direction == PolicyDirection.EGRESS) if is_judged else None,
+        direction=DIRECTIONS[event.direction] if is_judged else None,
         reason=reason_name(event.reason) if dropped else "",
         policy=names.policy(event.cookie) if event.cookie and is_judged else "",
         bytes=event.length,
         is_reply=bool(event.is_reply),
-        source_labels=source.labels,
-        destination_labels=destination.labels,
         isolated_by=names.isolating(sides[0]) if is_judged else (),
         tcp_flags=0 if event.icmp_error else event.tcp_flags,
         icmp_error=event.icmp_error,
         interface=event.ifindex,
         interface_name=names.device(event.ifindex),
-        source_id=source.id,
-        destination_id=destination.id,
         hook=HOOKS.get(event.hook, ""),
         service=names.service(event) if event.frontend_port else "",
         frontend=_address(event.frontend, event.family) if event.frontend_port else "",
         frontend_port=event.frontend_port,
-        source_owner=source.owner,
-        destination_owner=destination.owner,
         icmp_code=event.icmp_code,
         match=match_of(event) if is_judged else PolicyMatch.NONE,
         egress=_egress_verdict(names, *sides) if is_judged and len(sides) > 1 else None,
@@ -204,7 +170,7 @@ def _address(data: bytes, family: int) -> str:
     """Return an address as text; empty where the packet has none that we know to read."""
     match family:
         case 4:
-            return str(IPv4Address(data[12:]))
+            return inet_ntoa(data[12:])
         case 6:
             return str(IPv6Address(data))
         case _:

@@ -12,15 +12,16 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from cilia.abi.structs import Event
+from cilia.abi.structs import EVENT, Event
 from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.flow_events import Flow, FlowBatch
@@ -32,8 +33,9 @@ from cilia.notify import Broadcast
 from cilia.observation import encode_batch
 from cilia.pace import in_steps
 from services.agent.flows.dns_messages import read_messages
-from services.agent.flows.dns_names import Learnt, add_names
-from services.agent.flows.naming import Namer, Names
+from services.agent.flows.dns_names import DnsNames, Learnt
+from services.agent.flows.namer import Namer
+from services.agent.flows.naming import Names
 from services.agent.flows.observers import Observers
 
 log = logging.getLogger(__name__)
@@ -48,10 +50,13 @@ PUBLISH_SECONDS: Final = 0.2
 """Pause between two looks at the ring while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5
 """Pause while events are only counted."""
+_TIME: Final = Struct("=Q")
 _NOTHING: Final = Drained(memoryview(b""), 0, 0, 0, 0)
 
 Sink = Callable[[Sequence[Event], Sequence[Flow]], None]
-"""Taker of events, and of the same as flows."""
+"""Receiver of flows, each with its event. Similar flows share an event, so only the flow has the
+right time, ports, TCP flags and length.
+"""
 
 
 class Ring(Protocol):
@@ -190,9 +195,15 @@ class EventReader:
 
     async def hand_on(self) -> None:
         """Name what is queued, and send what observers want of it."""
+        dns_names, covered = None, 0
         while self._queue:
+            if not covered:  # DNS caches must be read after the events that they name
+                dns_names, covered = self._dns and DnsNames(self._dns.learnt), len(self._queue)
+            covered -= 1
             began = time.thread_time()  # waiting for names is no work
             events, flows = await self._decode(*self._queue[0])
+            if dns_names:
+                dns_names.add(events, flows)
             self._queue.popleft()
             for sink in self.sinks:
                 sink(events, flows)
@@ -207,23 +218,20 @@ class EventReader:
 
     async def name(self, events: Sequence[Event]) -> list[Flow]:
         """Return events as flows that have no place in the ring."""
-        return await self._name(events, itertools.repeat(0))
-
-    async def _name(self, events: Sequence[Event], sequences: Iterable[int]) -> list[Flow]:
-        flows = await self._namer.name(events, sequences)
+        events, flows = await self._namer.name(b"".join(map(Event.pack, events)), itertools.repeat(0))
         if self._dns:
-            add_names(events, flows, self._dns.learnt)
+            DnsNames(self._dns.learnt).add(events, flows)
         return flows
 
     async def _decode(self, packed: bytes, packed_dns: bytes) -> tuple[Sequence[Event], list[Flow]]:
         """Return the events of both rings in the order of their times, and their flows."""
-        events = tuple(Event.unpack_each(packed))
         if not packed_dns:
-            return events, await self._name(events, self._sequences)
-        merged = [*((event, None) for event in events), *((each.event, each) for each in read_messages(packed_dns))]
-        merged.sort(key=lambda pair: pair[0].time_ns)
-        events = tuple(event for event, _ in merged)
-        named = zip(merged, await self._name(events, self._sequences), strict=True)
+            return await self._namer.name(packed, self._sequences)
+        plain = ((packed[at : at + EVENT.size], None) for at in range(0, len(packed), EVENT.size))
+        merged = [*plain, *((each.event.pack(), each) for each in read_messages(packed_dns))]
+        merged.sort(key=lambda pair: _TIME.unpack_from(pair[0]))
+        events, flows = await self._namer.name(b"".join(event for event, _ in merged), self._sequences)
+        named = zip(merged, flows, strict=True)
         return events, [message.complete(flow) if message else flow for (_, message), flow in named]
 
     def _unshown(self) -> tuple[int, int]:

@@ -1,6 +1,6 @@
 """Flow subsystem: decodes events, sends them to observers and aggregates them for the recorder."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from cilia import __version__
 from cilia.abi.enums import DnsOutcome
@@ -102,9 +102,9 @@ class FlowSubsystem(Subsystem):
         unreported = Unreported(lambda: read(DnsOutcome.LOST_EVENT) or 0, lambda: read(DnsOutcome.LIMITED_EVENT) or 0)
         return DnsSource(self._dns_ring, self._learnt, unreported)
 
-    def _learnt(self, endpoint: int, address: bytes) -> list[LearntAddress]:
+    def _learnt(self, endpoint: int) -> Callable[[bytes], list[LearntAddress]]:
         pod = self._endpoints.get(EndpointId(endpoint))
-        return self._dns_caches.names_of(pod.ifindex, address) if pod else []
+        return self._dns_caches.reader(pod.ifindex) if pod else lambda _: []
 
     def _keep(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
         self._recent.add(flows)

@@ -90,9 +90,11 @@ class Agent:
             dns=DnsSource(dns_ring, self._learnt, Unreported(int, lambda: self.limited)),
         )
 
-    def _learnt(self, endpoint: int, address: bytes) -> list[LearntAddress]:
+    def _learnt(self, endpoint: int):
         assert endpoint == 7
-        return [LearntAddress(name, address, 0, end * SECOND, 5, True) for name, end in self.names.items()]
+        return lambda address: [
+            LearntAddress(name, address, 0, end * SECOND, 5, True) for name, end in self.names.items()
+        ]
 
     async def see(self, *events: Event | DnsEvent) -> list[Flow]:
         seen: list[tuple[Event, Flow]] = []

@@ -9,7 +9,8 @@ from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
 from services.agent.address import number, packed
-from services.agent.flows.naming import Namer, Peer, flow_of, reason_name
+from services.agent.flows.namer import Namer
+from services.agent.flows.naming import Peer, flow_of, reason_name
 
 REMOTE = (packed(number("10.2.0.5")), packed(number("fd00:2::5")))
 
@@ -144,11 +145,12 @@ async def test_names_in_bulk_are_those_of_each_alone_and_follow_the_clock(monkey
     first = event()
     varied = first._replace(time_ns=9, port=(1, 2), tcp_flags=16, length=99)
     events = [first, varied, first._replace(identity=(5, 6)), varied._replace(icmp_error=3), event(2)]
+    events += [first._replace(source=REMOTE[0]), first._replace(destination=bytes(16))]
     namer = Namer(NodeName("node1"), NAMES, lambda: 0.0)
     for offset in (1000, 600 * 10**9):  # the machine was suspended, or the wall clock has stepped
         monkeypatch.setattr(UnixClock, "now", partial(UnixClock, offset))
         alone = [flow_of(each, NodeName("node1"), UnixClock(offset), NAMES) for each in events]
-        assert await namer.name(events, [0] * 5) == alone
+        assert (await namer.name(b"".join(map(Event.pack, events)), [0] * 7))[1] == alone
 
 
 def test_a_flow_has_a_service_only_if_its_event_has_a_frontend() -> None:

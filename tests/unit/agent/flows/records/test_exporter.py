@@ -15,7 +15,7 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, ObserveFlows, Totals
 from cilia.contracts.ids import NodeName
 from cilia.relay.live import meanwhile
-from services.agent.flows.naming import Namer
+from services.agent.flows.namer import Namer
 from services.agent.flows.observers import Observers
 from services.agent.flows.records import backlog, exporter
 from services.agent.flows.records.meter import Meter
@@ -60,7 +60,7 @@ class Node(Table):
 @asynccontextmanager
 async def running() -> AsyncIterator[Node]:
     async def name(events: Sequence[Event]) -> list[Flow]:
-        return await Namer(NODE, NAMES, now).name(events, itertools.repeat(0))
+        return (await Namer(NODE, NAMES, now).name(b"".join(map(Event.pack, events)), itertools.repeat(0)))[1]
 
     node = Node()
     records = exporter.RecordExporter(node.observers, name, batches=node.batches, clock_ticks=lambda: ticks(now()))
