@@ -16,8 +16,8 @@ from cilia.hubble.masks import read_mask
 from cilia.hubble.requests import EventSelection
 from cilia.hubble.schema import Proto, message_class
 
-TEMPLATES: Final = 1024
-"""Distinct events whose JSON is cached, at about 4 kB each."""
+TEMPLATES: Final = 4096
+"""Distinct events whose JSON is cached, at about 2 kB each."""
 _SEPARATORS: Final = ", \t\r\n"
 _EXAMPLE: Final = '{"verdict":["DROPPED"]}'
 
@@ -102,7 +102,8 @@ def _flow_line(response: Proto) -> bytes:
         varying["l7"] = _as_dict(flow.l7)
     for name in varying:
         flow.ClearField(name)
-    fields = varying | _constant_fields(flow.SerializeToString())
+    members = filter(None, (msgspec.json.encode(varying)[1:-1], _constant_members(flow.SerializeToString())))
+    fields = msgspec.Raw(b"{%b}" % b",".join(members))
     return msgspec.json.encode({"flow": fields, "node_name": response.node_name, "time": time}) + b"\n"
 
 
@@ -112,9 +113,9 @@ def _header(message: Proto) -> dict[str, object]:
 
 
 @lru_cache(TEMPLATES)
-def _constant_fields(packed: bytes) -> dict[str, object]:
-    fields = _as_dict(message_class("flow.Flow").FromString(packed))
-    return {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in fields.items()}
+def _constant_members(packed: bytes) -> bytes:
+    """Return a serialised flow as a JSON object without its braces."""
+    return msgspec.json.encode(_as_dict(message_class("flow.Flow").FromString(packed)))[1:-1]
 
 
 def _as_dict(message: Proto) -> dict[str, Any]:

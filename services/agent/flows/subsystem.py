@@ -1,6 +1,11 @@
 """Flow subsystem: decodes events, sends them to observers and aggregates them for the recorder."""
 
+<<<<<<< ours
 from collections.abc import Callable, Sequence
+=======
+import time
+from collections.abc import Sequence
+>>>>>>> theirs
 
 from cilia import __version__
 from cilia.abi.enums import DnsOutcome
@@ -8,7 +13,7 @@ from cilia.abi.maps import DNS_EVENTS, DNS_METRICS, EVENTS
 from cilia.abi.structs import DNS_EVENT, EVENT, Event
 from cilia.calls import Calls
 from cilia.contracts.agent import LoopStatus
-from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallFlows
+from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import ONE_SHARD
@@ -65,7 +70,8 @@ class FlowSubsystem(Subsystem):
             prefixes=lambda: node.tables.prefixes.rows(ONE_SHARD),
         )
         self._records = bool(config.distinct_flows)
-        self._recent = RecentFlows(config.recent_flows)
+        run = AgentRun(time.time_ns(), kernel.is_first_run)
+        self._recent = RecentFlows(config.recent_flows, run=run)
         self._distinct = DistinctFlows(config.distinct_flows, lookup.named_ports, lookup.host_identity)
         self._export = FlowExport(node.bus, config.node, self._distinct)
         self._reader = EventReader(
@@ -80,7 +86,7 @@ class FlowSubsystem(Subsystem):
         )
         self.sinks = self._reader.sinks
         self.observers = self._reader.observers
-        self.observers.recent = self._recent.flows
+        self.observers.recent, self.observers.agent_run = self._recent.flows, run
         self._exporter = RecordExporter(
             self._reader.observers, self._reader.name, batches=conntrack.gc.batches, clock_ticks=conntrack.clock.now
         )
