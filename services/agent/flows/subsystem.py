@@ -1,11 +1,7 @@
 """Flow subsystem: decodes events, sends them to observers and aggregates them for the recorder."""
 
-<<<<<<< ours
-from collections.abc import Callable, Sequence
-=======
 import time
-from collections.abc import Sequence
->>>>>>> theirs
+from collections.abc import Callable, Sequence
 
 from cilia import __version__
 from cilia.abi.enums import DnsOutcome
