@@ -39,6 +39,11 @@ WAITING_BATCHES: Final = 5000
 class Agents(Protocol):
     """Sources of flows."""
 
+    @property
+    def bus(self) -> Bus:
+        """The connection to the control plane, which may be down."""
+        ...
+
     def nodes(self) -> Mapping[NodeName, Node]:
         """Return the nodes that there are."""
         ...
