@@ -21,7 +21,8 @@ from cilia.contracts.flow_events import Flow
 from cilia.http_response import AbortingResponse
 from cilia.metrics import Metrics, counter
 from cilia.pace import Pace
-from cilia.relay.live import Backlog, observe
+from cilia.relay.live import Backlog
+from cilia.relay.recovery import observe_with_recovery
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import record_of, request_of
 
@@ -62,7 +63,7 @@ class FlowExport:
         """Export flows until cancelled; without a collector none are asked for."""
         if not self._config.endpoint:
             await asyncio.Event().wait()
-        async with observe(bus, self._config.wanted) as backlog:
+        async with observe_with_recovery(bus, self._config.wanted) as backlog:
             await self.drain(backlog)
 
     async def drain(self, backlog: Backlog) -> None:
