@@ -27,6 +27,7 @@ from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.dns.message import Rcode
 from cilia.dns.quota import NameQuota
 from cilia.metrics import counter
+from services.agent.flows.sides import sides_of
 
 VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
     (EventKind.VERDICT, False): PolicyVerdict.ALLOWED,
@@ -106,7 +107,18 @@ class DistinctFlows:
         """Count an event, which is also given as a flow with names."""
         if flow.dns and flow.is_reply:
             self._note_answer(flow.destination_id, flow.dns)
-            return
+        elif flow.egress and flow.egress.is_audited:
+            # Count both sides, as two nodes would, so that the audit is attributed to egress.
+            ingress, egress = sides_of(event)
+            audit = replace(
+                flow, direction=Direction.EGRESS, policy=flow.egress.policy, isolated_by=flow.egress.isolated_by
+            )
+            self._count(egress, audit)
+            self._count(ingress, flow)
+        else:
+            self._count(event, flow)
+
+    def _count(self, event: Event, flow: Flow) -> None:
         key = key_of(event, flow, self._host_identity)
         if key is None:
             return

@@ -11,6 +11,7 @@ from cilia.contracts.flow_events import Flow, FlowVerdict
 from cilia.contracts.names import in_cluster, workload_of
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.hubble.dns import summary_of
+from cilia.hubble.events import main_event
 from cilia.selection import ends_of
 
 EVENT: Final = "cilia.flow"
@@ -34,7 +35,7 @@ def record_of(flow: Flow, observed_ns: int) -> LogRecord:
     packet = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else flow.protocol
     record.body.string_value = f"{ends} {packet} {flow.verdict} {flow.reason}".rstrip()
     record.attributes.add(key="cilia.flow.is_reply").value.bool_value = flow.is_reply
-    for key, value in _attributes(flow):
+    for key, value in _attributes(main_event(flow) if flow.egress else flow):
         if not value:
             continue
         held = record.attributes.add(key=key).value

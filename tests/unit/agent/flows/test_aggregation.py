@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cilia.abi.enums import DropReason, EventKind
+from cilia.abi.enums import DropReason, EventKind, MatchBits
 from cilia.abi.structs import Event
 from cilia.contracts.flows import DistinctFlow, FlowPeer
 from cilia.contracts.ids import NodeName
@@ -182,3 +182,10 @@ def test_a_remote_pod_without_a_name_is_told_with_its_cluster() -> None:
     named = flow_of(seen, NodeName("node1"), UnixClock(1000), NAMES)
     flows.add(seen, replace(named, destination_endpoint="", destination_labels=("k8s:io.cilium.k8s.policy.cluster=b",)))
     assert [flow.destination for flow in told(flows)] == [FlowPeer(0x20100, cluster="b")]
+
+
+def test_an_egress_audit_within_a_node_is_not_attributed_to_the_ingress_policy() -> None:
+    flows, match = distinct(), (MatchBits.PEER, MatchBits.PEER | MatchBits.AUDITED)
+    take(flows, event(cookie=1, audited=1)._replace(match=match, egress_cookie=2))
+    sides = [(each.egress, each.verdict, each.policy) for each in told(flows)]
+    assert sides == [(True, "audited", "policy 2"), (False, "allowed", "policy 1")]

@@ -6,7 +6,7 @@ from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_
 
 from cilia.config import load
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadConfig
 from cilia.selection import Selection
@@ -91,3 +91,17 @@ def test_a_bad_setting_is_named_and_no_secret_with_it(flag: str, said: str) -> N
     with pytest.raises(BadConfig, match=said) as refusal:
         load(OtlpConfig, [flag])
     assert "c4n4ry" not in str(refusal.value)
+
+
+def test_a_record_has_the_owner_and_the_side_that_audited() -> None:
+    flow = Flow(
+        *(1, "node1", FlowKind.VERDICT, FlowVerdict.AUDIT, "tcp", "10.1.0.2", "10.1.0.3"),
+        source_endpoint="shop/web-https",
+        source_owner="Pod/web-https",
+        direction=Direction.INGRESS,
+        policy="in",
+        egress=EgressVerdict("out", is_audited=True),
+    )
+    found = {each.key: each.value.string_value for each in record_of(flow, 1).attributes}
+    keys = ("source.workload", "source.workload_kind", "flow.direction", "flow.policy")
+    assert [found[f"cilia.{key}"] for key in keys] == ["web-https", "Pod", "egress", "out"]
