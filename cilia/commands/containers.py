@@ -91,7 +91,10 @@ def owner_of(name: str, labels: Mapping[str, str], image_labels: Mapping[str, st
     """Return ``Kind/name`` of a container's workload: its Compose service, or else itself."""
     if OWNER in labels:
         return labels[OWNER]
-    service = f"ComposeService/{endpoint_name(labels.get(f'{COMPOSE}service', ''))}"
+    # The name includes the project, because several projects can share a namespace.
+    service = "ComposeService/" + endpoint_name(
+        "-".join(labels.get(COMPOSE + key, "") for key in ("project", "service"))
+    )
     is_composed = is_from_compose(labels, image_labels) or labels.get(PODMAN_HASH) != image_labels.get(PODMAN_HASH)
     return service if is_composed and is_owner(service) else f"Container/{endpoint_name(name)}"
 

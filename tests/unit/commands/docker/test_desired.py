@@ -40,8 +40,8 @@ def test_a_port_that_cannot_be_published_is_refused_by_name(protocol, port):
 @pytest.mark.parametrize(
     ("labels", "of_image", "expected"),
     [
-        (COMPOSED, BUILT, "ComposeService/web"),
-        (BUILT | {"io.podman.compose.config-hash": "1"}, {}, "ComposeService/web"),
+        (COMPOSED, BUILT, "ComposeService/my-blog-web"),
+        (BUILT | {"io.podman.compose.config-hash": "1"}, {}, "ComposeService/my-blog-web"),
         (COMPOSED, COMPOSED, "Container/web-https"),
         (COMPOSED | {"com.docker.compose.service": "_"}, {}, "Container/web-https"),
         (COMPOSED | {"cilia.owner": "Job/backup"}, {}, "Job/backup"),
