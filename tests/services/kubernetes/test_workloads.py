@@ -52,7 +52,7 @@ async def test_an_agent_hears_of_its_own_node_and_pods_as_they_change(stage: Sta
     ):
         await wait_labels(workloads, app="web")
         uid = api.get("Pod", "shop/web")["metadata"]["uid"]
-        assert workloads.rows("node1") == {WEB: Workload(uid, (("app", "web"),), (("team", "a"),))}
+        assert workloads.rows("node1") == {WEB: Workload(uid, (("app", "web"),), (("team", "a"),), owner="Pod/web")}
         await wait_until(
             lambda: machines.rows("node1") == {"node1": Machine((("zone", "a"),), ("10.0.1.0/24",), "node1")}
         )
