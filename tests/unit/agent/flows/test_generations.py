@@ -17,7 +17,7 @@ from services.agent.address import number, text
 from services.agent.endpoint.store import Endpoints
 from services.agent.flows.local_pods import KEEP_NS, LocalPods
 from services.agent.flows.lookups import Lookup
-from services.agent.flows.naming import Namer
+from services.agent.flows.namer import Namer
 from services.agent.node.directory import Directory
 from services.agent.node.remote_pods import SECOND, RemotePods
 from services.identity.address_history import AddressHistory
@@ -153,10 +153,10 @@ async def test_events_of_one_shape_are_split_between_local_pods_with_one_id_and_
     directory = Directory(ScriptedBus().as_bus())
     lookup = Lookup(endpoints, directory, pools=list, clusters=list, in_force=int, service_at=str)
     namer, early = Namer("node1", lookup, lambda: 0.0), event()._replace(identity=(300, 2), time_ns=ktime_ns())
-    await namer.name([early], [0])
+    await namer.name(early.pack(), [0])
     replace_local(endpoints, old, replace(old, name="d", owner="Job/d"))
     late = early._replace(time_ns=ktime_ns())
-    flows = await namer.name([early, late, early], itertools.count())
+    _, flows = await namer.name(early.pack() + late.pack() + early.pack(), itertools.count())
     assert [flow.source_owner for flow in flows] == ["Job/c", "Job/d", "Job/c"]
 
 
