@@ -11,6 +11,7 @@ import aiohttp
 import msgspec
 
 from cilia.errors import BadConfig
+from cilia.http_response import AbortingResponse
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.credentials import Credentials, read_credentials
 from services.kubernetes.api.errors import Away, Cut, Deposed, error_of
@@ -47,25 +48,6 @@ class Request:
 
     def __str__(self) -> str:
         return f"{self.method} {self.path}"
-
-
-class _Response(aiohttp.ClientResponse):
-    """Aborts the connection of an unfinished response, such as a cancelled watch.
-
-    A normal TLS close waits up to 30 s for the server, and the socket outlives the session.
-    """
-
-    def close(self) -> None:
-        self._abort()
-        super().close()
-
-    def release(self) -> None:
-        self._abort()
-        super().release()
-
-    def _abort(self) -> None:
-        if not self.closed and self.connection and self.connection.transport:
-            self.connection.transport.abort()
 
 
 class Client:
@@ -197,5 +179,7 @@ async def connect_api(config: ApiConfig) -> AsyncIterator[Client]:
         BadConfig: There are no credentials.
     """
     credentials = await read_credentials(config)
-    async with aiohttp.ClientSession(headers={"User-Agent": "cilia-kubernetes"}, response_class=_Response) as session:
+    async with aiohttp.ClientSession(
+        headers={"User-Agent": "cilia-kubernetes"}, response_class=AbortingResponse
+    ) as session:
         yield Client(session, config, credentials)
