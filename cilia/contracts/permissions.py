@@ -143,6 +143,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
             f"{subjects.request('loadbalancer', 'health')}.{node}",
             f"{subjects.request('kubernetes', 'bgp-passwords')}.{node}",
             subjects.request("policy", "known"),
+            subjects.request("policy", "edits"),
             subjects.request("policy", "names"),
             subjects.request("policy", "isolation"),
             subjects.request("identity", "locate"),
@@ -241,7 +242,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
 
 def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return the bus permissions of a read-only user."""
-    asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "wait", "known")]
+    asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "edits", "wait", "known")]
     asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation", "services")]
     asked += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
     asked += [subjects.request("loadbalancer", call) for call in ("get", "history", "wait")]
