@@ -130,7 +130,7 @@ class DistinctFlows:
         row = rows.get(key)
         if row is None:
             self._make_room()
-            ports = self._ports_of(event, 0 if event.is_reply else 1)
+            ports = () if example else self._ports_of(event, 0 if event.is_reply else 1)
             rows[key] = Row(ports, 1, flow.time_ns, flow.time_ns, flow.isolated_by, example=example)
             self._fresh += 1
             return

@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from operator import attrgetter
 from typing import Final
 
 from cilia.abi.enums import DropReason, Hook, PolicyDirection
@@ -15,7 +16,7 @@ from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Pool, PrefixRow
 from cilia.datapath.clock import ktime_ns
-from services.agent.address import Prefix, cidr_of, is_ipv4, number, prefix, unpacked
+from services.agent.address import HOST_BITS, Prefix, cidr_of, is_ipv4, number, prefix, unpacked
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.flows.aggregation import NamedPorts
 from services.agent.flows.clusters import RemoteClusters
@@ -41,6 +42,7 @@ _FIXED_LABELS: Final = {
     )
 }
 _WORLDS: Final = Reserved.WORLD_IPV6.label, Reserved.WORLD_IPV4.label
+_verdict: Final = attrgetter("reason", "audited", "cookie", "direction", "identity", "is_reply")
 _number = lru_cache(maxsize=8192)(number)
 _cidr = lru_cache(maxsize=8192)(cidr_of)
 _labels = lru_cache(maxsize=1024)(labels_in_flows)
@@ -79,7 +81,7 @@ class Lookup:
         self._service_at = lru_cache(maxsize=1024)(service_at)
         self._device = lru_cache(maxsize=1024)(_device)
         self._cidrs = PrefixLabels(prefixes)
-        self._networks: list[Prefix] = []
+        self._networks: list[range] = []
         self._is_dual_stack = False
 
     async def settle(self, events: Sequence[Event]) -> int:
@@ -97,21 +99,24 @@ class Lookup:
 
     async def learn(self, events: Sequence[Event]) -> None:
         """Look up the remote pods and the policies that events refer to."""
-        self._networks = [prefix(cidr) for pool in self._pools() for cidr in pool.cidrs]
-        self._is_dual_stack = len({is_ipv4(network.address) for network in self._networks}) > 1
+        self._networks = [_addresses(cidr) for pool in self._pools() for cidr in pool.cidrs]
+        self._is_dual_stack = len({is_ipv4(network.start) for network in self._networks}) > 1
         self._remotes = self._index(tuple(self._clusters()))
         self._service_at.cache_clear()
         self._device.cache_clear()
         self._cidrs.begin_batch()
+        verdicts = dict(zip(map(_verdict, events), events, strict=True)).values()
         await asyncio.gather(
             self._directory.pods.learn(dict(self._remote_ends(events))),
-            self._directory.policies.learn(event.cookie for event in events if event.cookie),
-            self._directory.isolating.learn(filter(None, map(self._isolated, events))),
+            self._directory.policies.learn(event.cookie for event in verdicts if event.cookie),
+            self._directory.isolating.learn(filter(None, map(self._isolated, verdicts))),
         )
 
     def _remote_ends(self, events: Sequence[Event]) -> Iterator[tuple[int, int]]:
-        ends = {(_address(event, end), event.identity[end]): event.time_ns for event in events for end in (0, 1)}
-        for (address, identity), time_ns in ends.items():
+        ends = {(event.source, event.identity[0]): event.time_ns for event in events}
+        ends |= {(event.destination, event.identity[1]): event.time_ns for event in events}
+        for (packed, identity), time_ns in ends.items():
+            address = unpacked(packed)
             if self._may_be_pod(identity, address) and self._local.at(address, time_ns) is None:
                 yield address, self._specific(identity)
 
@@ -137,8 +142,9 @@ class Lookup:
 
     def _remote_pod(self, event: Event, end: int) -> RemotePod | None:
         identity, address = event.identity[end], _address(event, end)
-        pod = self._directory.pods.at(address, event.time_ns, self._specific(identity))
-        return pod if pod and self._may_be_pod(identity, address) else None
+        if not self._may_be_pod(identity, address):
+            return None
+        return self._directory.pods.at(address, event.time_ns, self._specific(identity))
 
     def _specific(self, identity: int) -> int:
         """Return 0 for an identity that stands for any pod, and otherwise the identity."""
@@ -161,6 +167,8 @@ class Lookup:
         if self._is_for_pods(address):
             return (UNASSIGNED,)
         family = (_WORLDS[is_ipv4(address)],) if self._is_dual_stack else ()
+        if identity < PREFIX_SCOPE:
+            return Reserved.WORLD.label, *family
         return Reserved.WORLD.label, *family, *self._api_server(identity, address), *self._cidrs.find(identity, address)
 
     def _api_server(self, identity: int, address: int) -> tuple[str, ...]:
@@ -180,7 +188,7 @@ class Lookup:
         return self._is_for_pods(address) or self._remotes.find(identity, address) is not None
 
     def _is_for_pods(self, address: int) -> bool:
-        return any(network.holds(Prefix(address)) for network in self._networks)
+        return any(address in network for network in self._networks)
 
     def named_ports(self, event: Event, end: int) -> NamedPorts:
         """Return the named ports of an event's source (0) or destination (1)."""
@@ -213,6 +221,12 @@ class Lookup:
         egress = event.direction == PolicyDirection.EGRESS
         identity = Identity(event.identity[egress == bool(event.is_reply)])  # egress is the initiator's
         return Subject(identity, egress, self._in_force(identity))
+
+
+@lru_cache(maxsize=1024)
+def _addresses(cidr: str) -> range:
+    first, length = prefix(cidr)
+    return range(first, first + (1 << HOST_BITS - length))
 
 
 def _local_peer(pod: Pod, identity: int) -> Peer:
