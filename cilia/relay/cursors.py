@@ -67,6 +67,8 @@ class Cursors:
             return _in_new_stream(batch, position, 0)
         if previous.since_ns != position.since_ns or count < 0:
             return self._without_repeats(*_in_new_stream(batch, position, previous.through), previous.through)
+        if not count and position.totals == previous.totals:
+            return self._without_repeats(batch, None, previous.through)
         lost, limited, skipped = (max(new - old, 0) for new, old in zip(position.totals, previous.totals, strict=True))
         batch = replace(batch, lost=lost + count, limited=limited, skipped=skipped)
         missed = Missed(position.run, previous.through, position.after, count, is_exact=True) if count else None

@@ -90,7 +90,7 @@ async def test_after_a_step_of_the_clock_new_flows_have_the_new_date_and_old_one
 ) -> None:
     cluster.kill("agent/node1")
     cluster.start("agent/node1", prefix=stepped_clock(tmp_path, step_seconds=-3600, after_seconds=5))
-    wanted = [{"protocol": ["udp"], "node_name": ["node1"], "source_port": ["4000"]}]
+    wanted = [{"protocol": ["udp"], "node_name": ["node1"], "source_port": ["4000"], "event_type": [{"type": 4}]}]
     sender, flows = web.open_socket(socket.SOCK_DGRAM), list[Json]()
     sender.bind(("", 4000))
     async with hubble.following(whitelist=wanted) as coming:

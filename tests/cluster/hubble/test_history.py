@@ -87,7 +87,7 @@ async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cili
     assert "missed" not in cilia(f"observe --since {now()}").err
     assert {flow["destination_port"] for flow in observe("--since 24h --port 7003")} == {7003}
     async with open_client(cluster.layout.hubble_api) as hubble:
-        told = await hubble.flows(since=began, whitelist=[{"verdict": ["DROPPED"], "protocol": ["udp"]}])
+        told = await hubble.flows(since=began, whitelist=[{"event_type": [{"type": 1}], "protocol": ["udp"]}])
     assert [flow["l4"]["UDP"]["destination_port"] for flow in told] == [flow["destination_port"] for flow in flows]
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Span
 from cilia.relay.gaps import bounded, common, describe, overlapping
-from cilia.relay.history import flow_key
+from cilia.relay.history import MAX_SHIFT_NS, flow_key
 from services.hubble.history.database import FOREVER, PAGE_BYTES
 
 
@@ -58,8 +58,10 @@ def _merge_flows(request: RecallFlows, pages: Sequence[RecalledFlows]) -> tuple[
     step = 1 if request.oldest_first else -1
     following = step * min((step * page.next for page in pages if page.next), default=0)
     placed: dict[Hashable, tuple[int, Flow]] = {}
+    # An older replica reports no shifts. This guess may repeat a flow, which the relay removes.
+    assumed_shift = 0 if request.oldest_first else MAX_SHIFT_NS
     for page in pages:
-        for flow, shift in zip(page.flows, page.shifts or repeat(0), strict=False):
+        for flow, shift in zip(page.flows, page.shifts or repeat(assumed_shift), strict=False):
             place = flow.time_ns + shift
             if page.next == following or step * place < step * following:
                 placed.setdefault(flow_key(flow), (place, flow))
@@ -67,7 +69,7 @@ def _merge_flows(request: RecallFlows, pages: Sequence[RecalledFlows]) -> tuple[
     found, room = list[Flow](), PAGE_BYTES
     for place, group in groupby(sorted(placed.values(), key=lambda each: step * each[0]), itemgetter(0)):
         flows = [flow for _, flow in group]
-        # An older replica reports no shifts, so a flow may seem to be outside the page.
+        # A guessed place may be outside the page, and is then no valid cursor.
         if found and first < place < last and (room <= 0 or len(found) + len(flows) > request.last):
             return found, place
         found += flows
