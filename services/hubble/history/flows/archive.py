@@ -37,6 +37,7 @@ class FlowArchive:
         self.counters = FlowCounters()
         self._backlog = Backlog(retention.age_ns, self.counters)
         self._taken_ns = clock()
+        self._resumed_ns = 0
         self._writing, self._searching = asyncio.Lock(), asyncio.Lock()
 
     def offer(self, batch: FlowBatch) -> None:
@@ -52,6 +53,9 @@ class FlowArchive:
         """Return how many seconds of past flows to fetch from the agents' rings at a start."""
         end_ns = now_ns = self._clock()
         with suppress(Unavailable):
+            self._resumed_ns = (
+                await self.database.transact(lambda sql: scalar(sql, "SELECT max(place) FROM flows")) or 0
+            )
             query = "SELECT coalesce((SELECT max(place) FROM flows WHERE place <= ?), (SELECT since FROM archive))"
             end_ns = min(await self.database.transact(lambda sql: scalar(sql, query, now_ns)) or now_ns, now_ns)
         self._backlog.since_ns = end_ns
@@ -78,7 +82,7 @@ class FlowArchive:
         def write(sql: Connection) -> tuple[int, int]:
             add_gaps(sql, gaps)
             add_first_flows(sql, first_flows)
-            new = without_stored(sql, flows)
+            new = without_stored(sql, flows, self._resumed_ns)
             return len(new), append(sql, new, since_ns)
 
         try:

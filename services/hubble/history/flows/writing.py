@@ -34,14 +34,19 @@ def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> int:
     return len(flows)
 
 
-def without_stored(sql: Connection, flows: Sequence[Placed]) -> Sequence[Placed]:
-    """Return the flows that are not stored yet. After a restart, the rings repeat some flows."""
+def without_stored(sql: Connection, flows: Sequence[Placed], until_ns: int) -> Sequence[Placed]:
+    """Return the flows that are not stored yet. After a restart, the rings repeat some flows.
+
+    Args:
+        until_ns: The latest place at the restart. Later flows need no check.
+    """
+    places = to_json([place for place, _ in flows if place <= until_ns])
     columns = "place - json_extract(numbers, '$[0]') AS time, name, json_extract(numbers, '$[1]') AS sequence"
     rows = f"""(
         SELECT {columns} FROM flows JOIN nodes ON id = node
         WHERE place IN (SELECT value FROM json_each(?)) AND is_record != 1
     )"""
-    stored = {*map(tuple, select(sql, "time, name, sequence", rows, to_json([place for place, _ in flows])))}
+    stored = {*map(tuple, select(sql, "time, name, sequence", rows, places))}
     if not stored:
         return flows
     return [(place, flow) for place, flow in flows if (flow.time_ns, flow.node, flow.sequence) not in stored]
