@@ -5,12 +5,13 @@ import itertools
 import os
 import socket
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from cilia.contracts.names import workload_name
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.demo.shop import HTTP, PODS, REQUESTS
 from cilia.localcluster.pod import Pod
@@ -25,6 +26,16 @@ PARTS: Final = (
     *("api", "auth", "query", "worker", "session", "tokens", "limits", "index", "cache", "reader"),
     *("queue", "export", "writer", "store", "replica", "backup", "vault", "keys", "signer", "quota"),
 )
+KINDS: Final = {"db": "StatefulSet", "batch": "CronJob", "monitoring": "DaemonSet"}
+"""Workloads of the shop that are not Deployments."""
+CLUSTER_IPS: Final = {"shop/catalog": "10.96.0.20", "shop/db": "10.96.0.30"}
+"""Workloads of the shop that clients call through a Service of the same name."""
+SERVICE: Final = """\
+apiVersion: v1
+kind: Service
+metadata: {{name: {name}, namespace: shop}}
+spec: {{clusterIP: {address}, selector: {{app: {name}}}, ports: [{{port: 80}}]}}
+"""
 CLOSED: Final = """\
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -46,7 +57,13 @@ def observed_cluster() -> Iterator[LocalCluster]:
 
 def build_shop(cluster: LocalCluster) -> list[Request]:
     """Make the demo's shop; return its requests, of which policy denies four."""
-    pods = {pod.name: pod for pod in itertools.starmap(cluster.pod, PODS)}
+    pods = {}
+    for node, namespace, name, labels in PODS:
+        owner = f"{KINDS.get(labels['app'], 'Deployment')}/{labels['app']}"
+        pods[f"{namespace}/{name}"] = cluster.pod(node, namespace, name, labels, owner=owner)
+    services = (SERVICE.format(name=name.removeprefix("shop/"), address=ip) for name, ip in CLUSTER_IPS.items())
+    applied = Policies(cluster).cilia("service", "apply", "-f", "-", "--wait", text="---\n".join(services))
+    assert applied.returncode == 0, applied.stderr
     Policies(cluster).apply("---\n".join(file.read_text() for file in sorted((EXAMPLES / "shop").iterdir())))
     return [(pods[client], pods[server]) for client, server in REQUESTS]
 
@@ -65,8 +82,12 @@ def build_company(cluster: LocalCluster) -> list[Request]:
 
 
 @contextmanager
-def traffic(requests: Sequence[Request], per_second: float) -> Iterator[None]:
-    """Make the requests in turns for the block, each on a new connection."""
+def traffic(requests: Sequence[Request], per_second: float, paused: Container[str] = ()) -> Iterator[None]:
+    """Make the requests in turns for the block, each on a new connection.
+
+    Args:
+        paused: Names of clients that send nothing. The caller may change it during the block.
+    """
     stop = threading.Event()
 
     async def run() -> None:
@@ -75,7 +96,8 @@ def traffic(requests: Sequence[Request], per_second: float) -> Iterator[None]:
             turns = itertools.cycle(enumerate(requests))
             while not stop.is_set():
                 number, (client, server) = next(turns)
-                group.create_task(_request(client, server, 50_000 // (1 + number % 6) ** 2))
+                if client.name not in paused:
+                    group.create_task(_request(client, server, 50_000 // (1 + number % 6) ** 2))
                 await asyncio.sleep(1 / per_second)
 
     with ThreadPoolExecutor(1) as thread:
@@ -91,7 +113,7 @@ async def _request(client: Pod, server: Pod, size_bytes: int) -> None:
     loop = asyncio.get_running_loop()
     with client.open_socket(socket.SOCK_STREAM, to=server.ipv4) as opened, suppress(OSError):
         async with asyncio.timeout(0.5):
-            await loop.sock_connect(opened, (server.ipv4, HTTP))
+            await loop.sock_connect(opened, (CLUSTER_IPS.get(workload_name(server.name), server.ipv4), HTTP))
             await loop.sock_sendall(opened, bytes(size_bytes))
             opened.shutdown(socket.SHUT_WR)
             while await loop.sock_recv(opened, size_bytes):

@@ -15,8 +15,14 @@ expect.set_options(timeout=60_000)
 
 
 @pytest.fixture(scope="session")
-def cluster() -> Iterator[LocalCluster]:
-    with observed_cluster() as cluster, traffic(build_shop(cluster), 10):
+def paused() -> set[str]:
+    """Clients whose traffic a test has stopped."""
+    return set()
+
+
+@pytest.fixture(scope="session")
+def cluster(paused: set[str]) -> Iterator[LocalCluster]:
+    with observed_cluster() as cluster, traffic(build_shop(cluster), 10, paused):
         yield cluster
 
 

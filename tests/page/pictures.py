@@ -41,6 +41,7 @@ def take_shop(browser: Browser, link: str) -> None:
                 page.locator(".detail", has_text="kB/s").last.wait_for()
     with picture(browser, with_query(link, **DROP), "drop", "desktop", "dark") as page:
         page.get_by_text("Smallest policy").wait_for()
+        page.locator(".facts").wait_for()
     with picture(browser, with_query(link, view="what-if"), "what-if", "desktop", "light") as page:
         page.get_by_label("Policy").fill(WITHOUT_CART)
         page.keyboard.press("Control+Enter")

@@ -63,4 +63,4 @@ def test_keys_alone_lead_from_a_filter_to_an_explanation_and_back(page: Page, li
     expect(details).to_contain_text("Smallest policy")
     assert violations(page) == []
     keys.press("Escape")
-    expect(page.locator("tbody button").nth(1)).to_be_focused()
+    expect(page.locator("tbody .opener").nth(1)).to_be_focused()

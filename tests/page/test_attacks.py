@@ -42,7 +42,7 @@ def test_markup_is_shown_as_text_and_would_not_run_anyway(page: Page, link: str,
     page.route("**/api/flows?*", lambda route: route.fulfill(body=update))
     page.goto(with_query(link, at=MARKUP, filter=MARKUP, focus=f"a/{MARKUP}"))
     expect(page.locator(".workload.chosen")).to_contain_text(MARKUP)
-    page.locator("tbody tr", has_text=MARKUP).click()
+    page.locator("tbody tr", has_text=MARKUP).locator("time").click()
     expect(page.locator(".labels li")).to_have_text(MARKUP)
     expect(page.locator("main img, main script")).to_have_count(0)
     tolerated.append("Content Security Policy")

@@ -4,7 +4,7 @@ import { useEffect, useState } from "preact/hooks";
 const KEYS = ["view", "filter", "at", "focus", "toggled", "from", "to"] as const;
 export type Address = Record<(typeof KEYS)[number], string>;
 
-function read(): Address {
+export function read(): Address {
   const query = new URLSearchParams(location.search);
   return Object.fromEntries(KEYS.map((key) => [key, query.get(key) ?? ""])) as Address;
 }
@@ -36,7 +36,7 @@ export function useEvent<E extends Event>(name: string, listener: (event: E) => 
 /** Act on a key that is pressed outside of text fields; Escape counts there too. */
 export function useKey(key: string, act: () => void) {
   useEvent("keydown", (event: KeyboardEvent) => {
-    const isTyped = key !== "Escape" && (event.target as Element).matches("input, textarea");
+    const isTyped = key !== "Escape" && (event.target as Element).matches("input, textarea, select");
     if (event.key !== key || isTyped || event.ctrlKey || event.metaKey || event.altKey) return;
     if (key !== "Escape") event.preventDefault();
     act();

@@ -18,6 +18,9 @@ export interface Link {
   cause: string;
   flows: number;
   drops: number;
+  active_ms: number;
+  source_kind: string;
+  destination_kind: string;
   question: Question | null;
 }
 
@@ -30,9 +33,18 @@ export interface Volume {
 export interface Party {
   name: string;
   workload: string;
-  address: string;
+  kind: string;
+  ip: string;
+  port: number;
   identity: number;
   labels: string[];
+}
+
+export interface Decision {
+  side: string;
+  node: string;
+  verdict: Verdict;
+  cause: string;
 }
 
 export interface Row {
@@ -46,6 +58,12 @@ export interface Row {
   verdict: Verdict;
   side: string;
   cause: string;
+  service: string;
+  frontend: string;
+  decisions: Decision[];
+  is_reply: boolean;
+  drops: number;
+  is_partial: boolean;
   question: Question | null;
 }
 
@@ -54,6 +72,8 @@ export interface Update {
   rows: Row[];
   volumes: Volume[] | null;
   notices: string[];
+  withdrawn?: number[];
+  now_ms: number;
 }
 
 export interface Citation {

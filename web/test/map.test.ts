@@ -7,7 +7,8 @@ import type { Link, Verdict } from "../src/messages.ts";
 import { bytes } from "../src/words.ts";
 
 function link(source: string, destination: string, verdict: Verdict = "forwarded"): Link {
-  return { source, destination, verdict, port: "80/TCP", cause: "", flows: 1, drops: 0, question: null };
+  const rest = { active_ms: 0, source_kind: "CronJob", destination_kind: "" };
+  return { ...rest, source, destination, verdict, port: "80/TCP", cause: "", flows: 1, drops: 0, question: null };
 }
 const times = <T>(length: number, make: (index: number) => T) => Array.from({ length }, (_, index) => make(index));
 const ids = (graph: Graph) => graph.cards.map((card) => card.id);
@@ -34,6 +35,11 @@ test("entities that a node makes up are bounded too", () => {
     [],
   );
   assert.equal(graph.cards.length, MAX_IN_GROUP + 1);
+});
+
+test("a workload's card has its kind, and a folded namespace has none", () => {
+  assert.equal(fold(MANY, [], "b/w9", []).cards[0]!.ownerKind, "CronJob");
+  assert.equal(fold(MANY, [], "", []).cards[0]!.ownerKind, undefined);
 });
 
 test("a focus leaves a workload and its neighbours", () => {

@@ -35,6 +35,8 @@ class Api:
         """Return the calls, for so many viewers at once."""
         return [
             web.get("/api/flows", _bounded(self._flows, viewers), allow_head=False),
+            web.get("/api/connection", _bounded(self._connection, viewers)),
+            web.get("/api/namespaces", _bounded(self._namespaces, viewers)),
             web.get("/api/timeline", _bounded(self._timeline, viewers)),
             web.get("/api/cluster", _bounded(self._cluster, viewers)),
             web.get("/api/explain", _bounded(self._explain, MAX_EXPLANATIONS)),
@@ -42,7 +44,8 @@ class Api:
         ]
 
     async def _flows(self, request: web.Request) -> web.StreamResponse:
-        choice = read_filter(request.query.get("filter", ""), self.feed.session.cluster)
+        rows = request.query.get("rows", "flows")
+        choice = read_filter(request.query.get("filter", ""), self.feed.session.cluster, rows)
         if time_ns := read_time(request.query.get("at", "")):
             return _answer(await self.feed.recall(choice, time_ns))
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "X-Accel-Buffering": "no"})
@@ -60,6 +63,13 @@ class Api:
             elif request.transport:
                 request.transport.abort()  # or what nobody reads would be kept
         return response
+
+    async def _connection(self, request: web.Request) -> web.Response:
+        choice = read_filter(request.query.get("filter", ""), self.feed.session.cluster, "connections")
+        return _answer(await self.feed.latest(choice, read_time(request.query.get("at", ""))))
+
+    async def _namespaces(self, request: web.Request) -> web.Response:
+        return _answer(await self.feed.namespaces())
 
     async def _timeline(self, request: web.Request) -> web.Response:
         return _answer(await read_timeline(self.feed.session))

@@ -24,6 +24,9 @@ RECORDED: Final = (
     "traffic-direction",
 )
 """Subjects of filters that mean the same for distinct flows as for single ones."""
+OUTCOME: Final = ("verdict", "type", "drop-reason-desc")
+"""Subjects of filters on which the two nodes of a connection can disagree, besides ``service``."""
+_NO_TRACES: Final = Term("type", "", "trace", is_negated=True)
 
 
 class Choice(NamedTuple):
@@ -34,6 +37,14 @@ class Choice(NamedTuple):
     """The recorder knows all that the filters ask about."""
     is_one_sided: bool
     """Only one of the two nodes of a connection tells of it."""
+    is_joined: bool = False
+    """The table has one row per connection instead of one per flow."""
+    context: ObserveFlows | None = None
+    """Flows that complete the wanted ones, if the filters may match only one node's flow."""
+    shown: ObserveFlows | None = None
+    """Filters for the joined flows of ``wanted`` and ``context``."""
+    by_service: bool = False
+    """``shown`` filters by Service, which only the client's node knows."""
 
 
 class _Parser(argparse.ArgumentParser):
@@ -41,14 +52,19 @@ class _Parser(argparse.ArgumentParser):
         raise BadInput("filter", message.removeprefix("argument "))
 
 
-def read_filter(text: str, cluster: str = "") -> Choice:
+def read_filter(text: str, cluster: str = "", rows: str = "flows") -> Choice:
     """Read options such as ``--namespace shop --not --port 53``, for the flows of a cluster.
 
     Traces must be asked for: a connection has several, which would push its verdict off the table.
 
+    Args:
+        rows: What a row of the table is: ``flows`` or ``connections``.
+
     Raises:
         BadInput: Names the option and the value that make no sense.
     """
+    if rows not in ("flows", "connections"):
+        raise BadInput("rows", f"{rows!r} is not one of flows, connections")
     parser = _Parser(add_help=False, allow_abbrev=False)
     add_terms(parser)
     if not is_text(text):
@@ -65,11 +81,34 @@ def read_filter(text: str, cluster: str = "") -> Choice:
         if not is_label(node):  # it becomes part of a subject on the bus
             parser.error(f"--node: {node!r} is not a valid node name")
     if not values_of(terms, "type") and not values_of(terms, "reply"):
-        arguments.terms = [*terms, Term("type", "", "trace", is_negated=True)]
-    return Choice(
+        arguments.terms = [*terms, _NO_TRACES]
+    choice = Choice(
         wanted_flows(arguments, cluster).with_dns(),
         is_recorded=all(term.subject in RECORDED and term.option != "--from-port" for term in terms),
         is_one_sided=any(len(set(values_of(terms, subject))) == 1 for subject in ("node", "traffic-direction")),
+        is_joined=rows == "connections",
+    )
+    if not (choice.is_joined and any(term.subject in (*OUTCOME, "service") for term in terms)):
+        return choice
+    return choice if choice.is_one_sided else _with_context(choice, arguments.terms, cluster)
+
+
+def _with_context(choice: Choice, terms: list[Term], cluster: str) -> Choice:
+    def flows_of(terms: list[Term]) -> ObserveFlows:
+        return wanted_flows(argparse.Namespace(terms=terms, negates=False, until=0), cluster)
+
+    wanted = choice.wanted
+    if values_of(terms, "service"):  # the node that knows the Service may not be the one that drops
+        kept = [term for term in terms if term.subject not in OUTCOME or term.subject == "type"]
+        if values_of(terms, "type"):
+            kept.append(Term("type", "", "verdict"))
+        wanted = flows_of(kept).with_dns()
+    shared = [term for term in terms if term.subject not in (*OUTCOME, "service")]
+    return choice._replace(
+        wanted=wanted,
+        context=flows_of([*shared, _NO_TRACES]),
+        shown=choice.wanted,
+        by_service=any(term.subject == "service" for term in terms),
     )
 
 

@@ -1,7 +1,8 @@
 """Feeds a viewer: initial state from the recorder, then live flows and volumes from the relay."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final
@@ -10,15 +11,22 @@ from msgspec.structs import replace
 
 from cilia.commands.observe.record import as_event
 from cilia.commands.session import Session
+from cilia.contracts.flow_events import Flow, FlowFilter, FlowStatus, ObserveFlows, PeerFilter
 from cilia.contracts.flows import FlowPage, ListFlows
+from cilia.contracts.messages import Empty
+from cilia.contracts.names import is_label
 from cilia.errors import Refused, Unavailable
 from cilia.notify import Wakeup
 from cilia.pace import Pace
+from cilia.relay.agents import ask_all
+from cilia.relay.notices import Item, Listening
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
 from cilia.selection import Selection
 from services.hubble.web.choice import Choice
-from services.hubble.web.messages import Update
+from services.hubble.web.connections import RETRY_NS, WAIT_SECONDS, is_attempt
+from services.hubble.web.joined_view import JoinedView
+from services.hubble.web.messages import Row, Update
 from services.hubble.web.view import MAX_ROWS, RECORDS_SECONDS, View
 
 FLOWS_PER_SECOND: Final = 3000
@@ -28,6 +36,10 @@ UPDATE_SECONDS: Final = 0.01
 WINDOW_NS: Final = 300 * 10**9
 """Time before a moment of the past whose flows are its map."""
 MAX_PAST: Final = 10_000
+MAX_PORTS: Final = 256
+"""Source ports in one query for the other node's flows. With more, it is limited only by time."""
+LATEST_FLOWS: Final = 10
+"""Flows among which the latest connection is searched."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,14 +56,16 @@ class Feed:
             ExceptionGroup: The error of ``send``, or ``Unavailable`` if the bus is away.
         """
         clock, news = asyncio.get_running_loop().time, Wakeup()
-        view = View(choice, clock(), counts_past=not choice.is_recorded)
+        view = _open_view(choice, clock(), is_live=True)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._read_relay(choice, view, news))
+            if choice.context:
+                group.create_task(self._read_context(choice, choice.context, view, news))
             if choice.is_recorded:
                 group.create_task(self._read_record(choice, view, news))
             while True:
-                await news.wait(RECORDS_SECONDS)
-                await send(view.take(clock()))
+                await news.wait(WAIT_SECONDS if view.is_waiting else RECORDS_SECONDS)
+                await send(replace(view.take(clock()), now_ms=time.time_ns() // 10**6))
                 await asyncio.sleep(UPDATE_SECONDS)
 
     async def recall(self, choice: Choice, time_ns: int) -> Update:
@@ -60,26 +74,86 @@ class Feed:
         Raises:
             Unavailable: The history fell silent.
         """
-        view, found, pace = View(choice, 0.0, counts_past=True), 0, Pace()
+        selection = Selection(choice.wanted)
+        view, found, pace = _open_view(choice, 0.0, is_live=False), 0, Pace()
         wanted = replace(choice.wanted, records_seconds=RECORDS_SECONDS)  # for connections that began earlier
         query = FlowQuery(wanted, MAX_PAST, since_ns=max(1, time_ns - WINDOW_NS), until_ns=time_ns)
-        async with aclosing(self.relay.flows(query)) as items:
+        async with aclosing(self._flows(choice, query)) as items:
             async for item in items:
                 view.hear(item)
-                found += len(item) if isinstance(item, list) else 0
+                found += len(selection.select(item)) if isinstance(item, list) else 0
                 await pace.keep()
         if found >= MAX_PAST:
             view.remarks.append(f"The map shows only the last {MAX_PAST:,} flows before that time.")
-        return view.take(0.0)
+        return replace(view.take(0.0), now_ms=time_ns // 10**6)
+
+    async def latest(self, choice: Choice, time_ns: int) -> Row | None:
+        """Return the latest row up to a time (0: now), or None if its flows are no longer kept."""
+        view = _open_view(choice, 0.0, is_live=False)
+        since_ns = max(1, time_ns - WINDOW_NS) if time_ns else 0
+        number = 10 * MAX_ROWS if choice.by_service else LATEST_FLOWS  # agents cannot apply all filters
+        query = FlowQuery(choice.wanted, number, since_ns=since_ns, until_ns=time_ns)
+        async with aclosing(self._flows(choice, query)) as items:
+            async for item in items:
+                view.hear(item)
+        return max(view.take(0.0).rows, key=lambda row: (not row.is_partial, row.time_ms), default=None)
+
+    async def namespaces(self) -> list[str]:
+        """Return the namespaces that the agents have seen in flows during the last hour."""
+        statuses = await ask_all(self.relay.agents, "flow-status", Empty(), FlowStatus)
+        return sorted(filter(is_label, {name for status in statuses.values() if status for name in status.namespaces}))
+
+    def _with_rate(self, wanted: ObserveFlows) -> ObserveFlows:
+        nodes = len(wanted.nodes or self.relay.agents.nodes()) or 1
+        return replace(wanted, rate=max(1, FLOWS_PER_SECOND // nodes))
 
     async def _read_relay(self, choice: Choice, view: View, news: Wakeup) -> None:
-        nodes = len(choice.wanted.nodes or self.relay.agents.nodes()) or 1
-        wanted = replace(choice.wanted, rate=max(1, FLOWS_PER_SECOND // nodes), records_seconds=RECORDS_SECONDS)
+        wanted = replace(self._with_rate(choice.wanted), records_seconds=RECORDS_SECONDS)
         query = FlowQuery(wanted, MAX_ROWS if choice.is_recorded else 10 * MAX_ROWS, follow=True)
-        async with aclosing(self.relay.flows(query)) as items:
+        async with aclosing(self._flows(choice, query)) as items:
             async for item in items:
                 view.hear(item)
                 news.set()
+
+    async def _read_context(self, choice: Choice, context: ObserveFlows, view: View, news: Wakeup) -> None:
+        """Follow the context in its own stream, so that it cannot crowd out the wanted flows."""
+        query = FlowQuery(self._with_rate(context), follow=True, keeps=_only_context(choice))
+        async with aclosing(self.relay.flows(query)) as items:
+            async for item in items:
+                if isinstance(item, list):  # a loss shows as a partial row
+                    view.hear(item)
+                    news.set()
+
+    async def _flows(self, choice: Choice, query: FlowQuery) -> AsyncGenerator[Item, None]:
+        """Yield the relay's items, with the context merged into the flows of the past."""
+        async with aclosing(self.relay.flows(query)) as items:
+            if choice.context:
+                past, notices = list[Flow](), list[Item]()
+                async for item in items:
+                    if isinstance(item, list):
+                        past += item
+                        continue
+                    notices.append(item)
+                    if isinstance(item, Listening):
+                        break
+                past += await self._recall_context(choice, choice.context, past)
+                past.sort(key=lambda flow: flow.time_ns)
+                for item in (*(past[at : at + MAX_ROWS] for at in range(0, len(past), MAX_ROWS)), *notices):
+                    yield item
+            async for item in items:
+                yield item
+
+    async def _recall_context(self, choice: Choice, context: ObserveFlows, past: list[Flow]) -> list[Flow]:
+        if not (attempts := [*filter(is_attempt, past)]):
+            return []
+        ports, times = {flow.source_port for flow in attempts}, [flow.time_ns for flow in attempts]
+        if len(ports) <= MAX_PORTS:
+            by_port = FlowFilter(source=PeerFilter(ports=tuple(sorted(ports))))
+            context = replace(context, required=(*context.required, (by_port,)))
+        since_ns, until_ns = max(1, min(times) - RETRY_NS), min(max(times), time.time_ns()) + 10**9
+        query = FlowQuery(context, MAX_PAST, since_ns=since_ns, until_ns=until_ns, keeps=_only_context(choice))
+        async with aclosing(self.relay.flows(query)) as items:
+            return [flow async for item in items if isinstance(item, list) for flow in item]
 
     async def _read_record(self, choice: Choice, view: View, news: Wakeup) -> None:
         selection, query = Selection(choice.wanted), ListFlows(with_queries=True)
@@ -96,3 +170,16 @@ class Feed:
         except (Refused, Unavailable) as error:
             view.remarks.append(f"Failed to load earlier flows: {error}.")
             news.set()
+
+
+def _open_view(choice: Choice, now: float, *, is_live: bool) -> View:
+    counts_past = not (is_live and choice.is_recorded)
+    if choice.is_joined:
+        return JoinedView(choice, now, counts_past=counts_past, is_live=is_live)
+    return View(choice, now, counts_past=counts_past)
+
+
+def _only_context(choice: Choice) -> Callable[[Flow], bool]:
+    """Return a test for flows that can complete a wanted flow and are not wanted themselves."""
+    wanted = Selection(choice.wanted)
+    return lambda flow: is_attempt(flow) and not wanted.matches(flow)

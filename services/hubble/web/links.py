@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.traffic import Pair, goes_on_to_a_pod, named_pair_of, pair_of
 from services.hubble.web.messages import Link
-from services.hubble.web.rows import cause_of, port_of, question_of
+from services.hubble.web.rows import cause_of, kind_of, port_of, question_of
 
 MAX_LINKS: Final = 5000
 MAX_PORTS: Final = 16
@@ -45,8 +45,12 @@ class Links:
         self.refused = 0
         """Flows whose link found no room."""
 
-    def add(self, flow: Flow, count: int) -> None:
-        """Note a flow that was seen so often; 0: it is counted otherwise."""
+    def add(self, flow: Flow, count: int, *, is_live: bool = False) -> None:
+        """Add a flow that was seen ``count`` times; 0 if the recorder has already counted it.
+
+        Args:
+            is_live: The flow has just happened, even if its node's clock is behind.
+        """
         goes_on = not self._is_one_sided and goes_on_to_a_pod(flow)
         if not self._is_on_map(flow, goes_on=goes_on):
             return
@@ -58,8 +62,17 @@ class Links:
         is_judged = is_drop or is_verdict or flow.dns is not None
         seen_ns = min(flow.time_ns, self._unix_ns())
         time_ns = seen_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_judged else 0
+        has_traffic = flow.kind is not FlowKind.RECORD or flow.bytes > 0
+        active_ms = (self._unix_ns() if is_live else seen_ns) // 10**9 * 1000 if has_traffic else 0
+        owners = (flow.source_owner, flow.destination_owner)
+        client_kind, server_kind = map(kind_of, reversed(owners) if flow.is_reply else owners)
         changed = replace(
-            link, flows=link.flows + count * (is_verdict and not goes_on), drops=link.drops + count * is_drop
+            link,
+            flows=link.flows + count * (is_verdict and not goes_on),
+            drops=link.drops + count * is_drop,
+            active_ms=max(link.active_ms, active_ms),
+            source_kind=client_kind or link.source_kind,
+            destination_kind=server_kind or link.destination_kind,
         )
         if time_ns > latest_ns:
             changed = replace(changed, verdict=flow.verdict, cause=cause_of(flow), question=question_of(flow))

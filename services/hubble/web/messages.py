@@ -33,6 +33,11 @@ class Link(Message, frozen=True):
     flows: int
     drops: int
     question: Question | None
+    active_ms: int = 0
+    """Time of the latest traffic, rounded down to the second; 0 if none was seen."""
+    source_kind: str = ""
+    """Kind of the workload, such as ``Deployment``; empty if it is unknown."""
+    destination_kind: str = ""
 
 
 class Volume(Message, frozen=True):
@@ -51,10 +56,28 @@ class Party(Message, frozen=True):
     address: str
     identity: int
     labels: tuple[str, ...]
+    ip: str = ""
+    port: int = 0
+    """0 if the protocol has no ports."""
+    kind: str = ""
+    """Kind of the workload, such as ``Deployment``; empty if it is unknown."""
+
+
+class Decision(Message, frozen=True):
+    """What a node decided on one side of a connection."""
+
+    side: str
+    node: str
+    verdict: FlowVerdict
+    cause: str
 
 
 class Row(Message, frozen=True):
-    """Flow in words, numbered within its stream; the source is the end that began."""
+    """Flow in words, numbered within its stream; the source is the end that began.
+
+    With ``rows=connections``, a row has the worst verdict of both nodes, and it replaces an earlier
+    row with the same number.
+    """
 
     number: int
     time_ms: int
@@ -67,6 +90,16 @@ class Row(Message, frozen=True):
     side: str
     cause: str
     question: Question | None
+    service: str = ""
+    """Service that the client called, as ``namespace/name``."""
+    frontend: str = ""
+    """Address and port at which the client called the Service."""
+    decisions: tuple[Decision, ...] = ()
+    is_reply: bool = False
+    drops: int = 0
+    """Number of dropped packets, including retries."""
+    is_partial: bool = False
+    """With ``rows=connections``: only one of the connection's two nodes has reported it."""
 
 
 class Update(Message, frozen=True):
@@ -76,6 +109,10 @@ class Update(Message, frozen=True):
     rows: list[Row]
     volumes: list[Volume] | None
     notices: list[str]
+    withdrawn: tuple[int, ...] = ()
+    """Rows that no longer match the filter, now that their other node has reported."""
+    now_ms: int = 0
+    """Time that the update describes, by hubble's clock."""
 
 
 class Citation(Message, frozen=True):

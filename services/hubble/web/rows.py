@@ -1,5 +1,6 @@
 """Formats flows as rows of the page's table, with the same wording as the CLI. No I/O."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from cilia.commands.observe.words import (
@@ -14,18 +15,20 @@ from cilia.commands.observe.words import (
     name_port,
     with_port,
 )
-from cilia.contracts.flow_events import Flow
+from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.protocols import TRANSPORTS
+from cilia.contracts.tables import policy_name
+from cilia.hubble.events import events_of
 from cilia.selection import End
 from cilia.traffic import named_pair_of
-from services.hubble.web.messages import Party, Question, Row
+from services.hubble.web.messages import Decision, Party, Question, Row
 
 MAX_TEXT_LENGTH: Final = 400
 """Characters of a node's text that a link keeps; every name of a pod or policy fits."""
 
 
-def row_of(number: int, flow: Flow) -> Row:
-    """Return the row of a flow."""
+def row_of(number: int, flow: Flow, reports: Sequence[Flow] = ()) -> Row:
+    """Return the row of a flow. ``reports`` are the flows that it was joined from, if any."""
     source, destination = (_party(flow, *each) for each in zip(by_role(flow), named_pair_of(flow), strict=True))
     return Row(
         number=number,
@@ -39,7 +42,36 @@ def row_of(number: int, flow: Flow) -> Row:
         side=flow.direction or "",
         cause=cause_of(flow),
         question=question_of(flow),
+        service=_cut(flow.service),
+        frontend=_cut(with_port(flow.frontend, flow.frontend_port)),
+        decisions=tuple(each for report in reports or (flow,) for each in _decisions(report)),
+        is_reply=flow.is_reply,
+        drops=int(flow.kind is FlowKind.DROP),
     )
+
+
+def _decisions(flow: Flow) -> list[Decision]:
+    """Return what a flow's node decided. It checks both sides if both pods are local."""
+    is_local = bool(flow.source_id and flow.destination_id)
+    if flow.verdict is FlowVerdict.AUDIT and is_local and not flow.next_hop:  # an older agent does not report the side
+        return [Decision("", flow.node, flow.verdict, cause_of(flow))]
+    sides: list[Flow] = [event for event in events_of(flow) if event.kind is FlowKind.VERDICT]
+    if not sides and flow.kind is FlowKind.DROP:
+        sides = [flow]
+    return [Decision(side.direction or "", side.node, side.verdict, _cause_at(side)) for side in sides]
+
+
+def _cause_at(side: Flow) -> str:
+    policies = ", ".join(map(policy_name, side.isolated_by or (side.policy,)))
+    if side.verdict is not FlowVerdict.AUDIT or not policies:
+        return cause_of(side)
+    by = f"default ({policies})" if side.isolated_by else policies
+    return _cut(f"would be denied by {by}" + (f"; {side.expired_name} has expired" if side.expired_name else ""))
+
+
+def kind_of(owner: str) -> str:
+    """Return the kind in an owner's ``Kind/name``."""
+    return _cut(owner.partition("/")[0])
 
 
 def port_of(flow: Flow) -> str:
@@ -72,7 +104,9 @@ def _cut(text: str) -> str:
 
 
 def _party(flow: Flow, end: End, workload: str) -> Party:
-    address = with_port(end.address, end.port) if flow.protocol.upper() in TRANSPORTS else end.address
+    port = end.port if flow.protocol.upper() in TRANSPORTS else 0
+    address = with_port(end.address, port)
     if end.service:
         address += f" via {_cut(describe_service(flow))}"
-    return Party(_cut(", ".join(end.names)) or name_end(end), workload, address, end.identity, end.labels)
+    name = _cut(", ".join(end.names)) or name_end(end)
+    return Party(name, workload, address, end.identity, end.labels, end.address, port, kind_of(end.owner))

@@ -5,6 +5,7 @@ A slow viewer gets fewer updates, so no backlog builds up.
 
 import itertools
 from collections import Counter, deque
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec import json
@@ -42,6 +43,7 @@ class View:
         self.links = Links(is_one_sided=choice.is_one_sided)
         self.remarks: list[str] = []
         self._counts = counts_past
+        self._is_listening = False
         self._rows = deque[Flow](maxlen=MAX_ROWS)
         self._lists_records = bool(choice.wanted.records_seconds)
         self._numbers = itertools.count()
@@ -51,18 +53,21 @@ class View:
         self._losses = Counter[LossCause]()
         self._ailing: dict[NodeName, NodeState] = {}
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether rows are held back for a later update."""
+        return False
+
     def hear(self, item: Item) -> None:
         """Take what the relay says."""
         match item:
             case list():
                 flows = [flow for flow in item if len(json.encode(flow)) <= LARGEST_FLOW_BYTES]
                 self._losses += Counter({LossCause.SKIPPED: len(item) - len(flows)})
-                self._tally.add(flow for flow in flows if flow.kind is FlowKind.RECORD)
-                self._rows.extend(flow for flow in flows if self._lists_records or flow.kind is not FlowKind.RECORD)
-                for flow in flows:
-                    self.links.add(flow, int(self._counts))
+                self._add_to_map(flows)
+                self._add_to_table(flow for flow in flows if self._lists_records or flow.kind is not FlowKind.RECORD)
             case Listening():
-                self._counts = True
+                self._counts = self._is_listening = True
             case Loss(_, cause, count):
                 self._losses[cause] += count
             case NodeNotice(state, nodes):
@@ -78,6 +83,14 @@ class View:
         rows = [row_of(next(self._numbers), flow) for flow in self._rows]
         self._rows.clear()
         return Update(self.links.take(), rows, self._volumes(now), self._notices())
+
+    def _add_to_table(self, flows: Iterable[Flow]) -> None:
+        self._rows.extend(flows)
+
+    def _add_to_map(self, flows: Sequence[Flow]) -> None:
+        self._tally.add(flow for flow in flows if flow.kind is FlowKind.RECORD)
+        for flow in flows:
+            self.links.add(flow, int(self._counts), is_live=self._is_listening)
 
     def _volumes(self, now: float) -> list[Volume] | None:
         if now - self._period_began < RECORDS_SECONDS:

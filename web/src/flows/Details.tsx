@@ -2,13 +2,18 @@
 import "./details.css";
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import type { Edge } from "../map/graph.ts";
-import type { Link, Party, Row } from "../messages.ts";
+import { path, useAnswer } from "../api.ts";
+import { type Edge, isIdle } from "../map/graph.ts";
+import type { Link, Row } from "../messages.ts";
 import { Why } from "../policy/Why.tsx";
-import { Badge, Icon, IconButton, Name } from "../shell/parts.tsx";
-import { bytes, count, moment } from "../words.ts";
+import { Badge, Icon, IconButton, Name, Problem } from "../shell/parts.tsx";
+import { age, bytes, count, moment } from "../words.ts";
+import { Connection, Labels } from "./Connection.tsx";
+import { linkFilter } from "./terms.ts";
 
 const MAX_LINKS = 30;
+/** Time for which a new verdict must last before all nodes are queried again. */
+const SETTLE_MS = 2000;
 const keyOf = (link: Link) => `${link.source} ${link.destination} ${link.port}`;
 
 interface Shared {
@@ -32,7 +37,9 @@ function Panel(props: { from: string; to: string; onClose: () => void; children:
   useLayoutEffect(() => {
     const opener = document.activeElement as HTMLElement;
     panel.current!.focus();
-    return () => opener.focus({ preventScroll: true });
+    return () => {
+      if (document.activeElement?.id !== "filter") opener.focus({ preventScroll: true });
+    };
   }, []);
   return (
     <section ref={panel} class="details stack" aria-label="Details" tabindex={-1}>
@@ -47,7 +54,8 @@ function Panel(props: { from: string; to: string; onClose: () => void; children:
   );
 }
 
-export function EdgeDetails({ edge, at, onTry, onClose }: Shared & { edge: Edge }) {
+export function EdgeDetails(props: Shared & { edge: Edge; filter: string; nowMs: number }) {
+  const { edge, at, nowMs, onTry, onClose } = props;
   const [key, setKey] = useState(keyOf(edge.links[0]!));
   const chosen = edge.links.find((link) => keyOf(link) === key) ?? edge.links[0]!;
   return (
@@ -72,9 +80,37 @@ export function EdgeDetails({ edge, at, onTry, onClose }: Shared & { edge: Edge 
         ))}
         {edge.links.length > MAX_LINKS && <li class="muted">and {edge.links.length - MAX_LINKS} more</li>}
       </ul>
-      {chosen.cause && <p class="muted">Last seen: {chosen.cause}</p>}
+      {isIdle(chosen, nowMs) && (
+        <p class="muted">
+          {chosen.active_ms ? `No traffic for ${age((nowMs - chosen.active_ms) / 1000)}.` : "No recent traffic."}
+        </p>
+      )}
+      <Latest key={keyOf(chosen)} link={chosen} filter={props.filter} at={at} />
       {chosen.question && <Why key={key + chosen.verdict} question={chosen.question} at={at} onTry={onTry} />}
     </Panel>
+  );
+}
+
+/** The latest connection of a link. It is requested once per verdict, so that it stays still while it is read. */
+function Latest({ link, filter, at }: { link: Link; filter: string; at: string }) {
+  const [verdict, setVerdict] = useState(link.verdict);
+  useLayoutEffect(() => {
+    const timer = setTimeout(setVerdict, SETTLE_MS, link.verdict);
+    return () => clearTimeout(timer);
+  }, [link.verdict]);
+  const narrowed = linkFilter(filter, { ...link, verdict });
+  const { value, error } = useAnswer<Row | null>(path("connection", { filter: narrowed, at }));
+  const row = value?.source.workload === link.source && value.destination.workload === link.destination && value;
+  return (
+    <div class="part stack">
+      <div class="line">
+        <h3 class="grows">Latest connection</h3>
+        {row && <time class="muted">{moment(row.time_ms)}</time>}
+      </div>
+      <Problem text={error} />
+      {row ? <Connection row={row} /> : link.cause && <p>{link.cause}</p>}
+      {!row && !error && <p class="muted">{value === undefined ? "Loading…" : "Its addresses are not available."}</p>}
+    </div>
   );
 }
 
@@ -88,28 +124,11 @@ export function RowDetails({ row, at, onTry, onClose }: Shared & { row: Row }) {
           {row.packet} on {row.node}, {moment(row.time_ms)}
         </span>
       </p>
-      <p>{row.cause}</p>
+      {!row.decisions.length && row.cause && <p>{row.cause}</p>}
+      <Connection row={row} />
       {row.question && <Why question={row.question} at={at} onTry={onTry} />}
-      <End title="Source" party={row.source} />
-      <End title="Destination" party={row.destination} />
+      <Labels row={row} role="source" />
+      <Labels row={row} role="destination" />
     </Panel>
-  );
-}
-
-function End({ title, party }: { title: string; party: Party }) {
-  return (
-    <div class="part stack">
-      <div class="line">
-        <h3>{title}</h3>
-        <span class="muted">
-          {party.address}, identity {party.identity}
-        </span>
-      </div>
-      <ul class="labels line">
-        {party.labels.map((label) => (
-          <li>{label}</li>
-        ))}
-      </ul>
-    </div>
   );
 }

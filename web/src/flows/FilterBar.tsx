@@ -1,13 +1,15 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { go, useKey } from "../address.ts";
-import { Icon } from "../shell/parts.tsx";
+import { Icon, IconButton } from "../shell/parts.tsx";
+import { NamespacePicker } from "./NamespacePicker.tsx";
+import { valuesOf, withTerm } from "./terms.ts";
 
-const VERDICT = /(?<!--not\s+)--verdict[ =](\S+)/;
-const CHOICES = { "": "All", forwarded: "Forwarded", dropped: "Dropped" };
+const CHOICES = { "": "All", forwarded: "Forwarded", dropped: "Dropped", audit: "Audit" };
 const EXAMPLES = {
   "--namespace shop": "source or destination is in this namespace",
   "--from-workload shop/web": "most options have --from- and --to- variants",
   "--to-pod shop/db-0": "pods whose name has this prefix",
+  "--to-service shop/db": "connections made through this Service",
   "--label app=web": "source or destination has this label",
   "--ip 10.0.0.0/8": "an address or a network",
   "--to-fqdn *.example.com": "external servers with such a DNS name",
@@ -20,10 +22,10 @@ const EXAMPLES = {
 };
 
 /** Filters in the grammar of `cilia observe`; the service reads them with the command's parser. */
-export function FilterBar({ filter }: { filter: string }) {
+export function FilterBar({ filter, names }: { filter: string; names: string[] }) {
   const input = useRef<HTMLInputElement>(null);
   const [text, setText] = useState(filter);
-  const verdict = filter.match(VERDICT)?.[1]?.toLowerCase() ?? "";
+  const verdict = valuesOf(filter, "--verdict").join().toLowerCase();
   useLayoutEffect(() => setText(filter), [filter]);
   useKey("/", () => input.current!.select());
 
@@ -32,24 +34,36 @@ export function FilterBar({ filter }: { filter: string }) {
     go({ filter: text.trim() });
   }
 
+  function clear() {
+    go({ filter: "" });
+    input.current!.focus();
+  }
+
   function choose(wanted: string) {
-    go({ filter: `${text.replace(VERDICT, "").trim()} ${wanted && `--verdict ${wanted}`}`.trim() });
+    go({ filter: withTerm(text, ["--verdict", wanted]) });
   }
 
   return (
     <form class="filters line" role="search" onSubmit={submit}>
+      <NamespacePicker
+        chosen={valuesOf(filter, "--namespace")}
+        names={names}
+        onChoose={(name) => go({ filter: withTerm(text, ["--namespace", name]), focus: "", toggled: "" })}
+      />
       <div class="field">
         <Icon name="filter" />
         <input
           ref={input}
+          id="filter"
           aria-label="Filter"
           aria-keyshortcuts="/"
-          placeholder="Filter: --namespace shop --to-port 80"
+          placeholder="Filter: --port 80"
           autocapitalize="off"
           spellcheck={false}
           value={text}
           onInput={(event) => setText(event.currentTarget.value)}
         />
+        {filter && <IconButton icon="close" label="Clear" onClick={clear} />}
       </div>
       <div class="choices" role="group" aria-label="Verdict">
         {Object.entries(CHOICES).map(([key, title]) => (
@@ -74,10 +88,11 @@ export function FilterBar({ filter }: { filter: string }) {
               </>
             ))}
           </dl>
+          <p>Click a value in the table or the details to filter by it. Shift-click to exclude it.</p>
           <h2>Keys</h2>
           <p>
-            <kbd>/</kbd> filter, <kbd>f</kbd> find a workload, <kbd>t</kbd> table, <kbd>Esc</kbd> close; arrows pan the
-            map and move through the table.
+            <kbd>/</kbd> filter, <kbd>n</kbd> namespace, <kbd>f</kbd> find a workload, <kbd>t</kbd> table,{" "}
+            <kbd>Esc</kbd> close; arrows pan the map and move through the table.
           </p>
         </div>
       </div>

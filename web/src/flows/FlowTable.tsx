@@ -3,27 +3,40 @@ import { useMemo, useRef, useState } from "preact/hooks";
 import { useKey } from "../address.ts";
 import type { Row } from "../messages.ts";
 import { Badge, Name, Table } from "../shell/parts.tsx";
-import { clock } from "../words.ts";
+import { clock, count } from "../words.ts";
+import { Address, FilterBy } from "./FilterBy.tsx";
+import { portTerm, type Role, sideOf, nameTerm } from "./terms.ts";
 
-const COLUMNS = ["Time", "Source", "Destination", "Port", "Verdict", "Why", "Side", "Packet", "Node"];
+const COLUMNS = ["Time", "Source", "Destination", "Service", "Port", "Verdict", "Why", "Node"];
+const MAX_ROWS = 50;
 
+/** Move the focus: up and down to the verdict of another row, left and right among a row's values. */
 function walk(event: KeyboardEvent) {
   const row = (event.target as Element).closest("tr");
-  const next = { ArrowDown: row?.nextElementSibling, ArrowUp: row?.previousElementSibling }[event.key];
+  if (!row || event.altKey) return;
+  const buttons = [...row.querySelectorAll("button")].filter((button) => button.offsetWidth > 0);
+  const at = buttons.indexOf(event.target as HTMLButtonElement);
+  const next = {
+    ArrowDown: row.nextElementSibling?.querySelector<HTMLElement>(".opener"),
+    ArrowUp: row.previousElementSibling?.querySelector<HTMLElement>(".opener"),
+    ArrowLeft: buttons[at - 1],
+    ArrowRight: buttons[at + 1],
+  }[event.key];
   if (!next) return;
   event.preventDefault();
-  next.querySelector("button")!.focus();
+  next.focus();
 }
 
 /** The latest flows. They hold still under pointer and keyboard, or nobody could choose one. */
 export function FlowTable(props: { rows: Row[]; chosen?: Row; onChoose: (row: Row) => void; ifEmpty: string }) {
   const section = useRef<HTMLElement>(null);
-  const shown = useRef(props.rows);
+  const shown = useRef<Row[]>([]);
   const [isPointed, setPointed] = useState(false);
   const [hasKeyboard, setKeyboard] = useState(false);
   const isHeld = shown.current.length > 0 && (isPointed || hasKeyboard || !!props.chosen);
-  if (!isHeld) shown.current = props.rows;
-  useKey("t", () => section.current!.querySelector("button")?.focus());
+  const latest = (row: Row) => props.rows.find((each) => each.number === row.number) ?? row;
+  shown.current = isHeld ? shown.current.map(latest) : props.rows.slice(0, MAX_ROWS);
+  useKey("t", () => section.current!.querySelector<HTMLElement>(".opener")?.focus());
   return (
     <section
       ref={section}
@@ -37,12 +50,41 @@ export function FlowTable(props: { rows: Row[]; chosen?: Row; onChoose: (row: Ro
     >
       <Table label="Flows" columns={COLUMNS}>
         {shown.current.map((row, index) => (
-          <Line key={row.number} row={row} isFirst={!index} isChosen={row === props.chosen} onChoose={props.onChoose} />
+          <Line
+            key={row.number}
+            row={row}
+            isFirst={!index}
+            isChosen={row.number === props.chosen?.number}
+            onChoose={props.onChoose}
+          />
         ))}
       </Table>
       {!shown.current.length && <p class="empty">{props.ifEmpty}</p>}
       {isHeld && <span class="held badge">updates paused</span>}
     </section>
+  );
+}
+
+function End({ row, role }: { row: Row; role: Role }) {
+  const [party, side] = [row[role], sideOf(row, role)];
+  return (
+    <td class="end">
+      <FilterBy term={nameTerm(side, party)} tabindex={-1}>
+        <Name name={party.name === party.ip ? party.workload : party.name} />
+      </FilterBy>
+      <Address side={side} party={party} tabindex={-1} />
+    </td>
+  );
+}
+
+function Cause({ row }: { row: Row }) {
+  const deciding = row.decisions.findLast((each) => each.verdict === row.verdict);
+  const text = deciding?.cause || row.cause || row.packet;
+  return (
+    <td title={text}>
+      {deciding?.side && <span class="muted">{deciding.side}: </span>}
+      {text}
+    </td>
   );
 }
 
@@ -65,25 +107,43 @@ function Line({
             {clock(row.time_ms)}.{String(row.time_ms % 1000).padStart(3, "0")}
           </time>
         </td>
-        <td>
-          <Name name={row.source.name} />
+        <End row={row} role="source" />
+        <End row={row} role="destination" />
+        <td class="service">
+          {row.service ? (
+            <FilterBy term={[`${sideOf(row, "destination")}-service`, row.service]} tabindex={-1}>
+              <Name name={row.service} />
+            </FilterBy>
+          ) : (
+            row.frontend
+          )}
         </td>
         <td>
-          <Name name={row.destination.name} />
+          <FilterBy term={portTerm(sideOf(row, "destination"), row.port)} tabindex={-1}>
+            {row.port}
+          </FilterBy>
         </td>
-        <td>{row.port}</td>
         <td>
           <button
+            class="opener"
+            title="Show details"
             tabindex={isFirst ? 0 : -1}
             aria-label={`${row.verdict}: ${row.source.name} to ${row.destination.name}, details`}
           >
             <Badge state={row.verdict} />
           </button>
+          {row.drops > 1 && (
+            <span class="muted" title={`${count(row.drops, "packet")} dropped`}>
+              ×{row.drops > 99 ? "99+" : row.drops}
+            </span>
+          )}
         </td>
-        <td title={row.cause}>{row.cause}</td>
-        <td class="muted">{row.side}</td>
-        <td class="muted">{row.packet}</td>
-        <td class="muted">{row.node}</td>
+        <Cause row={row} />
+        <td class="muted">
+          <FilterBy term={["--node", row.node]} tabindex={-1}>
+            {row.node}
+          </FilterBy>
+        </td>
       </tr>
     ),
     [row, isFirst, isChosen],

@@ -11,13 +11,14 @@ import { FlowTable } from "./FlowTable.tsx";
 import { Slider } from "./Slider.tsx";
 import { useFeed } from "./useFeed.ts";
 
-const TABLE_ROWS = 50;
-
 /** The main view: map and table of the same flows, and details of what is chosen in either. */
 export function Flows({ address, onTry }: { address: Address; onTry: (policy: string) => void }) {
   const { filter, at, focus, toggled } = address;
   const feed = useFeed(filter, at);
-  const [row, setRow] = useState<Row>();
+  const [chosen, setChosen] = useState<{ row: Row; stream: number }>();
+  const isCurrent = chosen?.stream === feed.stream;
+  const row = (isCurrent && feed.rows.find((each) => each.number === chosen.row.number)) || chosen?.row;
+  const names = endsOf(feed.links);
   const graph = useMemo(() => fold(feed.links, feed.volumes, focus, toggled.split(",")), [feed, focus, toggled]);
   const rows = feed.rows.filter((each) => concerns(focus, each.source.workload, each.destination.workload));
   const edge = graph.edges.find(({ source, target }) => source === address.from && target === address.to);
@@ -27,36 +28,36 @@ export function Flows({ address, onTry }: { address: Address; onTry: (policy: st
       ? ""
       : "Loading…";
 
-  function choose(chosen?: Row) {
-    setRow(chosen);
+  function choose(row?: Row) {
+    setChosen(row && { row, stream: feed.stream });
     go({ from: "", to: "" });
   }
   useKey("Escape", choose);
-  useLayoutEffect(() => setRow(undefined), [filter, at]);
+  useLayoutEffect(() => setChosen(undefined), [filter, at]);
 
   const shared = { at, onTry, onClose: () => choose() };
   return (
     <main class="flows">
       <div class="stage">
-        <FilterBar filter={filter} />
+        <FilterBar filter={filter} names={names} />
         <Problem text={feed.error} />
         <div role="status">
           {feed.notices.map((text) => (
             <p class="notice warning">{text}</p>
           ))}
         </div>
-        <ServiceMap graph={graph} names={endsOf(feed.links)} address={address} ifEmpty={ifEmpty} />
+        <ServiceMap graph={graph} names={names} nowMs={feed.nowMs} address={address} ifEmpty={ifEmpty} />
         <Slider at={at} />
         <FlowTable
-          key={filter + at + focus}
-          rows={rows.slice(0, TABLE_ROWS)}
-          chosen={edge ? undefined : row}
+          key={filter + at + focus + feed.stream}
+          rows={rows}
+          chosen={edge || !isCurrent ? undefined : row}
           onChoose={choose}
           ifEmpty={ifEmpty}
         />
       </div>
       {edge ? (
-        <EdgeDetails key={edge.id} edge={edge} {...shared} />
+        <EdgeDetails key={edge.id} edge={edge} filter={filter} nowMs={feed.nowMs} {...shared} />
       ) : (
         row && <RowDetails key={row.number} row={row} {...shared} />
       )}

@@ -16,30 +16,37 @@ export interface Feed {
   rows: Row[];
   volumes: Volume[];
   notices: string[];
+  /** Time that the feed describes, by hubble's clock. */
+  nowMs: number;
+  /** Identifies the stream, within which row numbers are unique. */
+  stream: number;
   isLoaded: boolean;
   error?: string;
 }
 
-const NOTHING: Feed = { links: [], rows: [], volumes: [], notices: [], isLoaded: false };
+const NOTHING: Feed = { links: [], rows: [], volumes: [], notices: [], nowMs: 0, stream: 0, isLoaded: false };
 
 async function read(call: string, signal: AbortSignal, show: (feed: Feed) => void) {
   const links = new Map<string, Link>();
   const silence = new AbortController();
-  let { rows, volumes, notices } = NOTHING;
+  const stream = performance.now();
+  let { rows, volumes, notices, nowMs } = NOTHING;
   let [timer, watchdog, drawn, drawnLinks] = [0, 0, -Infinity, 0];
   function draw() {
     clearTimeout(timer);
     [timer, drawn, drawnLinks] = [0, performance.now(), links.size];
-    if (!signal.aborted) show({ links: [...links.values()], rows, volumes, notices, isLoaded: true });
+    if (!signal.aborted) show({ links: [...links.values()], rows, volumes, notices, nowMs, stream, isLoaded: true });
   }
   try {
     for await (const update of messagesOf<Update>(
       await request(call, { signal: AbortSignal.any([signal, silence.signal]) }),
     )) {
       for (const link of update.links) links.set(`${link.source} ${link.destination} ${link.port}`, link);
-      rows = [...update.rows.reverse(), ...rows].slice(0, MAX_ROWS);
+      const outdated = new Set(update.rows.map((row) => row.number).concat(update.withdrawn ?? []));
+      rows = [...update.rows.reverse(), ...rows.filter((row) => !outdated.has(row.number))].slice(0, MAX_ROWS);
       volumes = update.volumes ?? volumes;
       notices = update.notices;
+      nowMs = update.now_ms;
       if (links.size > 1.1 * drawnLinks) {
         clearTimeout(timer); // a map that is still filling doesn't wait
         [timer, drawn] = [0, -Infinity];
@@ -63,7 +70,7 @@ export function useFeed(filter: string, at: string): Feed {
     const stop = new AbortController();
     async function follow() {
       try {
-        await read(path("flows", { filter, at }), stop.signal, setFeed);
+        await read(path("flows", { filter, at, rows: "connections" }), stop.signal, setFeed);
         if (!at) throw new Error("hubble has ended the stream");
       } catch (error) {
         if (stop.signal.aborted) return;

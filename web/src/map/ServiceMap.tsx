@@ -6,6 +6,7 @@ import { Icon, IconButton } from "../shell/parts.tsx";
 import { count, shorten } from "../words.ts";
 import type { Layout } from "./geometry.ts";
 import { type Card, type Edge, type Graph, worstFirst } from "./graph.ts";
+import { Legend } from "./Legend.tsx";
 import { beginSearch, Search } from "./Search.tsx";
 import { CardShape, Frame, Wire } from "./shapes.tsx";
 import { useLayout } from "./useLayout.ts";
@@ -16,7 +17,7 @@ const VERDICTS = ["forwarded", "dropped", "audit"];
 const CROWD = 40;
 const UPRIGHT = matchMedia("(width < 900px) and (orientation: portrait)");
 
-export function ServiceMap(props: { graph: Graph; names: string[]; address: Address; ifEmpty: string }) {
+export function ServiceMap(props: { graph: Graph; names: string[]; address: Address; nowMs: number; ifEmpty: string }) {
   const { graph, names, address } = props;
   const [isUpright, setUpright] = useState(UPRIGHT.matches);
   const { value: layout, error } = useLayout(graph, isUpright);
@@ -54,23 +55,21 @@ export function ServiceMap(props: { graph: Graph; names: string[]; address: Addr
           </marker>
         ))}
         <g class="scene">
-          {layout && graph.cards.length > 0 && <Scene graph={graph} layout={layout} address={address} />}
+          {layout && graph.cards.length > 0 && (
+            <Scene graph={graph} layout={layout} address={address} nowMs={props.nowMs} />
+          )}
         </g>
       </svg>
       {(error || !graph.cards.length) && <p class="empty">{error ?? props.ifEmpty}</p>}
-      <p class="legend line">
-        {VERDICTS.map((verdict) => (
-          <span class={`key ${verdict}`}>{verdict}</span>
-        ))}
-        <span class="grows" />
+      <Legend>
         {count(names.filter((name) => name.includes("/")).length, "workload")}
         {graph.hiddenEdges > 0 && `, ${count(graph.hiddenEdges, "link")} hidden; focus on a workload or add a filter`}
-      </p>
+      </Legend>
     </section>
   );
 }
 
-function Scene({ graph, layout, address }: { graph: Graph; layout: Layout; address: Address }) {
+function Scene({ graph, layout, address, nowMs }: { graph: Graph; layout: Layout; address: Address; nowMs: number }) {
   const [hovered, setHovered] = useState("");
 
   function toggle(namespace: string) {
@@ -108,6 +107,7 @@ function Scene({ graph, layout, address }: { graph: Graph; layout: Layout; addre
                 key={edge.id}
                 edge={edge}
                 route={route}
+                nowMs={nowMs}
                 isRoomy={layout.isRoomy}
                 emphasis={emphasis(edge)}
                 onPress={() => go({ from: edge.source, to: edge.target })}

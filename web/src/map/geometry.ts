@@ -1,6 +1,6 @@
 /** Words between the map and its layout, which runs in a worker. */
 
-export const CARD = { width: 176, height: 48 };
+export const CARD = { width: 176, height: 60 };
 export const ARROW = 8;
 export const LABEL = { width: 62, height: 20 };
 

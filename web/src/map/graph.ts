@@ -7,12 +7,16 @@ const FEW = 24;
 export const MAX_IN_GROUP = 20;
 export const MAX_NAMESPACES = 24;
 export const MAX_EDGES = 100;
+/** Time without traffic after which an arrow fades. */
+export const IDLE_SECONDS = 30;
 
 export interface Card {
   id: string;
   /** `rest` stands for those that have no room. */
   kind: "workload" | "entity" | "namespace" | "rest";
   title: string;
+  /** Kind of a workload, such as `Deployment`, if it is known. */
+  ownerKind?: string;
   /** Namespace whose frame it is in, if it is in one. */
   group: string;
   members: number;
@@ -42,6 +46,10 @@ const SEVERITY = { forwarded: 0, audit: 1, dropped: 2 };
 export const worstFirst = (a: { verdict: Verdict }, b: { verdict: Verdict }) =>
   SEVERITY[b.verdict] - SEVERITY[a.verdict];
 const byId = (a: { id: string }, b: { id: string }) => (a.id < b.id ? -1 : 1);
+
+export function isIdle(link: Link, nowMs: number): boolean {
+  return nowMs - link.active_ms > 1000 * IDLE_SECONDS;
+}
 
 export function concerns(focus: string, ...ends: string[]): boolean {
   return !focus || ends.some((end) => (focus.endsWith("/") ? end.startsWith(focus) : end === focus));
@@ -84,6 +92,8 @@ export function fold(all: Link[], volumes: Volume[], focus: string, toggled: str
   const edges = new Map<string, Edge>();
   for (const link of links) {
     const [source, target] = [cards.get(link.source)!, cards.get(link.destination)!];
+    if (source.kind === "workload") source.ownerKind ||= link.source_kind;
+    if (target.kind === "workload") target.ownerKind ||= link.destination_kind;
     target.denied += Number(link.verdict === "dropped");
     if (link.verdict !== "dropped") target.ports.add(link.port);
     if (source === target && source.kind !== "workload") continue;

@@ -8,9 +8,9 @@ const FRAME = { side: 10, top: 25 };
 /** Cards beyond which each has its name alone, so that all stay legible. */
 const MANY = 12;
 const STYLES = {
-  roomy: { size: CARD, rankdir: "LR", nodesep: 26, edgesep: 26, ranksep: 104 },
+  roomy: { size: CARD, rankdir: "LR", nodesep: 20, edgesep: 26, ranksep: 104 },
   dense: { size: { width: 140, height: 28 }, rankdir: "LR", nodesep: 8, edgesep: 14, ranksep: 120 },
-  upright: { size: { width: 104, height: 46 }, rankdir: "TB", nodesep: 14, edgesep: 20, ranksep: 72 },
+  upright: { size: { width: 104, height: 58 }, rankdir: "TB", nodesep: 14, edgesep: 20, ranksep: 72 },
 } as const;
 
 /** Lay out in layers, unless those would have to be shown far smaller than a ring. */

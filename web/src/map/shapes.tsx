@@ -2,7 +2,7 @@
 import { ICONS } from "../shell/parts.tsx";
 import { bytes, count, shorten, split } from "../words.ts";
 import { type Box, CARD, LABEL, type Route } from "./geometry.ts";
-import type { Card, Edge } from "./graph.ts";
+import { type Card, type Edge, isIdle } from "./graph.ts";
 
 const SIGNS = { forwarded: "?", audit: "!", dropped: "×" };
 const HUES = [260, 235, 320, 195, 215, 285];
@@ -59,6 +59,8 @@ export function CardShape(props: {
     ? count(card.members, "workload")
     : shorten(card.title.slice(wrapAt), room + 4) ||
       facts.slice(isWide && facts.join("").length < 18 ? 0 : -1).join(" · ");
+  const lines = isTall ? [box.height > 52 && shorten(card.ownerKind ?? "", room + 3), detail].filter(Boolean) : [];
+  const top = box.height / 2 + 5 - 7.5 * lines.length;
   const action =
     card.kind === "namespace"
       ? `Unfold namespace ${card.title}`
@@ -76,16 +78,18 @@ export function CardShape(props: {
     >
       {isMany && <rect class="body" x={6} y={5} width={box.width - 12} height={box.height} rx={box.height / 4.5} />}
       <rect class="body" width={box.width} height={box.height} rx={box.height / 4.5} {...button(label, props.onPress)}>
-        <title>{`${card.id} ${facts.join(" · ")}`}</title>
+        <title>{[card.id, card.ownerKind, ...facts].filter(Boolean).join(" · ")}</title>
       </rect>
-      {isWide && <rect class="tile" x={9} y={9} width={30} height={30} rx={8} />}
-      {isWide && <path class="icon" d={ICONS[icon]} transform="translate(16 16)" />}
-      <text x={isWide ? 47 : 11} y={detail && isTall ? 21 : box.height / 2 + 5}>
+      {isWide && <rect class="tile" x={9} y={box.height / 2 - 15} width={30} height={30} rx={8} />}
+      {isWide && <path class="icon" d={ICONS[icon]} transform={`translate(16 ${box.height / 2 - 8})`} />}
+      <text x={isWide ? 47 : 11} y={top}>
         {shorten(card.title.slice(0, wrapAt), room)}
       </text>
-      <text x={isWide ? 47 : 11} y={37} class="detail">
-        {isTall && detail}
-      </text>
+      {lines.map((text, index) => (
+        <text x={isWide ? 47 : 11} y={top + 15 * (index + 1)} class="detail">
+          {text}
+        </text>
+      ))}
       {card.denied > 0 && (
         <g class="denied" transform={`translate(${box.width - 6} 2)`}>
           <circle r={10} />
@@ -96,17 +100,26 @@ export function CardShape(props: {
   );
 }
 
-export function Wire(props: { edge: Edge; route: Route; isRoomy: boolean; emphasis: string; onPress: () => void }) {
+export function Wire(props: {
+  edge: Edge;
+  route: Route;
+  isRoomy: boolean;
+  emphasis: string;
+  nowMs: number;
+  onPress: () => void;
+}) {
   const { edge, route } = props;
   const worst = edge.links.filter((link) => link.verdict === edge.verdict);
   const isMixed = worst.length < edge.links.length;
   const text = isMixed ? `${worst.length} of ${edge.links.length}` : namePorts(new Set(worst.map((link) => link.port)));
   const tag = props.isRoomy ? LABEL : { width: 18, height: 18 };
-  const best = edge.links.at(-1)!.verdict;
-  const label = `${edge.source} to ${edge.target}, ${text}: ${edge.verdict}`;
+  const active = edge.links.filter((link) => !isIdle(link, props.nowMs));
+  const best = (active.at(-1) ?? edge.links.at(-1)!).verdict;
+  const fading = !active.length ? "idle" : active[0]!.verdict !== edge.verdict ? "idle-label" : "";
+  const label = `${edge.source} to ${edge.target}, ${text}: ${edge.verdict}${active.length ? "" : ", idle"}`;
   const width = Math.min(5, 1.4 + Math.round(2 * Math.log10(1 + edge.rate / 2000)) / 2);
   return (
-    <g class={`wire ${edge.verdict} ${props.emphasis}`} {...button(label, props.onPress)}>
+    <g class={`wire ${edge.verdict} ${props.emphasis} ${fading}`} {...button(label, props.onPress)}>
       <title>{label + (edge.rate ? `, ${bytes(edge.rate)}/s` : "")}</title>
       <path class="reach" d={route.path} />
       <path class={`stroke ${best}`} d={route.path} stroke-width={width} marker-end={`url(#${best})`} />

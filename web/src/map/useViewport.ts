@@ -4,7 +4,7 @@ import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Layout } from "./geometry.ts";
 
 /** Room for the tools above the picture and the legend below it. */
-const MARGIN = { top: 40, bottom: 24, side: 8 };
+const MARGIN = { top: 40, bottom: 32, side: 8 };
 const STEPS: Record<string, [number, number]> = {
   ArrowLeft: [60, 0],
   ArrowRight: [-60, 0],

@@ -75,3 +75,19 @@ def test_a_flow_of_the_future_does_not_hide_the_drops_that_follow() -> None:
     links.add(replace(LET_IN, time_ns=LATER_NS), 1)
     links.add(DENIED, 1)
     assert links.take()[0].verdict == "dropped"
+
+
+def test_only_a_record_with_bytes_keeps_a_link_active() -> None:
+    assert links_of([LET_IN, replace(RECORD, bytes=0)])[0].active_ms == 10_000
+    assert links_of([RECORD, LET_IN])[0].active_ms == 30_000
+
+
+def test_a_live_flow_is_active_now_even_if_its_node_has_a_slow_clock() -> None:
+    links = Links(is_one_sided=False, unix_ns=lambda: LATER_NS)
+    links.add(LET_IN, 1, is_live=True)
+    assert links.take()[0].active_ms == 99_000
+
+
+def test_a_flow_without_an_owner_does_not_erase_the_kind() -> None:
+    (link,) = links_of([replace(LET_IN, source_owner="Deployment/web"), DENIED])
+    assert (link.source_kind, link.destination_kind) == ("Deployment", "")

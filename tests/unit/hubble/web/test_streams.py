@@ -89,6 +89,7 @@ async def test_the_past_is_one_update_that_says_if_it_is_cut_short(
     ("field", "value", "said"),
     [
         ("filter", "--port http", "--port: 'http' is not a number"),
+        ("rows", "packets", "'packets' is not one of flows, connections"),
         ("filter", "--namespce a", "did you mean --namespace?"),
         ("filter", "--help", "'--help' is not a filter"),
         ("filter", "@/etc/passwd", "is not a filter"),
