@@ -94,12 +94,14 @@ def test_an_audit_names_its_policy_and_its_side(page: Page, link: str, cluster: 
 
 
 def test_a_pod_is_shown_under_its_owner_whatever_its_name(page: Page, link: str, cluster: LocalCluster) -> None:
-    client = cluster.pod("node2", "shop", "manual-run", {"app": "batch"}, owner="CronJob/batch")
+    client = cluster.pod("node2", "shop", "manual-run-29384756-x7k2p", {"app": "batch"}, owner="CronJob/batch")
     with connect(client, CLUSTER_IPS["shop/catalog"]):
         page.goto(with_query(link, filter="--from-pod shop/manual-run"))
         expect(page.locator(".workload", has=button(page, "Focus on shop/batch")).locator("text")).to_have_text(
             ["batch", "CronJob"]
         )
+    name = page.locator("tbody").get_by_role("button", name=client.name, exact=True).first
+    assert name.evaluate("(name) => name.scrollWidth <= name.clientWidth"), "the long name is cut off"
 
 
 def test_the_picker_offers_namespaces_that_the_filter_hides(page: Page, link: str) -> None:

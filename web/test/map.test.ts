@@ -42,6 +42,11 @@ test("a workload's card has its kind, and a folded namespace has none", () => {
   assert.equal(fold(MANY, [], "", []).cards[0]!.ownerKind, undefined);
 });
 
+test("a picked namespace is unfolded, and its neighbours stay folded", () => {
+  const cards = ids(fold(MANY, [], "", [], ["a"]));
+  assert.ok(cards.includes("a/late") && cards.includes("b/"));
+});
+
 test("a focus leaves a workload and its neighbours", () => {
   assert.deepEqual(ids(fold(MANY, [], "b/w9", [])), ["a/w9", "b/w9"]);
   assert.deepEqual(ids(fold(MANY, [], "b/w9", ["a"])), ["a/", "b/w9"]);

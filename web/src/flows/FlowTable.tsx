@@ -1,7 +1,7 @@
 import "./table.css";
-import { useMemo, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { useKey } from "../address.ts";
-import type { Row } from "../messages.ts";
+import type { Party, Row } from "../messages.ts";
 import { Badge, Name, Table } from "../shell/parts.tsx";
 import { clock, count } from "../words.ts";
 import { Address, FilterBy } from "./FilterBy.tsx";
@@ -9,6 +9,9 @@ import { portTerm, type Role, sideOf, nameTerm } from "./terms.ts";
 
 const COLUMNS = ["Time", "Source", "Destination", "Service", "Port", "Verdict", "Why", "Node"];
 const MAX_ROWS = 50;
+/** Characters of a name and an IP address that fit side by side. */
+const ONE_LINE = { name: 18, ip: 15 };
+const isLong = (party: Party) => party.name.length > ONE_LINE.name || party.ip.length > ONE_LINE.ip;
 
 /** Move the focus: up and down to the verdict of another row, left and right among a row's values. */
 function walk(event: KeyboardEvent) {
@@ -36,11 +39,17 @@ export function FlowTable(props: { rows: Row[]; chosen?: Row; onChoose: (row: Ro
   const isHeld = shown.current.length > 0 && (isPointed || hasKeyboard || !!props.chosen);
   const latest = (row: Row) => props.rows.find((each) => each.number === row.number) ?? row;
   shown.current = isHeld ? shown.current.map(latest) : props.rows.slice(0, MAX_ROWS);
+  const isStacked = useRef(false);
+  isStacked.current ||= shown.current.some((row) => isLong(row.source) || isLong(row.destination));
+  useLayoutEffect(() => {
+    // The details narrow the table, which makes its rows taller.
+    section.current!.querySelector("[aria-current=true]")?.scrollIntoView({ block: "nearest" });
+  }, [props.chosen?.number]);
   useKey("t", () => section.current!.querySelector<HTMLElement>(".opener")?.focus());
   return (
     <section
       ref={section}
-      class="latest"
+      class={isStacked.current ? "latest stacked" : "latest"}
       aria-label="Latest flows"
       onPointerEnter={() => setPointed(true)}
       onPointerLeave={() => setPointed(false)}

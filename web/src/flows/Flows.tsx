@@ -9,6 +9,7 @@ import { EdgeDetails, RowDetails } from "./Details.tsx";
 import { FilterBar } from "./FilterBar.tsx";
 import { FlowTable } from "./FlowTable.tsx";
 import { Slider } from "./Slider.tsx";
+import { valuesOf } from "./terms.ts";
 import { useFeed } from "./useFeed.ts";
 
 /** The main view: map and table of the same flows, and details of what is chosen in either. */
@@ -19,7 +20,10 @@ export function Flows({ address, onTry }: { address: Address; onTry: (policy: st
   const isCurrent = chosen?.stream === feed.stream;
   const row = (isCurrent && feed.rows.find((each) => each.number === chosen.row.number)) || chosen?.row;
   const names = endsOf(feed.links);
-  const graph = useMemo(() => fold(feed.links, feed.volumes, focus, toggled.split(",")), [feed, focus, toggled]);
+  const graph = useMemo(
+    () => fold(feed.links, feed.volumes, focus, toggled.split(","), valuesOf(filter, "--namespace")),
+    [feed, filter, focus, toggled],
+  );
   const rows = feed.rows.filter((each) => concerns(focus, each.source.workload, each.destination.workload));
   const edge = graph.edges.find(({ source, target }) => source === address.from && target === address.to);
   const ifEmpty = feed.isLoaded

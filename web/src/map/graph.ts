@@ -60,7 +60,7 @@ export function endsOf(links: Link[]): string[] {
 }
 
 /** Return the card of each end; those that come first keep a card of their own. */
-function deal(ends: string[], focus: string, toggled: string[]): Map<string, Card> {
+function deal(ends: string[], focus: string, toggled: string[], picked: string[]): Map<string, Card> {
   const dealt = new Map<string, Card>();
   function add(members: string[], id: string, kind: Card["kind"], title: string, group = "") {
     const card = { id, kind, title, group, members: members.length, denied: 0, ports: new Set<string>(), rate: 0 };
@@ -72,7 +72,7 @@ function deal(ends: string[], focus: string, toggled: string[]): Map<string, Car
   groups.delete("");
   for (const [namespace, members] of [...groups].slice(0, MAX_NAMESPACES)) {
     const isFew = ends.length <= FEW && !focus.endsWith("/");
-    const beginsOpen = isFew || groups.size === 1 || namespace === split(focus)[0];
+    const beginsOpen = isFew || groups.size === 1 || namespace === split(focus)[0] || picked.includes(namespace);
     if (beginsOpen === toggled.includes(namespace)) {
       add(members, `${namespace}/`, "namespace", namespace);
       continue;
@@ -84,11 +84,14 @@ function deal(ends: string[], focus: string, toggled: string[]): Map<string, Car
   return dealt;
 }
 
-/** Fold links; with a focus, only those of that workload or `namespace/`. Drops are the last to be left out. */
-export function fold(all: Link[], volumes: Volume[], focus: string, toggled: string[]): Graph {
+/**
+ * Fold links; with a focus, only those of that workload or `namespace/`. Drops are the last to be left out.
+ * The `picked` namespaces start unfolded.
+ */
+export function fold(all: Link[], volumes: Volume[], focus: string, toggled: string[], picked: string[] = []): Graph {
   const isShown = (pair: Link | Volume) => concerns(focus, pair.source, pair.destination);
   const links = all.filter(isShown).sort(worstFirst);
-  const cards = deal(endsOf(links), focus, toggled);
+  const cards = deal(endsOf(links), focus, toggled, picked);
   const edges = new Map<string, Edge>();
   for (const link of links) {
     const [source, target] = [cards.get(link.source)!, cards.get(link.destination)!];
