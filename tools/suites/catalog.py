@@ -138,7 +138,7 @@ SUITES: Final = (
         tests=("tests/systemd",),
         packages=("systemd", "ssh"),
     ),
-    Suite("page", "the web page in Chromium", "pytest tests/page", 2, tests=("tests/page",), packages=("browser",)),
+    Suite("page", "the web page in Chromium", "pytest tests/page", 4, tests=("tests/page",), packages=("browser",)),
     Suite("screens", "docs/screens against a real cluster", "python -m tools.screens --check", 2.5),
     Suite("scan", "the vulnerability scanner; needs PyPI", "pytest tests/scan", 1, tests=("tests/scan",)),
     Suite("scenarios", "each feature of the policy language on real traffic", "python -m tests.cluster.scenarios", 1),
