@@ -320,7 +320,9 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     protocols: tuple[int, ...] = ()
     """IP protocol numbers of the flow, such as 6 for TCP."""
     direction: Direction | None = None
-    """Direction of the policy that decided on the packet."""
+    """Direction of the policy that decided on the packet. With the ``kinds`` verdict, drop, trace
+    and record, in this order, it is the direction of the connection.
+    """
     is_reply: bool | None = None
     """If true, only replies match. If false, only packets of the flow's initiator match."""
     nodes: tuple[str, ...] = ()
