@@ -42,6 +42,8 @@ def check_application(cluster):
 def start_application(cluster):
     """a Compose application runs on the network driver, by the manual's commands"""
     assert "DROPPED at ingress of blog/blog-db-1" in shell(cluster, "\n".join(EXAMPLE))
+    drop = cluster.json("observe", "--drops", "--to-workload", "blog/blog-db", "--last", "1")
+    assert drop["destination_owner"] == "ComposeService/blog-db"
     check_application(cluster)
 
 

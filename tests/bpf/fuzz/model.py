@@ -345,6 +345,8 @@ class Model:
         reason, judged = self.judge(ends[responder], ends[initiator], protocol, initiator[1])
         if first and judged:
             judged = judged[0], judged[1], first[2] or judged[2]
+            if not reason and judged[2] == first[2]:
+                judged = first
         return DropReason.CT_MIDWAY if reason else 0, judged
 
 

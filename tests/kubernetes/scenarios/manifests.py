@@ -13,6 +13,7 @@ SERVICE_PORT: Final = 80
 VERSIONS: Final = {
     "Deployment": "apps/v1",
     "StatefulSet": "apps/v1",
+    "CronJob": "batch/v1",
     "Job": "batch/v1",
     "NetworkPolicy": "networking.k8s.io/v1",
     "CiliumNetworkPolicy": "cilium.io/v2",

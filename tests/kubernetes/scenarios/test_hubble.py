@@ -1,6 +1,7 @@
 """Hubble's pods, reached through the API server: the web page and the Service ``hubble-relay``."""
 
 import asyncio
+import json
 import os
 import shutil
 import signal
@@ -21,6 +22,7 @@ from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.wait import block_until
 from tests.cluster.hubble.test_web import ask
 from tests.kubernetes.scenarios.installation import NAMESPACE, Installation
+from tests.kubernetes.scenarios.manifests import container, controller, manifest, pod_spec
 from tests.kubernetes.scenarios.shop import Shop
 from tools.tree import ROOT
 
@@ -75,6 +77,29 @@ def test_the_hubble_client_works_with_the_manuals_commands(
     finally:
         settings = "services.hubble.settings"
         installation.cluster.cilia("upgrade", f"--set={settings}.api_listen=0.0.0.0:4245,{settings}.api_tls=/tls")
+
+
+def test_the_exported_flows_of_another_node_name_each_pods_owner(installation: Installation, shop: Shop) -> None:
+    cluster, namespace = installation.cluster, shop.namespace
+    script = f"trap exit TERM; while sleep 1; do timeout 1 wget -qO- {shop.address}; done"
+    spec = pod_spec("node1", containers=[container("client", script)])
+    job = controller("Job", "report", spec | {"restartPolicy": "Never"})
+    namespace.apply(
+        manifest("CronJob", "report", {"schedule": "* * * * *", "jobTemplate": {"spec": job["spec"]}}),
+        controller("Deployment", "api", spec),
+        manifest("Pod", "web-https", spec),
+    )
+    cluster.cilia("upgrade", "--set=hubbleExport.enabled=true")
+
+    def workloads() -> set[str]:
+        lines = cluster.node("node2").run("cat", "/var/log/cilia/events.log").split("\n")[:-1]
+        sources = (each["flow"]["source"] for each in map(json.loads, lines) if "flow" in each)
+        return {f"{each.get('kind')}/{each['name']}" for source in sources for each in source.get("workloads", ())}
+
+    try:
+        block_until(lambda: workloads() >= {"CronJob/report", "Deployment/api", "Pod/web-https"}, seconds=120)
+    finally:
+        cluster.cilia("upgrade", "--set=hubbleExport.enabled=false")
 
 
 async def print_dropped_sources(target: str, tls: str, user: str) -> None:

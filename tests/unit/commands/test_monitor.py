@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from cilia import __version__
 from cilia.commands.output import format_time
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowFilter, FlowKind, FlowVerdict, PeerFilter
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
@@ -49,8 +50,12 @@ def test_hubbles_readers_get_hubbles_fields(cluster: FakeCluster) -> None:
     drop = msgspec.structs.replace(DROP, time_ns=START + 1, tcp_flags=2, isolated_by=("NetworkPolicy/shop/all",))
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (drop,))]
     seen = {"time": "2023-11-14T22:13:20.000000001Z", "node_name": "shop/node1"}
-    pod = {"cluster_name": "shop", "namespace": "shop"}
+    pod = {"cluster_name": "shop", "namespace": "shop", "labels": ["k8s:io.cilium.k8s.policy.cluster=shop"]}
+    labels = [
+        f"k8s:io.cilium.k8s.policy.{each}" for each in ("derived-from=NetworkPolicy", "name=all", "namespace=shop")
+    ]
     flow = {
+        "emitter": {"name": "Cilia", "version": __version__},
         "verdict": "DROPPED",
         "drop_reason": 133,
         "drop_reason_desc": "POLICY_DENIED",
@@ -63,7 +68,7 @@ def test_hubbles_readers_get_hubbles_fields(cluster: FakeCluster) -> None:
         "traffic_direction": "INGRESS",
         "is_reply": False,
         "Summary": "TCP Flags: SYN",
-        "ingress_denied_by": [{"name": "all", "namespace": "shop", "kind": "NetworkPolicy"}],
+        "ingress_denied_by": [{"name": "all", "namespace": "shop", "kind": "NetworkPolicy", "labels": labels}],
     }
     assert cluster.run("monitor", "--count", "1", "-o", "jsonpb").json == {"flow": flow | seen, **seen}
 
