@@ -36,12 +36,16 @@ SCRIPTS: Final[Mapping[str, str]] = MappingProxyType(
             f"flows.{part}": f"from bench.flows.{part} import measure\nfigures = measure(False)"
             for part in ("pipeline", "overhead", "history")
         },
+        "flows.drops": "from functools import partial\nfrom bench.flows import pipeline\n"
+        "pipeline.subscribed = partial(pipeline.subscribed, event_type=[{'type': 1}])\n"
+        "figures = pipeline.measure(False)",
     }
 )
 """Benchmark -> what runs it in either tree; leaves ``figures``.
 
 ``resolution`` is pure computing, so it goes by processor time, which others on the machine disturb
-less.
+less. ``flows.drops`` is ``flows.pipeline`` with a subscriber of drops only, which gets one message
+for each packet from every revision.
 """
 PRINT: Final = "\nfrom bench.report import report\nreport(figures, as_json=True)"
 

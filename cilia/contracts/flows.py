@@ -21,7 +21,7 @@ class PolicyVerdict(StrEnum):
     """Forwarded in audit mode; the policy would have denied it."""
 
 
-class FlowPeer(Message, frozen=True, omit_defaults=True):
+class FlowPeer(Message, frozen=True, omit_defaults=True, cache_hash=True):
     """Source or destination of a flow as an agent knows it."""
 
     identity: int

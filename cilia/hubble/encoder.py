@@ -5,7 +5,7 @@ once. The other fields are appended in the wire format, which allows fields in a
 https://protobuf.dev/programming-guides/encoding/. This is several times faster than setting them.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
-from cilia.hubble.events import FlowEvent, events_of
+from cilia.hubble.events import FlowEvent, Origin, events_of
 from cilia.hubble.flows import VARIANTS, Response, response_of, uuid_parts
 from cilia.hubble.headers import WITH_PORTS
 from cilia.hubble.schema import Proto
@@ -67,6 +67,7 @@ class _Template(NamedTuple):
     flow: bytes
     response: bytes
     """The fields after ``flow``, up to the tag of ``time``."""
+    origin: Origin
     variant: bytes
     """The event's own digit of the UUID."""
     has_time: bool
@@ -94,8 +95,8 @@ class FlowEncoder:
         """Return the response with one event."""
         return Response.FromString(self.pack(event)[0])
 
-    def pack(self, flow: Flow) -> list[bytes]:
-        """Return the serialised responses for all events of a flow, or for a single event."""
+    def pack(self, flow: Flow, origins: Container[Origin] = tuple(Origin)) -> list[bytes]:
+        """Return the serialised responses for some events of a flow, or for a single event."""
         if (flow.source_port | flow.destination_port) >> 16 or flow.time_ns >> 64:
             raise ValueError("a port or the time is out of range")
         key = (_shape_of(flow), self._node_labels(flow.node))
@@ -117,6 +118,7 @@ class FlowEncoder:
         return [
             b"".join((_FLOW, _common_varint(size + len(each.flow)), each.flow, shared, after and each.variant, ending))
             for each in templates
+            if each.origin in origins
         ]
 
     def _build(self, key: tuple[Flow, Sequence[str]]) -> list[_Template]:
@@ -145,7 +147,9 @@ class FlowEncoder:
         has_time, has_uuid = flow.HasField("time"), _take(flow, "uuid")
         flow.ClearField("time")
         response = Response(node_name=whole.node_name).SerializeToString() + _RESPONSE_TIME
-        return _Template(flow.SerializeToString(), response, VARIANTS[shape.origin], has_time, has_uuid, layer4, layer7)
+        return _Template(
+            flow.SerializeToString(), response, shape.origin, VARIANTS[shape.origin], has_time, has_uuid, layer4, layer7
+        )
 
 
 def _shape_of(flow: Flow) -> Flow:

@@ -4,13 +4,14 @@ Agents filter flows, not events. They send every flow that may have a matching e
 a denied flow only if all of its events match. The relay then applies the fields exactly.
 """
 
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import FlowFilter, FlowKind, FlowVerdict
-from cilia.hubble.events import DENIALS, DROP, L7, POLICY_VERDICT, TRACE, FlowEvent, event_type_of
+from cilia.contracts.flow_events import Flow, FlowFilter, FlowKind, FlowVerdict
+from cilia.hubble.events import DENIALS, DROP, L7, POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, events_of
 from cilia.hubble.filters import only_dns
 from cilia.hubble.reasons import REASON_NAMES, reason_number
 from cilia.hubble.schema import Proto
@@ -23,6 +24,11 @@ KINDS: Final = {
     POLICY_VERDICT: {FlowKind.VERDICT, FlowKind.DROP},
 }
 """Kinds of the flows that can have an event of a type."""
+CACHED: Final = 1024
+_traits: Final = attrgetter(
+    "kind", "verdict", "reason", "direction", "egress", "is_reply", "hook", "next_hop", "source_id", "destination_id"
+)
+"""The fields of a flow that determine the type, verdict and direction of its events."""
 
 
 class EventFilter:
@@ -33,9 +39,19 @@ class EventFilter:
         self._reasons = {*given.drop_reason_desc}
         self._directions = {*map(DIRECTIONS.get, given.traffic_direction)}
         self._types = {(each.type, each.sub_type if each.match_sub_type else None) for each in given.event_type}
+        self._origins: dict[object, frozenset[Origin]] = {}
         self.is_empty = not (self._verdicts or self._reasons or self._directions or self._types)
 
-    def matches(self, event: FlowEvent) -> bool:
+    def origins(self, flow: Flow) -> frozenset[Origin]:
+        """Return which events of a flow match."""
+        key = _traits(flow), flow.dns is None, flow.reason and flow.family
+        if (found := self._origins.get(key)) is None:
+            if len(self._origins) >= CACHED:
+                self._origins.clear()
+            found = self._origins[key] = frozenset(each.origin for each in events_of(flow) if self._matches(each))
+        return found
+
+    def _matches(self, event: FlowEvent) -> bool:
         """Tell whether an event has one of the values of each field."""
         return (
             (not self._verdicts or event.verdict in self._verdicts)

@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.events import FlowEvent
 from cilia.hubble.notices import encode_notice
 from cilia.hubble.requests import EventSelection
 from cilia.hubble.schema import Proto
@@ -29,18 +30,18 @@ class FlowStream:
         """Yield the responses to the items of a query, some at a time."""
         if query.is_backwards:
             for item in await self._latest(items, query.number):
-                yield self._encode(item)
+                yield await self._encode(item)
         room = query.number if query.number and query.oldest_first else None
         async for item in items:
             if not isinstance(item, list):
-                yield self._encode(item)
+                yield await self._encode(item)
                 continue
-            # The encoder derives the events faster itself, if all of them are wanted.
-            events = item if self._selection.is_exact and room is None else await self._select(item)
+            events = item
             if room is not None:
-                events, room = events[:room], max(0, room - len(events))
+                events = (await self._select(item))[:room]
+                room -= len(events)
             for at in range(0, len(events), CHUNK):
-                yield self._encode(events[at : at + CHUNK])
+                yield await self._encode(events[at : at + CHUNK])
 
     async def _latest(self, items: AsyncIterator[Item], number: int) -> list[Item]:
         """Read the past and keep its latest events. The relay has counted flows, not events."""
@@ -62,7 +63,7 @@ class FlowStream:
             await self._pace.keep()
         return events
 
-    def _encode(self, item: Item) -> list[Proto]:
+    async def _encode(self, item: Item) -> list[Proto]:
         """Return the responses for an item. A flow that cannot be encoded is reported as lost."""
         if not isinstance(item, list):
             notice = NodeNotice(NodeState.CONNECTED, item.nodes) if isinstance(item, Listening) else item
@@ -70,9 +71,13 @@ class FlowStream:
         responses, unfit = list[Proto](), Counter[NodeName]()
         for flow in item:
             try:
-                responses += self._encoder.pack(flow)
+                if self._selection.is_exact or isinstance(flow, FlowEvent):
+                    responses += self._encoder.pack(flow)
+                else:
+                    responses += self._encoder.pack(flow, self._selection.origins(flow))
+                    await self._pace.keep()
             except ValueError:
                 unfit[flow.node] += 1
         for node, count in unfit.items():
-            responses += self._encode(Loss(node, LossCause.LOST, count))
+            responses += await self._encode(Loss(node, LossCause.LOST, count))
         return responses

@@ -14,9 +14,9 @@ from cilia.errors import BadInput
 from cilia.hubble.checks import read_checks
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.event_filters import EventFilter
-from cilia.hubble.events import FlowEvent, events_of
+from cilia.hubble.events import FlowEvent, Origin, events_of
 from cilia.hubble.filters import read_filter
-from cilia.hubble.schema import Proto
+from cilia.hubble.schema import Proto, message_class
 from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
 from cilia.selection import Selection, too_costly
@@ -25,6 +25,7 @@ ALL: Final = 1 << 31
 """Number from which on all flows are meant: ``--all`` is the largest there is."""
 MAX_FILTERS: Final = 64
 MIN_RATE: Final = 1000
+_NONE: Final = frozenset[Origin]()
 
 
 class _Filter:
@@ -35,12 +36,16 @@ class _Filter:
         self.of_events = EventFilter(given)
         self.checks = tuple(read_checks(given))
         self._selection = Selection(ObserveFlows(self.of_packets).with_dns())
+        self._is_any_packet = FlowFilter() in self.of_packets
 
-    def select(self, flow: Flow, events: Sequence[FlowEvent], encoder: FlowEncoder) -> list[FlowEvent]:
-        found = [*filter(self.of_events.matches, events)]
-        if not found or not self._selection.matches(flow):
-            return []
-        return [each for each in found if self._passes(encoder.encode(each).flow)] if self.checks else found
+    def origins(self, flow: Flow, encoder: FlowEncoder) -> frozenset[Origin]:
+        found = self.of_events.origins(flow)
+        if not (found and (self._is_any_packet or self._selection.matches(flow))):
+            return _NONE
+        if not self.checks:
+            return found
+        events = (each for each in events_of(flow) if each.origin in found)
+        return frozenset(each.origin for each in events if self._passes(encoder.encode(each).flow))
 
     def _passes(self, encoded: Proto) -> bool:
         return all(check(encoded) for check in self.checks)
@@ -63,7 +68,7 @@ class EventSelection:
     def __init__(self, allow: Sequence[Proto], deny: Sequence[Proto], encoder: FlowEncoder) -> None:
         if (count := len(allow) + len(deny)) > MAX_FILTERS:
             raise BadInput("whitelist, blacklist", f"{count} filters exceed the limit of {MAX_FILTERS}")
-        self._allow, self._deny = [*map(_Filter, allow)], [*map(_Filter, deny)]
+        self._allow, self._deny = [*map(_Filter, allow or [message_class("flow.FlowFilter")()])], [*map(_Filter, deny)]
         self._encoder = encoder
         self.is_exact = all(each.of_events.is_empty and not each.checks for each in (*self._allow, *self._deny))
         self.wanted = self._for_agents(EventFilter.possible)
@@ -75,23 +80,24 @@ class EventSelection:
     def _for_agents(self, narrow: Callable[[EventFilter, FlowFilter], list[FlowFilter]]) -> ObserveFlows:
         allowed = (narrow(each.of_events, base) for each in self._allow for base in each.of_packets)
         denied = (each.of_events.certain(base) for each in self._deny if not each.checks for base in each.of_packets)
-        filters = tuple(chain(*allowed)) if self._allow else (FlowFilter(),)
-        return ObserveFlows(filters, excluded=tuple(chain(*denied))).with_dns()
+        return ObserveFlows(tuple(chain(*allowed)), excluded=tuple(chain(*denied))).with_dns()
 
     def events(self, flow: Flow) -> Sequence[FlowEvent]:
-        """Return the selected events of a flow; none if a node has sent numbers out of range."""
-        events = events_of(flow)
-        try:
-            if self._allow:
-                allowed = self._matching(self._allow, flow, events)
-                events = [each for each in events if each.origin in allowed]
-            denied = self._matching(self._deny, flow, events) if self._deny else ()
-        except ValueError:
-            return ()
-        return [each for each in events if each.origin not in denied] if denied else events
+        """Return the selected events of a flow."""
+        origins = self.origins(flow)
+        return [each for each in events_of(flow) if each.origin in origins] if origins else ()
 
-    def _matching(self, filters: Sequence[_Filter], flow: Flow, events: Sequence[FlowEvent]) -> set[int]:
-        return {event.origin for each in filters for event in each.select(flow, events, self._encoder)}
+    def origins(self, flow: Flow) -> frozenset[Origin]:
+        """Return which events of a flow are selected; none if its numbers cannot be encoded."""
+        found = _NONE
+        try:
+            for each in self._allow:
+                found |= each.origins(flow, self._encoder)
+            for each in self._deny if found else ():
+                found -= each.origins(flow, self._encoder)
+        except ValueError:
+            return _NONE
+        return found
 
 
 def read_span(request: Proto) -> FlowQuery:
@@ -118,7 +124,7 @@ def read_query(request: Proto, nodes: Collection[NodeName], selection: EventSele
     named = _named_nodes(request.whitelist, nodes)
     rate = max(MIN_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes)))
     wanted = msgspec.structs.replace(selection.wanted, nodes=named, rate=rate)
-    keeps = None if selection.is_exact else lambda flow: bool(selection.events(flow))
+    keeps = None if selection.is_exact else lambda flow: bool(selection.origins(flow))
     return replace(read_span(request), wanted=wanted, keeps=keeps)
 
 

@@ -8,6 +8,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from services.agent.flows.metrics import METRICS
+
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "metrics.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (\w+) \| [^|]* \| (.*) \|$", PAGE, re.MULTILINE)
@@ -31,6 +33,7 @@ def counters() -> Iterator[tuple[str, str]]:
 
 def named() -> Iterator[tuple[str, str, str]]:
     """Yield name, kind and help text, where it is a plain text, of every other metric."""
+    yield from ((name, "counter", text) for name, text in METRICS.values())
     for _, tree in SOURCES:
         for node in ast.walk(tree):
             if isinstance(node, ast.Call) and _name(node) in KINDS and node.args[2:] and _text(node.args[0]):

@@ -38,6 +38,7 @@ VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
 """Kind, and the reason or whether it is audited -> verdict; other drops are not policy's."""
 LAST_POD: Final = (1 << 24) - 1
 """Identities above it stand for prefixes."""
+HOST: Final = Reserved.HOST.value
 WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
 
 NamedPorts = tuple[tuple[str, str, int], ...]
@@ -206,9 +207,9 @@ def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key
         flow.destination_labels,
         flow.destination_owner,
     )
-    if source.identity == Reserved.HOST:
+    if source.identity == HOST:
         source = FlowPeer(host_identity(flow.source))
-    if destination.identity == Reserved.HOST:
+    if destination.identity == HOST:
         destination = FlowPeer(host_identity(flow.destination))
     port = flow.destination_port
     if event.is_reply:

@@ -32,9 +32,9 @@ class DnsNames:
         reader_of = cache(learnt)
         self._records = cache(lambda endpoint, address: reader_of(endpoint)(address))
 
-    def add(self, events: Sequence[Event], flows: list[Flow]) -> None:
-        """Replace each flow that has a named external end."""
-        offset_ns = UnixClock.now().offset_ns
+    def add(self, events: Sequence[Event], flows: list[Flow], clock: UnixClock) -> None:
+        """Replace each flow that has a named external end. ``clock`` gave the flows their times."""
+        offset_ns = clock.offset_ns
         for at, flow in enumerate(flows):
             if flow.source_id and _WORLD in flow.destination_labels:
                 field, records = "destination_names", self._records(flow.source_id, events[at].destination)

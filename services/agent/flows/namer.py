@@ -52,9 +52,9 @@ class Namer:
         self._version = 0
         self._expires = 0.0
 
-    async def name(self, packed: bytes, sequences: Iterable[int]) -> tuple[list[Event], list[Flow]]:
+    async def name(self, packed: bytes, sequences: Iterable[int], clock: UnixClock) -> tuple[list[Event], list[Flow]]:
         """Return an event of the same shape, and a numbered flow, for each packed event."""
-        named, clock = await self._look_up(packed), UnixClock.now()
+        named = await self._look_up(packed)
         events, flows, offset_ns = list[Event](), list[Flow](), clock.offset_ns
         for (event, flow, since), (time_ns, flags, length), ports, sequence in zip(
             named, _NUMBERS.iter_unpack(packed), _PORTS.iter_unpack(packed), sequences, strict=False

@@ -26,6 +26,7 @@ from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.flow_events import Flow, FlowBatch
 from cilia.contracts.ids import NodeName
+from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import Drained
 from cilia.errors import TooLarge, Unavailable
 from cilia.metrics import counter
@@ -201,9 +202,10 @@ class EventReader:
                 dns_names, covered = self._dns and DnsNames(self._dns.learnt), len(self._queue)
             covered -= 1
             began = time.thread_time()  # waiting for names is no work
-            events, flows = await self._decode(*self._queue[0])
+            clock = UnixClock.now()
+            events, flows = await self._decode(*self._queue[0], clock)
             if dns_names:
-                dns_names.add(events, flows)
+                dns_names.add(events, flows, clock)
             self._queue.popleft()
             for sink in self.sinks:
                 sink(events, flows)
@@ -218,19 +220,20 @@ class EventReader:
 
     async def name(self, events: Sequence[Event]) -> list[Flow]:
         """Return events as flows that have no place in the ring."""
-        events, flows = await self._namer.name(b"".join(map(Event.pack, events)), itertools.repeat(0))
+        clock = UnixClock.now()
+        events, flows = await self._namer.name(b"".join(map(Event.pack, events)), itertools.repeat(0), clock)
         if self._dns:
-            DnsNames(self._dns.learnt).add(events, flows)
+            DnsNames(self._dns.learnt).add(events, flows, clock)
         return flows
 
-    async def _decode(self, packed: bytes, packed_dns: bytes) -> tuple[Sequence[Event], list[Flow]]:
+    async def _decode(self, packed: bytes, packed_dns: bytes, clock: UnixClock) -> tuple[Sequence[Event], list[Flow]]:
         """Return the events of both rings in the order of their times, and their flows."""
         if not packed_dns:
-            return await self._namer.name(packed, self._sequences)
+            return await self._namer.name(packed, self._sequences, clock)
         plain = ((packed[at : at + EVENT.size], None) for at in range(0, len(packed), EVENT.size))
         merged = [*plain, *((each.event.pack(), each) for each in read_messages(packed_dns))]
         merged.sort(key=lambda pair: _TIME.unpack_from(pair[0]))
-        events, flows = await self._namer.name(b"".join(event for event, _ in merged), self._sequences)
+        events, flows = await self._namer.name(b"".join(event for event, _ in merged), self._sequences, clock)
         named = zip(merged, flows, strict=True)
         return events, [message.complete(flow) if message else flow for (_, message), flow in named]
 

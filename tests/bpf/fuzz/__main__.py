@@ -5,7 +5,7 @@
 from argparse import ArgumentParser
 from time import monotonic
 
-from cilia.abi.enums import DropReason
+from cilia.abi.enums import DropReason, Outcome
 from tests.bpf.fuzz.campaign import Shares, laboratory, run
 from tests.bpf.fuzz.service_campaign import TRANSLATED, run_with_services
 
@@ -24,8 +24,9 @@ def main() -> None:
             node, given.seed, given.packets, Shares(given.nearly, given.broken)
         )
     translated = outcomes.pop(TRANSLATED, 0)
+    names = {each.value: each.name.lower() for each in (*Outcome, *DropReason)}
     for reason, frames in outcomes.most_common():
-        print(f"{frames:>9}  {DropReason(reason).name.lower() if reason else 'forwarded'}")
+        print(f"{frames:>9}  {names[reason]}")
     print(f"{given.packets:>9}  frames, {translated} translated, none different, in {monotonic() - began:.0f} s")
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.identity_service import LocatePods
 from cilia.contracts.tables import Endpoint, EndpointKey
-from cilia.datapath.clock import ktime_ns
+from cilia.datapath.clock import UnixClock, ktime_ns
 from cilia.errors import Unavailable
 from services.agent.address import number, text
 from services.agent.endpoint.store import Endpoints
@@ -153,10 +153,10 @@ async def test_events_of_one_shape_are_split_between_local_pods_with_one_id_and_
     directory = Directory(ScriptedBus().as_bus())
     lookup = Lookup(endpoints, directory, pools=list, clusters=list, in_force=int, service_at=str)
     namer, early = Namer("node1", lookup, lambda: 0.0), event()._replace(identity=(300, 2), time_ns=ktime_ns())
-    await namer.name(early.pack(), [0])
+    await namer.name(early.pack(), [0], UnixClock.now())
     replace_local(endpoints, old, replace(old, name="d", owner="Job/d"))
     late = early._replace(time_ns=ktime_ns())
-    _, flows = await namer.name(early.pack() + late.pack() + early.pack(), itertools.count())
+    _, flows = await namer.name(early.pack() + late.pack() + early.pack(), itertools.count(), UnixClock.now())
     assert [flow.source_owner for flow in flows] == ["Job/c", "Job/d", "Job/c"]
 
 

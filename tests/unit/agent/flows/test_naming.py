@@ -150,7 +150,7 @@ async def test_names_in_bulk_are_those_of_each_alone_and_follow_the_clock(monkey
     for offset in (1000, 600 * 10**9):  # the machine was suspended, or the wall clock has stepped
         monkeypatch.setattr(UnixClock, "now", partial(UnixClock, offset))
         alone = [flow_of(each, NodeName("node1"), UnixClock(offset), NAMES) for each in events]
-        assert (await namer.name(b"".join(map(Event.pack, events)), [0] * 7))[1] == alone
+        assert (await namer.name(b"".join(map(Event.pack, events)), [0] * 7, UnixClock.now()))[1] == alone
 
 
 def test_a_flow_has_a_service_only_if_its_event_has_a_frontend() -> None:

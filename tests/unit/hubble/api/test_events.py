@@ -14,6 +14,8 @@ from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.events import events_of, main_event
 from cilia.hubble.flows import Response, response_of
 from cilia.hubble.masks import read_mask
+from cilia.hubble.requests import EventSelection
+from cilia.hubble.schema import message_class
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, TRACED, selected
 from tests.unit.hubble.api.test_dns import FLOWS as DNS_FLOWS
 from tools.tree import ROOT
@@ -108,3 +110,12 @@ def test_the_manual_says_of_every_field_whether_it_is_filled():
     shown = [response_of(event, "east", ["zone=1"]).flow for flow in flows for event in events_of(flow)]
     assert filled == {field.name for each in shown for field, _ in each.ListFields()}
     assert empty == {*shown[0].DESCRIPTOR.fields_by_name} - filled
+
+
+@pytest.mark.parametrize(
+    "wanted", [{"verdict": [1]}, {"traffic_direction": [1]}, {"event_type": [{"type": 4, "match_sub_type": True}]}]
+)
+def test_a_selection_does_not_confuse_a_flow_with_earlier_ones(wanted):
+    selection = EventSelection([message_class("flow.FlowFilter")(**wanted)], [], FlowEncoder("east", lambda _: ()))
+    for flow in (replace(each, next_hop=hop) for each in SAMPLES for hop in ("", "pod", "host")):
+        assert [*selection.events(flow)] == selected(flow, whitelist=[wanted])

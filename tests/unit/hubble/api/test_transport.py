@@ -71,8 +71,8 @@ async def test_two_thousand_streams_that_are_cut_leave_nothing(nodes: Nodes, api
             writer.write(connection.data_to_send())
             await wait_until(lambda: len(nodes.broker.sent) > announced)  # noqa: B023
             if way == "unread":
-                sent = nodes.relay.counters.flows
-                await wait_until(lambda: nodes[0].see(time_ns=1) and nodes.relay.counters.flows > sent + 400)  # noqa: B023
+                sent = nodes.relay.counters.flows  # about 100 flows fill the window, and each stream takes one more
+                await wait_until(lambda: nodes[0].see(time_ns=1) and nodes.relay.counters.flows > sent + 150)  # noqa: B023
             if way == "cancelled":
                 for stream in range(1, 200, 2):
                     connection.reset_stream(stream)

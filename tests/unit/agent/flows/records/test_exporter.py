@@ -14,6 +14,7 @@ from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, ObserveFlows, Totals
 from cilia.contracts.ids import NodeName
+from cilia.datapath.clock import UnixClock
 from cilia.relay.live import meanwhile
 from services.agent.flows.namer import Namer
 from services.agent.flows.observers import Observers
@@ -60,7 +61,9 @@ class Node(Table):
 @asynccontextmanager
 async def running() -> AsyncIterator[Node]:
     async def name(events: Sequence[Event]) -> list[Flow]:
-        return (await Namer(NODE, NAMES, now).name(b"".join(map(Event.pack, events)), itertools.repeat(0)))[1]
+        return (
+            await Namer(NODE, NAMES, now).name(b"".join(map(Event.pack, events)), itertools.repeat(0), UnixClock.now())
+        )[1]
 
     node = Node()
     records = exporter.RecordExporter(node.observers, name, batches=node.batches, clock_ticks=lambda: ticks(now()))
