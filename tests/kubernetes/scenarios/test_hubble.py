@@ -89,7 +89,7 @@ def test_the_exported_flows_of_another_node_name_each_pods_owner(installation: I
         controller("Deployment", "api", spec),
         manifest("Pod", "web-https", spec),
     )
-    cluster.cilia("upgrade", "--set=hubbleExport.enabled=true")
+    cluster.cilia("upgrade", "--wait", "--set=hubbleExport.enabled=true")
 
     def workloads() -> set[str]:
         lines = cluster.node("node2").run("cat", "/var/log/cilia/events.log").split("\n")[:-1]
@@ -99,7 +99,7 @@ def test_the_exported_flows_of_another_node_name_each_pods_owner(installation: I
     try:
         block_until(lambda: workloads() >= {"CronJob/report", "Deployment/api", "Pod/web-https"}, seconds=120)
     finally:
-        cluster.cilia("upgrade", "--set=hubbleExport.enabled=false")
+        cluster.cilia("upgrade", "--wait", "--set=hubbleExport.enabled=false")
 
 
 async def print_dropped_sources(target: str, tls: str, user: str) -> None:
