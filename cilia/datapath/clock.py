@@ -52,10 +52,12 @@ class UnixClock:
 
     @classmethod
     def now(cls) -> Self:
-        """Measure the distance; the middle of two readings halves the error of an interruption."""
-        before = ktime_ns()
-        unix = time.time_ns()
-        return cls(unix - (before + ktime_ns()) // 2)
+        """Measure the offset. The quickest of three readings counts, because an interrupted one is
+        wrong by more than a packet takes between two nodes.
+        """
+        readings = [(ktime_ns(), time.time_ns(), ktime_ns()) for _ in range(3)]
+        before, unix, after = min(readings, key=lambda each: each[2] - each[0])
+        return cls(unix - (before + after) // 2)
 
     def unix_ns(self, ktime: int) -> int:
         return ktime + self.offset_ns
