@@ -28,7 +28,7 @@ def traffic_direction(flow: Flow) -> Direction:
 
 
 def has_direction(flow: Flow, direction: Direction | None) -> bool:
-    """Tell whether a flow's connection has a direction; None matches both.
+    """Return True if a flow's connection has a direction; None matches both.
 
     A flow with verdicts of two sides has both directions.
     """

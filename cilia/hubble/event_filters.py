@@ -52,7 +52,7 @@ class EventFilter:
         return found
 
     def _matches(self, event: FlowEvent) -> bool:
-        """Tell whether an event has one of the values of each field."""
+        """Return True if an event has one of the values of each field."""
         return (
             (not self._verdicts or event.verdict in self._verdicts)
             and (not self._directions or event.direction in self._directions)

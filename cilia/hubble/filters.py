@@ -60,7 +60,7 @@ def read_filter(given: Proto) -> list[FlowFilter]:
 
 
 def selects_cluster(selectors: Iterable[str]) -> bool:
-    """Tell whether label selectors name the cluster label, which local pods get only here."""
+    """Return True if label selectors name the cluster label, which local pods get only here."""
     return any(CLUSTER in each for each in selectors)
 
 

@@ -111,7 +111,7 @@ class ClusterAgents:
         return self.bus.connected, self.bus.counters.reconnects
 
     async def _has_reconnected(self, before: tuple[bool, int]) -> bool:
-        """Tell whether the connection broke during a request, and is back after a short wait.
+        """Return True if the connection broke during a request, and is back after a short wait.
 
         NATS disconnects a command that blocks on its output, for example behind a pager.
         """

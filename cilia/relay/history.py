@@ -62,7 +62,7 @@ class HistoryReader:
             raise Unavailable("hubble", "the flow history stopped responding")
 
     def has_all(self, node: NodeName, since_ns: int, until_ns: int) -> bool:
-        """Tell whether the history has every flow of a node in a period that was read."""
+        """Return True if the history has every flow of a node in a period that was read."""
         reaches_back = 0 < self.since_ns <= since_ns or node in self.whole_nodes
         has_gaps = any(gap.node in ("", node) for gap in overlapping(self.gaps, since_ns, until_ns))
         return self._knows_gaps and reaches_back and not has_gaps

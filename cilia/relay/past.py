@@ -60,7 +60,7 @@ class Past:
         self.silent: set[NodeName] = set()
 
     def covers(self, flow: Flow) -> bool:
-        """Tell whether a live flow was there already when its ring was asked."""
+        """Return True if a live flow was there already when its ring was asked."""
         ring = self._rings.get(flow.node)
         return ring is not None and 0 < flow.sequence <= ring.state.seen and flow.time_ns <= ring.state.now_ns
 
@@ -158,7 +158,7 @@ class Past:
                     yield flow
 
     def _is_new(self, flow: Flow) -> bool:
-        """Tell whether a flow comes for the first time: a ring and the history may both have it."""
+        """Return True if a flow is new; a ring and the history may both have it."""
         ring = self._rings.get(flow.node)
         return ring is None or ring.follows(flow) or ring.claim(flow)
 

@@ -31,7 +31,7 @@ class RingProgress:
         return 0 if state.run.is_first else min(state.run.started_ns, state.oldest_ns)
 
     def follows(self, flow: Flow) -> bool:
-        """Tell whether a flow is older than the ring, or a connection record."""
+        """Return True if a flow is older than the ring, or a connection record."""
         state = self.state
         return flow.sequence <= state.overwritten or flow.time_ns < state.oldest_ns - DISORDER_NS
 

@@ -43,7 +43,7 @@ def owner_file(config: Config) -> Path:
 
 
 def has_state(config: Config) -> bool:
-    """Tell whether an agent has claimed the state directory before."""
+    """Return True if an agent has claimed the state directory before."""
     return os.path.lexists(owner_file(config))
 
 
