@@ -71,23 +71,23 @@ async def _feed(bus: Bus, wanted: ObserveFlows, archive: FlowArchive) -> None:
                 await archive.make_room()
 
 
-def _read_uptime(sql: Connection) -> tuple[Span, ...]:
+def _read_uptime(recorder: TimelineRecorder, sql: Connection) -> tuple[Span, ...]:
     """Return the periods in which this replica was recording. The current period never ends."""
     spans = read_spans(sql)
-    if spans and abs(time.time_ns() - spans[-1].until_ns) < SILENCE_NS:
+    if spans and recorder.has_written and abs(time.time_ns() - spans[-1].until_ns) < SILENCE_NS:
         return (*spans[:-1], Span(spans[-1].since_ns, FOREVER))
     return spans
 
 
 async def _survey(archive: FlowArchive, recorder: TimelineRecorder, replica: str) -> Coverage:
-    spans = await recorder.database.transact(_read_uptime)
+    spans = await recorder.database.transact(partial(_read_uptime, recorder))
     return Coverage(replica, spans, await archive.database.transact(read_beginning))
 
 
 async def _recall(archive: FlowArchive, recorder: TimelineRecorder, request: RecallFlows) -> RecalledFlows:
     page = await archive.recall(request)
     with suppress(Unavailable):  # the other file's trouble
-        return with_downtime(page, request, await recorder.database.read(_read_uptime))
+        return with_downtime(page, request, await recorder.database.read(partial(_read_uptime, recorder)))
     return with_downtime(page, request, ())
 
 

@@ -84,7 +84,7 @@ async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cili
     assert observe("--last 100") == []
     assert observe("--since 24h") == flows
     block_until(lambda: "hubble may have missed flows from" in cilia(f"observe --since {began}").err)
-    assert "missed" not in cilia(f"observe --since {now()}").err
+    block_until(lambda: "missed" not in cilia(f"observe --since {now()}").err)
     assert {flow["destination_port"] for flow in observe("--since 24h --port 7003")} == {7003}
     async with open_client(cluster.layout.hubble_api) as hubble:
         told = await hubble.flows(since=began, whitelist=[{"event_type": [{"type": 1}], "protocol": ["udp"]}])

@@ -38,6 +38,8 @@ class TimelineRecorder:
         self._written = Broadcast()
         self.written_ns = time.time_ns()
         """End of what was written, or the time of the start."""
+        self.has_written = False
+        """The latest stored span is from this process, not from before a restart."""
 
     @property
     def loops(self) -> Mapping[str, Loop]:
@@ -93,7 +95,7 @@ class TimelineRecorder:
         began = time.monotonic()
         with suppress(Unavailable):
             if await self.database.transact(lambda sql: append(sql, entry)):
-                self.written_ns = entry.span.until_ns
+                self.written_ns, self.has_written = entry.span.until_ns, True
                 self._written.notify()
                 return True
         self._journal.interrupt()

@@ -12,19 +12,23 @@ import pytest
 
 from cilia.calls import serve
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, VerdictReason
+from cilia.contracts.flow_events import ObserveFlows, RecallFlows
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, PolicyObject
-from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy, Timeline
+from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy, Span, Timeline
 from cilia.errors import Refused
 from cilia.lifecycle import supervise
 from cilia.metrics import Metrics
 from cilia.table.publisher import TablePublisher
 from laboratory.wait import wait_until
 from services.hubble.history.config import HistoryConfig
+from services.hubble.history.database import Database
 from services.hubble.history.part import open_history
+from services.hubble.history.timeline.journal import Entry
 from services.hubble.history.timeline.recorder import TABLES
+from services.hubble.history.timeline.writing import SCHEMA, append
 from tests.cluster.commands.shell import isolate
 from tests.fakes.bus import Broker
 
@@ -138,3 +142,14 @@ async def test_without_its_files_it_begins_anew_with_all_rows(world: World, tmp_
     assert await world.because(await world.recorded()) is VerdictReason.DEFAULT_DENY
     with pytest.raises(Refused, match="history begins at"):
         await world.because(before)
+
+
+async def test_a_restarted_replica_reports_its_downtime_before_it_records_again(tmp_path: Path) -> None:
+    database, recorded_ns = Database(tmp_path / "timeline-v1.sqlite", SCHEMA), time.time_ns()
+    assert await database.transact(lambda sql: append(sql, Entry(Span(recorded_ns, recorded_ns), {}, [])))
+    await database.close()
+    config = HistoryConfig(directory=str(tmp_path))
+    async with open_history(Broker().bus(), config, Metrics(), cluster="test") as restarted:
+        page = await restarted.calls["flows"][1](RecallFlows(ObserveFlows(), 10))
+    assert page.caveat.endswith("to now")
+    assert page.gaps[-1].since_ns == recorded_ns
