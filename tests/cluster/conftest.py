@@ -13,12 +13,15 @@ A module or its package chooses a cluster with these attributes:
 Modules with the same configuration run one after another on one worker, so the cluster starts once.
 """
 
+import subprocess
 import sys
 import zlib
 from collections import Counter
 
 import pytest
 
+from cilia.localcluster.cluster import LocalCluster
+from laboratory.command_line import cilia as run_cilia
 from laboratory.policies import Policies
 from laboratory.pool import ClusterPool, Configuration, clear
 
@@ -71,6 +74,21 @@ def pytest_collection_modifyitems(items):
         return -modules[group], group, alters_cluster(item.module), item.module.__name__
 
     items.sort(key=place)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Add the cluster's latest drops to a failed test's report, to explain a rare lost packet."""
+    report = yield
+    cluster = item.funcargs.get("cluster") if report.failed and report.when == "call" else None
+    if isinstance(cluster, LocalCluster):
+        command = f"--cluster {cluster.layout.name} observe --verdict DROPPED --last 15"
+        try:
+            run = run_cilia(*command.split(), timeout_seconds=15)
+            report.sections.append(("Latest drops", run.stdout + run.stderr))
+        except (subprocess.TimeoutExpired, OSError) as error:
+            report.sections.append(("Latest drops", f"not available: {error}"))
+    return report
 
 
 @pytest.fixture(scope="package")
