@@ -44,6 +44,7 @@ from enum import StrEnum
 
 from msgspec import Raw
 
+from cilia.contracts.encryption import NodeEncryption
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 from cilia.contracts.messages import Count, Message
 from cilia.contracts.node_health import NodeHealth
@@ -396,3 +397,5 @@ class AgentStatus(Message, frozen=True):
     """Problems of the Docker network driver on this machine, and of its containers."""
     warnings: tuple[str, ...] = ()
     """Problems that do not make the agent unready, such as a BGP session that is down."""
+    encryption: NodeEncryption | None = None
+    """None while encryption is off."""

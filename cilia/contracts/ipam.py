@@ -8,6 +8,7 @@ from typing import Final
 
 from cilia.aliases import keep_old_names
 from cilia.contracts.builds import Build
+from cilia.contracts.encryption import Plan
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.messages import Message, NodeMessage
 from cilia.contracts.tables import Node, Pool
@@ -62,6 +63,8 @@ class Registered(Message, frozen=True):
     """The node's row. A block that is missing from it is free or belongs to another node."""
     revision: Revision
     """The etcd revision at which this response was true."""
+    encryption: Plan | None = None
+    """The plan, read after the row was written; None from an ipam that cannot encrypt."""
 
 
 class Heartbeat(NodeMessage, frozen=True):

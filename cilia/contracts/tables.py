@@ -27,6 +27,17 @@ class Row(Struct, frozen=True, array_like=True, gc=False):
     """
 
 
+class WireguardKey(Row, frozen=True):
+    """The public key of one of a node's WireGuard devices (:mod:`~.encryption`)."""
+
+    slot: int
+    public_key: str
+    """32 bytes in base64."""
+    port: int
+    since_ns: int = 0
+    """Unix time in ns at which ipam stored the key."""
+
+
 class Node(Row, frozen=True):
     """A machine that runs pods. Writer: ipam. Key: its name."""
 
@@ -47,6 +58,7 @@ class Node(Row, frozen=True):
     """Name of the Kubernetes Node, which may contain dots; empty outside Kubernetes."""
     routing: str = ""
     """Routing mode: ``native`` or ``vxlan:<port>``; empty if the agent does not report it."""
+    wireguard: tuple[WireguardKey, ...] = ()
 
     @property
     def gateways(self) -> tuple[str, ...]:

@@ -573,6 +573,10 @@ class Config(Struct, frozen=True, kw_only=True):
     """
     vxlan_port: int = 8472
     """UDP port of the VXLAN overlay. It must be equal on all nodes."""
+    wireguard_go: str = ""
+    """Path of ``wireguard-go``, which then replaces the kernel's WireGuard. Use it only for tests
+    and local clusters, because all encrypted traffic depends on that process.
+    """
     block: int = 0xC111A
     """Index of the shared tc block for the ingress hook of the pods' devices. The egress block has
     the next index. Change it only if other software uses these blocks.

@@ -28,6 +28,16 @@ const volatile __u32 overlay_ifindex = 0;
 const volatile __u16 tunnel_port = 8472;
 const volatile __u32 overlay_mtu = 0;
 
+/* Encryption (lib/pipeline/encryption.h). `wireguard_port` and the next port belong to WireGuard;
+ * 0: encryption is off. `encrypts`: all packets for remote pods use the tunnel, which is routed
+ * through WireGuard. `is_strict`: clear text is dropped. `exempt_ports` are the TCP ports that stay
+ * in clear text between nodes, in network byte order; unused elements are 0. */
+#define EXEMPT_PORTS 16
+const volatile __u16 wireguard_port = 0;
+const volatile bool encrypts = false;
+const volatile bool is_strict = false;
+const volatile __be16 exempt_ports[EXEMPT_PORTS] = {};
+
 /* Native routing: the underlay routes packets between pods of different nodes, without a tunnel. */
 const volatile bool is_native = false;
 

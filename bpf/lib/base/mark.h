@@ -55,3 +55,12 @@ static __always_inline __u32 relay_mark(const struct __sk_buff *ctx)
 		return MARK_RELAYED_SNAT;
 	return 0;
 }
+
+/* Value of tc_index that marks a packet from one of Cilia's WireGuard devices. It survives the
+ * VXLAN device. It is not a packet mark, because firewall rules overwrite those. */
+#define DECRYPTED_INDEX 0xc11d
+
+static __always_inline bool is_decrypted(const struct __sk_buff *ctx)
+{
+	return ctx->tc_index == DECRYPTED_INDEX;
+}

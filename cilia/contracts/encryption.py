@@ -1,0 +1,196 @@
+"""Encryption between nodes: the cluster's plan, the nodes' keys, and their acknowledgements.
+
+ipam's leader changes the *plan* one step at a time. It asks each agent to apply the step
+(``encryption-sync``), and takes the next step when all have. Two nodes are therefore never more
+than one step apart, and adjacent steps can exchange packets. A settled plan causes no messages.
+"""
+
+from enum import IntEnum, StrEnum
+from typing import Final
+
+from cilia.contracts.ids import Incarnation, NodeName
+from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.tables import WireguardKey
+
+DEFAULT_PORT: Final = 51871
+DEVICES: Final = ("cilia_wg0", "cilia_wg1")
+"""Names of the WireGuard devices by slot. Each key rotation moves the traffic to the other slot."""
+MAX_EXEMPT_PORTS: Final = 16
+
+
+class Phase(StrEnum):
+    """Steps from clear text to full encryption, in order. Each includes the earlier ones."""
+
+    OFF = "off"
+    KEYS = "keys"
+    """Nodes lower their pods' MTU, publish a key, and accept encrypted packets."""
+    PEERS = "peers"
+    """Nodes have the keys of all other nodes."""
+    HANDSHAKES = "handshakes"
+    """Nodes complete a handshake with each other, which shows that the UDP port is open."""
+    SENDING = "sending"
+    """Nodes encrypt the pod traffic that they send, and still accept clear text."""
+    STRICT = "strict"
+    """Nodes drop pod traffic in clear text."""
+    NODES_READY = "nodes-ready"
+    """Nodes accept encrypted traffic to their own addresses."""
+    NODES_SENDING = "nodes-sending"
+    """Nodes encrypt the traffic to each other's addresses."""
+    NODES_STRICT = "nodes-strict"
+    """Nodes drop clear text between their addresses."""
+
+    @property
+    def rank(self) -> int:
+        """Position in the order of the phases."""
+        return list(Phase).index(self)
+
+    def includes(self, other: "Phase") -> bool:
+        """Return True if this phase is ``other`` or a later one."""
+        return self.rank >= other.rank
+
+
+class Rotation(IntEnum):
+    """Steps of a key rotation. After the last one comes IDLE, which deletes the old device."""
+
+    IDLE = 0
+    KEYS = 1
+    PEERS = 2
+    HANDSHAKES = 3
+    SENDING = 4
+
+
+class Step(Message, frozen=True):
+    """A state that a node can be in."""
+
+    phase: Phase = Phase.OFF
+    key_step: int = 0
+    """Number of rotation steps since encryption was enabled. Clusters of a mesh share it."""
+
+    @property
+    def rotation(self) -> Rotation:
+        """The step of the current key rotation."""
+        return Rotation(self.key_step % len(Rotation))
+
+    @property
+    def slots(self) -> tuple[int, ...]:
+        """Slots that have a device, the newest last."""
+        slot = self.key_step // len(Rotation) % len(DEVICES)
+        if self.phase is Phase.OFF:
+            return ()
+        return (slot,) if self.rotation is Rotation.IDLE else (slot, 1 - slot)
+
+    @property
+    def sending_slot(self) -> int | None:
+        """Slot whose device sends the traffic; None if it is sent in clear text."""
+        if not self.phase.includes(Phase.SENDING):
+            return None
+        return self.slots[-1 if self.rotation is Rotation.SENDING else 0]
+
+
+class Plan(Message, frozen=True):
+    """The cluster's encryption state. Writer: ipam. A cluster without a stored plan has Plan()."""
+
+    version: int = 0
+    """Changes whenever agents have something new to apply. Compare it only for equality."""
+    step: Step = Step()
+    """The step that nodes must apply."""
+    previous: Step = Step()
+    """The step that some nodes may still be in. It equals ``step`` once all have acknowledged."""
+    target: Step = Step()
+    """The step that the user asked for."""
+    port: int = DEFAULT_PORT
+    """UDP port of slot 0. Slot 1 has the next port."""
+    exempt_ports: tuple[int, ...] = ()
+    """TCP ports that node-to-node encryption leaves in clear text."""
+    revisions: tuple[tuple[str, int], ...] = ()
+    """For the PEERS steps: the sequence that an agent's table of nodes must reach, by cluster.
+    The local cluster has the empty name.
+    """
+    skipped: tuple[str, ...] = ()
+    """Nodes, and remote clusters as ``<cluster>/``, for which the current change does not wait."""
+    changed_ns: int = 0
+    """Unix time in ns at which ``step`` began."""
+    keys_ns: int = 0
+    """Unix time in ns at which encryption was enabled, or the latest rotation began."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the nodes have acknowledged the target."""
+        return self.previous == self.step == self.target
+
+
+class PublishKeys(NodeMessage, frozen=True):
+    """``ipam.encryption-keys``: replace the node's public keys. The response is the current Plan,
+    read from etcd. Fails with ``conflict`` if another node has one of the keys.
+    """
+
+    node: NodeName
+    incarnation: Incarnation
+    keys: tuple[WireguardKey, ...] | None = None
+    """None only requests the plan."""
+
+
+class SyncEncryption(Message, frozen=True):
+    """The agent's call ``encryption-sync``: fetch the plan from ipam unless it has this version,
+    and apply it. The response is NodeEncryption, within about a second even if work remains.
+    """
+
+    version: int
+
+
+class DeviceState(Message, frozen=True):
+    """A WireGuard device of a node. The counters are those of the network device."""
+
+    name: str
+    public_key: str
+    port: int
+    peers: int
+    sent_packets: int = 0
+    received_packets: int = 0
+    sent_bytes: int = 0
+    received_bytes: int = 0
+
+
+class NodeEncryption(Message, frozen=True):
+    """A node's encryption state."""
+
+    version: int = 0
+    """Version of the latest plan that the node has applied completely."""
+    step: Step = Step()
+    """The step of that plan."""
+    waiting: str = ""
+    """Why the node has not applied a newer plan, or cannot keep this one; empty if all is well."""
+    implementation: str = ""
+    """``kernel`` or ``wireguard-go``; empty without a device."""
+    devices: tuple[DeviceState, ...] = ()
+
+
+class ChangeEncryption(Message, frozen=True):
+    """``ipam.encryption-change``: set a new target. The response is the stored Plan."""
+
+    phase: Phase | None = None
+    """OFF, STRICT or NODES_STRICT; None keeps the target phase."""
+    rotate: bool = False
+    """Replace all keys. If a rotation is running or already requested, no further one is added."""
+    skip: tuple[str, ...] = ()
+    """Names to add to ``Plan.skipped``."""
+
+
+class Straggler(Message, frozen=True):
+    """A node, or a remote cluster as ``<cluster>/``, that has not acknowledged the plan's step."""
+
+    name: str
+    reason: str
+
+
+class EncryptionStatus(Message, frozen=True):
+    """Response of ipam's leader to ``ipam.encryption-status``."""
+
+    plan: Plan
+    nodes: int = 0
+    waiting: int = 0
+    """Number of stragglers."""
+    stragglers: tuple[Straggler, ...] = ()
+    """The first 100 of them."""
+    warnings: tuple[str, ...] = ()
+    """Problems such as a remote cluster that does not encrypt, one sentence each."""
