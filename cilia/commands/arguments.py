@@ -26,6 +26,7 @@ _AGE: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]+)?)(ms|s|m|h|d)")
 FORMS: Final = ("table", "wide", "json", "yaml", "jsonpath")
 SYNONYMS: Final = {
     "monitor": ("observe",),
+    "encrypt": ("encryption",),
     "list": ("ls",),
     "get": ("describe",),
     "delete": ("rm",),
@@ -80,7 +81,13 @@ def noun(nouns: Nouns, name: str) -> Nouns:
     """Add a noun; returns the collection of its verbs."""
     summary, aliases = NOUNS[name]
     also = f"aliases: {', '.join(aliases)}" if aliases else None
-    parser = nouns.add_parser(name, help=summary, description=summary[0].upper() + summary[1:] + ".", epilog=also)
+    parser = nouns.add_parser(
+        name,
+        aliases=SYNONYMS.get(name, ()),
+        help=summary,
+        description=summary[0].upper() + summary[1:] + ".",
+        epilog=also,
+    )
     return parser.add_subparsers(title="verbs", dest="verb", required=True, metavar="VERB")
 
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from importlib import import_module
 from typing import Any, Final, NoReturn
 
-from cilia.commands.grammar import NOUNS, OBJECT_COMMANDS, arrange
+from cilia.commands.grammar import NOUNS, OBJECT_COMMANDS, SYNONYMS, arrange
 from cilia.commands.parser import Parser
 from cilia.commands.screen.terminal import guard_terminals
 
@@ -41,7 +41,8 @@ def build_parser(nouns: Collection[str] = NOUNS) -> argparse.ArgumentParser:
             package = "cilia.commands.objects" if name in OBJECT_COMMANDS else "cilia.commands"
             import_module(f"{package}.{name}").add_parser(commands)
         else:
-            commands.add_parser(name, help=noun.summary, aliases=["observe"] if name == "monitor" else [])
+            aliases = [word for word, meaning in SYNONYMS.items() if meaning == name and word.isalpha()]
+            commands.add_parser(name, help=noun.summary, aliases=aliases)
     return parser
 
 

@@ -66,6 +66,7 @@ NOUNS: Final = {
     "fqdn": Noun("list the DNS names that pods have looked up", ("fqdns",)),
     "service": Noun("manage load-balanced Services", ("services", "svc")),
     "bgp": Noun("show BGP sessions and advertised routes"),
+    "encrypt": Noun("manage WireGuard encryption between nodes"),
     "map": Noun("inspect the BPF maps of a node", ("maps",)),
     "monitor": Noun("show live flows, verdicts and drops"),
     "flows": Noun("list recorded flows, with counts"),
@@ -101,7 +102,7 @@ VERBS_FIRST: Final = {
     "logs": "cluster",
 }
 """Verbs that may stand before their noun -> the noun that they mean without one."""
-SYNONYMS: Final = {"--version": "version", "observe": "monitor"}
+SYNONYMS: Final = {"--version": "version", "observe": "monitor", "encryption": "encrypt"}
 DRY_RUNS: Final = ("server", "client", "none")
 _WITH_VALUE: Final = ("--cluster", "--nats", "--tls", "-n", "--namespace", "-o", "--output", "-l", "--selector")
 _WITHOUT_VALUE: Final = ("-A", "--all-namespaces")

@@ -1,0 +1,88 @@
+"""``cilia encrypt enable``, ``disable``, ``rotate`` and ``skip``."""
+
+import argparse
+
+from cilia.commands.arguments import Nouns, add_output, add_seconds, command
+from cilia.commands.encrypt.leader import fetch_status, wait_for
+from cilia.commands.encrypt.words import describe_plan
+from cilia.commands.output import name_some, say, warn
+from cilia.commands.session import Session, with_session
+from cilia.contracts.encryption import ChangeEncryption, Phase, Plan
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the subcommands."""
+    examples = "  cilia encrypt enable\n  cilia encrypt enable --nodes --timeout 20m\n"
+    enabling = command(verbs, "enable", with_session(enable), "encrypt pod traffic between nodes", examples)
+    enabling.add_argument(
+        "--nodes", action="store_true", help="also encrypt node-to-node traffic; omitting this option turns that off"
+    )
+    summary = "stop encrypting, and delete the keys"
+    disabling = command(verbs, "disable", with_session(disable), summary, "  cilia encrypt disable\n")
+    disabling.add_argument(
+        "--force", action="store_true", help="disable encryption even if policies require authentication"
+    )
+    summary = "replace the keys of all nodes"
+    rotating = command(verbs, "rotate", with_session(rotate), summary, "  cilia encrypt rotate\n")
+    summary = "continue a change without some nodes, which lose connectivity until they catch up"
+    skipping = command(verbs, "skip", with_session(skip), summary, "  cilia encrypt skip node3\n")
+    skipping.add_argument("names", nargs="+", metavar="NAME", help="a node, or a remote cluster as CLUSTER/")
+    for parser in (enabling, disabling, rotating, skipping):
+        parser.add_argument(
+            "--wait",
+            action=argparse.BooleanOptionalAction,
+            default=True,
+            help="wait until all nodes have applied the change (the default)",
+        )
+        add_seconds(parser, "--timeout", 300.0, "time to wait; the change continues afterwards (default %(default)s)")
+        add_output(parser, Plan)
+
+
+async def enable(arguments: argparse.Namespace, session: Session) -> None:
+    """Encrypt pod traffic, and with ``--nodes`` also node-to-node traffic."""
+    before = await fetch_status(session)
+    plan = await _store(session, ChangeEncryption(Phase.NODES_STRICT if arguments.nodes else Phase.STRICT))
+    if before.plan.target.phase is Phase.NODES_STRICT and not arguments.nodes:
+        warn("this turns node-to-node encryption off; 'cilia encrypt enable --nodes' turns it on again")
+    await _finish(arguments, session, plan)
+
+
+async def disable(arguments: argparse.Namespace, session: Session) -> None:
+    """Turn encryption off, unless policies depend on it."""
+    from cilia.commands.encrypt.authentication import check_policies  # imports the policy language
+
+    if (await fetch_status(session)).plan.target.phase is not Phase.OFF:
+        await check_policies(session, force=arguments.force)
+    await _finish(arguments, session, await _store(session, ChangeEncryption(Phase.OFF)))
+
+
+async def rotate(arguments: argparse.Namespace, session: Session) -> None:
+    """Replace all keys."""
+    await fetch_status(session)
+    await _finish(arguments, session, await _store(session, ChangeEncryption(rotate=True)), "keys rotated; ")
+
+
+async def skip(arguments: argparse.Namespace, session: Session) -> None:
+    """Stop waiting for some nodes or remote clusters."""
+    await fetch_status(session)
+    plan = await _store(session, ChangeEncryption(skip=tuple(arguments.names)))
+    warn(f"skipping {name_some(arguments.names)}: skipped nodes lose connectivity until they catch up")
+    await _finish(arguments, session, plan)
+
+
+async def _store(session: Session, change: ChangeEncryption) -> Plan:
+    return await session.request("ipam", "encryption-change", change, Plan)
+
+
+async def _finish(arguments: argparse.Namespace, session: Session, plan: Plan, outcome: str = "") -> None:
+    if arguments.wait and not plan.is_settled:
+        status = await wait_for(session, plan.target, arguments.timeout)
+        plan = status.plan
+        for text in status.warnings:
+            warn(text)
+    if arguments.output.is_data:
+        arguments.output.data(plan)
+    elif plan.is_settled:
+        say(f"{outcome}encryption is {describe_plan(plan)}")
+    else:
+        say("change requested; 'cilia encrypt status' shows its progress")

@@ -1,0 +1,125 @@
+"""Reads the encryption status from ipam's leader, and waits for a change to finish."""
+
+import asyncio
+from typing import Final
+
+from cilia.commands.encrypt.words import describe_plan, name_stragglers
+from cilia.commands.output import disable_slow_notes, note, note_if_slow
+from cilia.commands.session import Session
+from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step
+from cilia.contracts.messages import Empty, ProblemCode
+from cilia.contracts.replicas import ReplicaStatus
+from cilia.errors import Failure, NoResponders, Refused, Unavailable
+
+POLL_SECONDS: Final = 0.1
+ANSWER_SECONDS: Final = 3.0
+ELECTION_SECONDS: Final = 6.0
+"""Time in which ipam elects a new leader, and that leader reads the stored plan."""
+REPORT_SECONDS: Final = 5.0
+"""Time after which a step's stragglers are named, and the least time between two such lines."""
+
+
+class OldIpam(Failure):
+    """ipam has a leader that does not serve the encryption calls."""
+
+    def __init__(self) -> None:
+        super().__init__("this cluster's ipam does not support encryption; upgrade Cilia first (docs/upgrade.md)")
+
+
+class Superseded(Failure):
+    """The plan got a different target during the wait."""
+
+    def __init__(self, plan: Plan) -> None:
+        super().__init__(f"another request or ipam's setting replaced this change; encryption: {describe_plan(plan)}")
+
+
+class Unfinished(Failure):
+    """The change did not finish within the timeout."""
+
+    def __init__(self, status: EncryptionStatus, seconds: float) -> None:
+        lines = [f"the change did not finish within {seconds:g} s; {describe_plan(status.plan)}", *status.warnings]
+        if status.stragglers:
+            lines += (
+                f"Waiting for {name_stragglers(status)}.",
+                "Fix the cause, remove a lost node with 'cilia node delete NAME', or run 'cilia encrypt skip NAME'. "
+                "A skipped node loses connectivity until it catches up.",
+            )
+        super().__init__("\n".join((*lines, "The change continues; 'cilia encrypt status' shows its progress.")))
+
+
+async def fetch_status(session: Session) -> EncryptionStatus:
+    """Return the leader's status, retrying for as long as an election may take.
+
+    Raises:
+        OldIpam: The leader does not know the call.
+        Refused, Unavailable: The call is not permitted, or no leader responds.
+    """
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + ELECTION_SECONDS
+    with note_if_slow("waiting for ipam's leader"):
+        while isinstance(answer := await _poll(session), Failure):
+            if clock() >= deadline:
+                break
+            await asyncio.sleep(POLL_SECONDS)
+    if isinstance(answer, NoResponders):
+        replicas = await session.ask_replicas("ipam", "status", Empty(), ReplicaStatus)
+        if not any(each.leading for each in replicas):
+            raise Unavailable("ipam", "it has no leader; see 'cilia status'")
+        if isinstance(answer := await _poll(session), NoResponders):  # the election may just have ended
+            raise OldIpam
+    if isinstance(answer, Failure):
+        raise answer
+    return answer
+
+
+async def wait_for(session: Session, target: Step, seconds: float) -> EncryptionStatus:
+    """Print the plan's steps until the nodes have acknowledged ``target``.
+
+    Raises:
+        Unfinished, Unavailable: The time is up.
+        Superseded: The plan has a different target.
+    """
+    disable_slow_notes()
+    clock = asyncio.get_running_loop().time
+    started = confirmed = reported = clock()
+    shown_step = shown_stragglers = ""
+    while True:
+        answer = await _poll(session)
+        if isinstance(answer, Failure):
+            confirmed, step, stragglers = clock(), "waiting for ipam's leader", ""
+        elif _includes(answer.plan.target, target):
+            if answer.plan.is_settled:
+                return answer
+            confirmed, step, stragglers = clock(), describe_plan(answer.plan), name_stragglers(answer)
+        elif clock() - confirmed > ELECTION_SECONDS:
+            raise Superseded(answer.plan)
+        else:  # any replica stores a change, so the leader may not have seen it yet
+            step, stragglers = shown_step, ""
+        if step != shown_step:
+            note(step)
+            shown_step, shown_stragglers, reported = step, "", clock()
+        elif stragglers not in ("", shown_stragglers) and clock() - reported >= REPORT_SECONDS:
+            note(f"  waiting for {stragglers}")
+            shown_stragglers, reported = stragglers, clock()
+        if clock() - started >= seconds:
+            if isinstance(answer, Failure):
+                raise Unavailable("ipam", "no leader responds; the change is stored, and the next leader continues it")
+            raise Unfinished(answer, seconds)
+        await asyncio.sleep(POLL_SECONDS)
+
+
+def _includes(actual: Step, wanted: Step) -> bool:
+    """Return True if ``actual`` is the wanted target, possibly after further rotations."""
+    return actual.phase is wanted.phase and (wanted.phase is Phase.OFF or actual.key_step >= wanted.key_step)
+
+
+async def _poll(session: Session) -> EncryptionStatus | Failure:
+    """Request the status once. A temporary error is returned instead of raised."""
+    try:
+        return await session.request("ipam", "encryption-status", Empty(), EncryptionStatus, timeout=ANSWER_SECONDS)
+    except Unavailable as error:
+        return error
+    except Refused as error:
+        if error.problem.code not in (ProblemCode.UNAVAILABLE, ProblemCode.BUSY):
+            raise
+        return error

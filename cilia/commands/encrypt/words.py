@@ -1,0 +1,73 @@
+"""Describes encryption plans and steps in plain words. No I/O."""
+
+from typing import Final
+
+from cilia.commands.output import NAMED
+from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Rotation, Step
+
+_STATES: Final = {
+    Phase.OFF: "off",
+    Phase.STRICT: "on for pod traffic",
+    Phase.NODES_STRICT: "on for pod and node-to-node traffic",
+}
+_ENTERING: Final = {
+    Phase.KEYS: "nodes lower their pods' MTU and create keys",
+    Phase.PEERS: "nodes exchange public keys",
+    Phase.HANDSHAKES: "nodes test handshakes with each other",
+    Phase.SENDING: "nodes start to encrypt pod traffic",
+    Phase.STRICT: "nodes start to drop unencrypted pod traffic",
+    Phase.NODES_READY: "nodes start to accept encrypted node-to-node traffic",
+    Phase.NODES_SENDING: "nodes start to encrypt node-to-node traffic",
+    Phase.NODES_STRICT: "nodes start to drop unencrypted node-to-node traffic",
+}
+_RETURNING: Final = {
+    Phase.NODES_SENDING: "nodes accept unencrypted node-to-node traffic again",
+    Phase.NODES_READY: "nodes stop encrypting node-to-node traffic",
+    Phase.STRICT: "nodes return to encrypting only pod traffic",
+    Phase.SENDING: "nodes accept unencrypted pod traffic again",
+    Phase.HANDSHAKES: "nodes stop encrypting pod traffic",
+    Phase.PEERS: "nodes prepare to delete their keys",
+    Phase.KEYS: "nodes prepare to delete their keys",
+    Phase.OFF: "nodes delete their keys and restore their pods' MTU",
+}
+_ROTATING: Final = {
+    Rotation.KEYS: "nodes create new keys",
+    Rotation.PEERS: "nodes exchange the new public keys",
+    Rotation.HANDSHAKES: "nodes test handshakes with the new keys",
+    Rotation.SENDING: "nodes start to use the new keys",
+    Rotation.IDLE: "nodes delete the old keys",
+}
+
+
+def describe_plan(plan: Plan) -> str:
+    """Return the state of a settled plan, or else the change and its current step."""
+    previous, step = plan.previous, plan.step
+    if plan.is_settled:
+        return _STATES.get(step.phase, step.phase.value)
+    if step.phase.rank > previous.phase.rank:
+        return f"enabling: {_ENTERING[step.phase]}"
+    if step.phase.rank < previous.phase.rank:
+        return f"disabling: {_RETURNING[step.phase]}"
+    if step != previous:
+        return f"rotating keys: {_ROTATING[step.rotation]}"
+    if step.phase is plan.target.phase:
+        return "rotating keys: waiting for the next step"
+    change = "enabling" if plan.target.phase.includes(step.phase) else "disabling"
+    return f"{change}: waiting for the step after '{step.phase}'"
+
+
+def name_step(step: Step) -> str:
+    """Return the phase, followed by the number and step of the latest key rotation, if any."""
+    if step.phase is Phase.OFF or not step.key_step:
+        return step.phase.value
+    finished = step.key_step // len(Rotation)
+    if step.rotation is Rotation.IDLE:
+        return f"{step.phase} (rotation {finished})"
+    return f"{step.phase} (rotation {finished + 1}: {step.rotation.name.lower()})"
+
+
+def name_stragglers(status: EncryptionStatus) -> str:
+    """Return the first stragglers with their reasons, and the number of the others."""
+    named = [f"{each.name} ({each.reason})" for each in status.stragglers[:NAMED]]
+    more = status.waiting - len(named)
+    return ", ".join(named) + (f" and {more:,} more" if more > 0 else "")
