@@ -62,6 +62,11 @@ def new_vxlan(name: str, port: int, ifindex: int = 0) -> Request:
     return _new_link("vxlan", attribute(IFLA_IFNAME, name.encode() + b"\0"), options, ifindex)
 
 
+def new_wireguard(name: str) -> Request:
+    """Create a WireGuard device."""
+    return _new_link("wireguard", attribute(IFLA_IFNAME, name.encode() + b"\0"), b"", 0)
+
+
 def delete_link(name: str) -> Request:
     """Remove a device, and the other end of a pair with it."""
     return Request(RTM_DELLINK, 0, _link() + attribute(IFLA_IFNAME, name.encode() + b"\0"))

@@ -23,6 +23,7 @@ STEPS: Final = {
     "sockets": (*PYTEST, "tests/bpf/sockets"),
     "packets": (*PYTEST, "tests/bpf/table", "tests/bpf/datapath", "tests/bpf/internal"),
     "dns": (*PYTEST, "tests/bpf/dns"),
+    "encrypt": (*PYTEST, "tests/bpf/wireguard", "-k", "not userspace"),
     "fuzz": ("-m", "tests.bpf.fuzz", "--packets", "2000"),
     "agent": (*PYTEST, "tests/cluster/agent/test_agent.py", "-k", "talks or killed or deleted or denied"),
 }

@@ -25,6 +25,7 @@ MODULES: Final = (
     *("virtio_pci", "9pnet_virtio", "9p", "overlay"),  # this machine's root
     *("veth", "vxlan", "cls_bpf", "sch_ingress", "tun", "bridge"),  # the data plane and its tests
     *("tcp_diag", "udp_diag"),  # the end of sockets
+    "wireguard",
 )
 BUSYBOX: Final = Path("/bin/busybox")
 
