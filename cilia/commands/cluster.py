@@ -56,6 +56,9 @@ def add_parser(nouns: Nouns) -> None:
     start.add_argument(
         "--insecure", action="store_true", help="disable TLS: any client that can reach NATS or etcd has full access"
     )
+    start.add_argument(
+        "--encrypt", action="store_true", help="encrypt pod traffic between nodes (default: only if the mesh does)"
+    )
     start.add_argument("--otlp", metavar="URL", default="", help="OTLP/HTTP collector for traces and metrics")
     state = command(
         verbs,
@@ -99,6 +102,7 @@ def _named(arguments: argparse.Namespace) -> str:
 def up(arguments: argparse.Namespace) -> None:
     """Start a cluster."""
     from cilia.localcluster.cluster import LocalCluster, hubble_with_history
+    from cilia.localcluster.encryption import is_encrypted
     from cilia.localcluster.layout import Families
     from cilia.localcluster.mesh import join, routing_of
 
@@ -115,6 +119,10 @@ def up(arguments: argparse.Namespace) -> None:
         )
     if other and other.state.credentials and arguments.insecure:
         raise BadInput("--insecure", f"cluster {arguments.mesh!r} uses TLS, so every cluster in its mesh must use TLS")
+    encrypt = is_encrypted(other.state) if other else arguments.encrypt
+    if arguments.encrypt and not encrypt:
+        advice = f"first run 'cilia --cluster {arguments.mesh} encrypt enable'"
+        raise BadInput("--encrypt", f"all clusters of a mesh must encrypt, and {arguments.mesh!r} does not; {advice}")
     cluster = LocalCluster.up(
         name,
         nodes=arguments.nodes,
@@ -123,6 +131,7 @@ def up(arguments: argparse.Namespace) -> None:
         families=Families(arguments.families),
         external_host=arguments.external_host,
         secure=bool(other.state.credentials) if other else not arguments.insecure,
+        encrypt=encrypt,
         bars_hub=True,
         hubble=hubble_with_history(name),
         agent_settings={"routing": routing},

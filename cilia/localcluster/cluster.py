@@ -17,6 +17,7 @@ from cilia.errors import Failure
 from cilia.identify import identify
 from cilia.localcluster import agent_client, processes
 from cilia.localcluster.credentials import make_credentials
+from cilia.localcluster.encryption import enable_encryption, require_wireguard
 from cilia.localcluster.external_host import create_external_host, external_host_of, host_of
 from cilia.localcluster.health import find_problem, wait_until_acquainted, wait_until_healthy
 from cilia.localcluster.layout import SEATS, Families, Layout, check_replicas, netns_path, node_addresses, node_names
@@ -90,6 +91,7 @@ class LocalCluster:
         external_host: bool = False,
         world: bool = False,
         secure: bool = False,
+        encrypt: bool = False,
         bars_hub: bool = False,
         agent_settings: Mapping[str, str] = NO_SETTINGS,
         service_settings: processes.ServiceSettings = NO_SERVICE_SETTINGS,
@@ -105,6 +107,7 @@ class LocalCluster:
         Args:
             families: IP versions of the pods' addresses.
             secure: Have mutual TLS and permissions on the bus and in etcd.
+            encrypt: Encrypt pod traffic between nodes. All nodes are strict when this returns.
             bars_hub: Have the data plane keep pods from etcd, NATS and the services.
             external_host: Have a host beyond the nodes, behind a router without routes to pods.
             world: The old name of ``external_host``.
@@ -119,10 +122,12 @@ class LocalCluster:
         Raises:
             ClusterExists: The name is in use.
             BadNodeCount, BadReplicaCount, NoSeat: A number is out of range.
-            NotHealthy, ProgramMissing, NetworkFailed: It can't be started.
+            NotHealthy, ProgramMissing, NetworkFailed, CannotEncrypt: It can't be started.
         """
         check_replicas(replicas)
         check_programs()
+        if encrypt:
+            require_wireguard(name)
         cluster = cls(_plan(name, nodes, beside), forks=forks)
         layout, members = cluster.layout, cluster.state.nodes
         agent_settings = families.pools | (_barred(layout) if bars_hub else {}) | dict(agent_settings)
@@ -135,6 +140,9 @@ class LocalCluster:
             cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host or world)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
             cluster._start(commands, progress, timeout_seconds)
+            if encrypt:
+                enable_encryption(name, timeout_seconds)
+                progress("encryption")
         except BaseException:
             cluster.down()
             raise

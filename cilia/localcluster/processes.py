@@ -14,6 +14,7 @@ import cilia
 from cilia.errors import Failure
 from cilia.localcluster.credentials import etcd_options
 from cilia.localcluster.discovery import token_file
+from cilia.localcluster.encryption import wireguard_environment
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.localcluster.procfs import cluster_mark, is_running, start_time
 from cilia.localcluster.programs import find_program, local_environment
@@ -157,6 +158,8 @@ def start(
     log.parent.mkdir(parents=True, exist_ok=True)
     root = str(Path(cilia.__file__).parent.parent)
     environment = local_environment() | cluster_mark(layout.name) | {"PYTHONPATH": root, "PYTHONUNBUFFERED": "1"}
+    if name.startswith("agent/"):
+        environment = wireguard_environment() | environment
     with log.open("ab") as output:
         if forks and command[:2] == (sys.executable, "-m"):
             from laboratory.forked import fork_module

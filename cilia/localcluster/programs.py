@@ -38,7 +38,7 @@ def find_program(name: str) -> str:
     Raises:
         ProgramMissing: It is not installed.
     """
-    if not (found := _search(name)):
+    if not (found := search_program(name)):
         raise ProgramMissing({name: "is not installed"})
     return found
 
@@ -58,14 +58,15 @@ def local_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(_REMOTE_VARIABLES)}
 
 
-def _search(name: str) -> str | None:
+def search_program(name: str) -> str | None:
+    """Return the path of an optional program, or None if it is not installed."""
     return shutil.which(
         name, path=os.pathsep.join((str(Path(sys.executable).parent), *os.get_exec_path(), "/usr/sbin"))
     )
 
 
 def _find_problem(name: str) -> str:
-    if not (path := _search(name)):
+    if not (path := search_program(name)):
         return "is not installed"
     if minimum := MIN_VERSIONS.get(name):
         output = subprocess.run((path, "--version"), capture_output=True, text=True, check=False).stdout

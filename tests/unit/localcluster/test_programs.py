@@ -9,7 +9,7 @@ def test_one_error_names_every_missing_or_old_program(tmp_path, monkeypatch):
     old = tmp_path / "nats-server"
     old.write_text("#!/bin/sh\necho nats-server: v2.9.10\n")
     old.chmod(0o755)
-    monkeypatch.setattr(programs, "_search", {"nats-server": str(old), "ip": "ip", "nsenter": "nsenter"}.get)
+    monkeypatch.setattr(programs, "search_program", {"nats-server": str(old), "ip": "ip", "nsenter": "nsenter"}.get)
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"VERSION_CODENAME": "noble"})
     with pytest.raises(programs.ProgramMissing) as raised:
         programs.check_programs()
