@@ -42,10 +42,18 @@ enum policy_limit {
 };
 
 /* Precedence of an entry, encoded as in Cilium's pkg/policy/types/entry.go. Bits 31 to 8 encode
- * priority level 0. The gaps between the values of the low byte are left for proxy redirects. */
+ * priority level 0. The gaps between the values of the low byte are left for proxy redirects.
+ *
+ * Entries about authentication have `deny` set, so that a release without it fails closed. An audit
+ * must not lift a requirement, so a slot with such entries has no PRECEDENCE_AUDITED_DENY. */
 enum policy_precedence {
 	PRECEDENCE_AUDITED_DEFAULT = 0xffffff00, /* default deny of a policy in audit mode */
 	PRECEDENCE_ALLOW = 0xffffff01,
+	PRECEDENCE_AUDITED_AUTH = 0xffffff80,     /* PRECEDENCE_AUTH of a policy in audit mode */
+	PRECEDENCE_LOW_AUDITED_DENY = 0xffffff81, /* replaces PRECEDENCE_AUDITED_DENY */
+	PRECEDENCE_AUTH = 0xffffff82, /* allows authenticated peers, and denies others */
+	PRECEDENCE_AUTH_AUDITED_DENY = 0xffffff83, /* PRECEDENCE_AUTH under an audited deny rule */
+	PRECEDENCE_AUTH_FAILS = 0xffffff84,        /* a deny rule with DROP_AUTH_REQUIRED */
 	PRECEDENCE_AUDITED_DENY = 0xfffffffe,
 	PRECEDENCE_DENY = 0xffffffff, /* nothing overrides it, so the search may stop */
 };

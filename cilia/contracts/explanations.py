@@ -148,6 +148,10 @@ class Side(Message, frozen=True):
     """Sentences about how the verdict depends on DNS."""
     needs_names: bool = False
     """The subject has ``toFQDNs`` rules, but the request gave no names for the address."""
+    authentication: str = ""
+    """``required`` or ``test-always-fail``, if a deciding rule has that authentication mode. The
+    verdict assumes that the cluster encrypts.
+    """
 
     def __post_init__(self) -> None:
         force_setattr(self, "suggestion", self.suggestion or self.remedy)

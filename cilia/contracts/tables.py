@@ -278,7 +278,7 @@ class PolicyEntry(Row, frozen=True):
     deny: bool
     precedence: int
     """Decides between the entry for the peer's identity and that for any peer; 32 bits, higher
-    wins.
+    wins. Some values turn a denial into a requirement of authentication (bpf/maps/policy.h).
     """
     cookie: int = 0
     """Cookie of the policy object that produced the entry (:func:`policy_cookie`); 0 means the

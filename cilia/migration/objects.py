@@ -15,7 +15,7 @@ from cilia.migration.variables import describe_unresolved
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language import parse as policies
 from cilia.policy.language.documents import Field, describe_enforced_part
-from cilia.policy.language.warnings import policy_warnings
+from cilia.policy.language.warnings import NO_EXEMPTION, policy_warnings
 
 _GROUPS: Final = ("", "cilium.io", "discovery.k8s.io", "networking.k8s.io")
 """Knative's Service and Calico's NetworkPolicy are in other groups."""
@@ -74,6 +74,8 @@ def _check_policy(at: Field) -> Iterator[Result]:
             "toFQDNs allows an address only for the pod that looked it up, not for all on its node",
             at,
         )
+    if any(rule.requires_authentication for rule in rules):
+        yield Support.DIFFERENT, "authentication needs WireGuard encryption, and uses no SPIRE or handshake", at
     if any(rule.dns and EVERY_NAME not in rule.dns for rule in rules):
         yield Support.DIFFERENT, "denied DNS queries get NXDOMAIN, unless the agent's setting dns.denial is refused", at
     for key, inner in (*walk(child(at, "spec")), *walk(child(at, "specs"))):
@@ -105,5 +107,7 @@ def _check_balancing(at: Field) -> Iterator[Result]:
 
 def _warning(text: str, at: Field) -> Result:
     """Classify a parser's warning. Cilium reads null, empty fields and idle names as Cilia does."""
+    if text.endswith(NO_EXEMPTION):
+        return Support.DIFFERENT, text, at
     is_same = any(each in text for each in (" has no value (null) ", " is empty, so ", " never matches, because "))
     return Support.UNCHANGED if is_same else Support.UNSUPPORTED, text, at

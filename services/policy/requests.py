@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from msgspec import structs
 
@@ -24,6 +24,7 @@ from cilia.errors import Refused
 from cilia.owner.history import History, check_text
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.parse import decode_object
+from services.policy.changes.authentication import check_encryption
 from services.policy.changes.plan import object_key
 from services.policy.changes.reading import ReadPolicies
 from services.policy.changes.store import Store
@@ -119,7 +120,9 @@ class Requests:
     async def _read(self, request: ApplyPolicies) -> ReadPolicies:
         """Read policies beside the loop: a megabyte of YAML takes seconds."""
         edited = [self.store.known[key].row for key in request.based_on if key in self.store.known]
-        return await asyncio.to_thread(self.parse, request, edited)
+        read = await asyncio.to_thread(self.parse, request, edited)
+        found = await check_encryption(self.store, read, is_forced=request.allow_unenforced)
+        return replace(read, warnings={key: texts + found.get(key, ()) for key, texts in read.warnings.items()})
 
     async def delete(self, request: DeletePolicies) -> PoliciesChanged:
         """Remove policies, all or none."""

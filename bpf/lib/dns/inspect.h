@@ -55,7 +55,7 @@ __noinline bool begin_inspection(struct dns_context *dns, const struct packet *p
 	cpu_barrier();
 	dns->plain = (struct policy_result){};
 	dns->rules.count = dns->latency_us = 0;
-	if (!lookup_policy(query, &dns->plain) || dns->plain.is_default)
+	if (!lookup_policy(query, &dns->plain, NULL) || dns->plain.is_default)
 		dns->pod.is_trusted = find_dns_rules(dns) != 0;
 	dns->rules.cookie = dns->plain.cookie;
 	return true;

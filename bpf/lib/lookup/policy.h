@@ -34,6 +34,12 @@ struct policy_result {
 	__u8 match;      /* MATCH_SHAPE and MATCH_PEER of enum match_bits */
 };
 
+/* A condition on a policy_result, which authenticate() checks. */
+struct policy_auth {
+	__u8 is_required; /* the verdict holds only for an authenticated peer */
+	__u8 is_audited;  /* other peers are reported instead of dropped */
+};
+
 static __always_inline __u32 policy_epoch(void)
 {
 	__u32 zero = 0, *epoch = bpf_map_lookup_elem(&cilia_policy_epoch, &zero);
@@ -185,8 +191,26 @@ static __always_inline bool wildcard_wins(const struct policy_matches *found)
 	       (found->any->precedence == found->exact->precedence && found->is_any_longer);
 }
 
-/* Look up a policy and fill in `result`; returns the verdict, which is 0 to allow. */
-__noinline int lookup_policy(const struct policy_query *query, struct policy_result *result)
+/* Amend the result of an entry about authentication, which was read as a deny rule. */
+static __always_inline void read_auth_entry(__u32 precedence, struct policy_result *result,
+					    struct policy_auth *auth)
+{
+	if (precedence == PRECEDENCE_AUTH_FAILS) {
+		result->is_final = true;
+		result->verdict = result->audited ? 0 : -DROP_AUTH_REQUIRED;
+	} else if (precedence == PRECEDENCE_AUTH || precedence == PRECEDENCE_AUDITED_AUTH ||
+		   precedence == PRECEDENCE_AUTH_AUDITED_DENY) {
+		if (auth)
+			*auth = (struct policy_auth){true, result->audited};
+		result->audited = precedence == PRECEDENCE_AUTH_AUDITED_DENY;
+		result->verdict = 0;
+	}
+}
+
+/* Look up a policy and fill in `result`; returns the verdict, which is 0 to allow. `auth` is
+ * NULL if the peer needs no check: it is this node, or its flow is already allowed. */
+__noinline int lookup_policy(const struct policy_query *query, struct policy_result *result,
+			     struct policy_auth *auth)
 {
 	struct policy_matches found = {};
 	const struct policy_entry *entry;
@@ -217,5 +241,7 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 	result->audited = result->verdict && is_audited;
 	if (result->audited)
 		result->verdict = 0;
+	if (entry && entry->deny)
+		read_auth_entry(entry->precedence, result, auth);
 	return result->verdict;
 }

@@ -14,6 +14,7 @@
 #include "lib/ct/entry.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
+#include "lib/policy/authentication.h"
 #include "lib/policy/decision.h"
 #include "lib/policy/names.h"
 #include "lib/trace/event.h"
@@ -39,12 +40,12 @@ static __always_inline void lookup_host_policy(struct policy_query *query, __u32
 	struct policy_result labelled = {};
 
 	if (query->direction == POLICY_INGRESS) {
-		lookup_policy(query, result);
+		lookup_policy(query, result, NULL);
 		if (result->is_final || identity == IDENTITY_HOST)
 			return;
 	}
 	query->identity = identity;
-	lookup_policy(query, &labelled);
+	lookup_policy(query, &labelled, NULL);
 	if (query->direction == POLICY_EGRESS || labelled.is_final)
 		*result = labelled;
 }
@@ -57,6 +58,7 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 					const struct packet *packet)
 {
 	struct policy_result result = {};
+	struct policy_auth auth = {};
 
 	if (is_health_endpoint(local))
 		return 0;
@@ -66,7 +68,9 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 	if (peer->identity == IDENTITY_HOST)
 		lookup_host_policy(query, host_identity_of(address), &result);
 	else
-		lookup_policy(query, &result);
+		lookup_policy(query, &result, &auth);
+	if (auth.is_required)
+		authenticate(peer, address, &result, auth.is_audited);
 	if (egress && observes_dns && !result.verdict && query->protocol == IPPROTO_UDP &&
 	    query->port == bpf_htons(DNS_PORT))
 		egress->state |= CT_DNS;

@@ -14,6 +14,7 @@ from cilia.commands.session import Session, with_session
 from cilia.contracts.explanations import Criterion, Explained, ExplainFlow, Mismatch, PeerSelector, Side, VerdictReason
 from cilia.contracts.names import display_key
 from cilia.errors import BadInput, Failure
+from cilia.policy.engine.rules import Authentication
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.observed.flows import with_names
 
@@ -173,8 +174,14 @@ def _describe_side(side: Side) -> Iterator[str]:
     yield from (f"    {display_key(key)}" for key in side.isolated_by)
     yield from (f"  note: {each}" for each in side.notes)
     if side.allowed and not side.audited:
+        if side.authentication:
+            yield "  authentication is required: between nodes, it passes only while encryption is on"
         return
-    if side.because is VerdictReason.RULE:
+    if side.authentication == Authentication.REQUIRED.value:
+        yield "  authentication is required, and only pods and the pod's own node can authenticate"
+    elif side.authentication:
+        yield f"  no peer can authenticate, because the mode is {side.authentication}"
+    elif side.because is VerdictReason.RULE:
         yield "  no policy can allow it while this rule exists: deny rules take precedence"
     if side.nearest:
         yield "  closest rules:"

@@ -26,6 +26,7 @@ from cilia.contracts.tables import (
     policy_name,
 )
 from cilia.errors import BadInput, Refused, Unavailable
+from cilia.policy.engine.mapstate import NEEDS_AUTH
 from cilia.policy.stored.recovery import decode_document
 
 R = TypeVar("R")
@@ -183,4 +184,6 @@ def _patterns(rule: PolicyRule) -> Sequence[tuple[str, int]]:
 def _verdict(entry: PolicyEntry) -> str:
     if entry.peer_set:
         return f"as {describe_peer(entry.peer_set)}"
+    if entry.precedence in NEEDS_AUTH:
+        return "audit unless authenticated" if entry.audit else "allow if authenticated"
     return "audit" if entry.audit else "deny" if entry.deny else "allow"

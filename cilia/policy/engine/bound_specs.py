@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from cilia.contracts.ids import Identity
+from cilia.policy.engine.authentication import select_listed_pods
 from cilia.policy.engine.rules import Policy, Rule, Spec
 from cilia.policy.engine.selectors import Selection, SelectorIndex
 
@@ -21,6 +22,8 @@ class BoundSpec:
     spec: Spec
     subject: Selection
     peers: tuple[tuple[Rule, tuple[Selection, ...] | None], ...]
+    listed: tuple[tuple[bool, Selection], ...] = ()
+    """Pods that need entries of their own for authentication, each with True for egress."""
 
     @property
     def selections(self) -> Iterator[Selection]:
@@ -28,6 +31,7 @@ class BoundSpec:
         yield self.subject
         for _, peers in self.peers:
             yield from peers or ()
+        yield from (selection for _, selection in self.listed)
 
 
 class BoundSpecs:
@@ -86,7 +90,8 @@ class BoundSpecs:
         peers = tuple(
             (rule, None if rule.peers is None else tuple(use(peer) for peer in rule.peers)) for rule in spec.rules
         )
-        return BoundSpec(policy.key, policy.cookie, spec, use(spec.subject), peers)
+        listed = tuple((rule.egress, use(pods)) for rule in spec.rules for pods in select_listed_pods(rule))
+        return BoundSpec(policy.key, policy.cookie, spec, use(spec.subject), peers, listed)
 
     def _retire(self, bound: BoundSpec) -> None:
         self._of_subject[bound.subject].remove(bound)

@@ -17,6 +17,8 @@ from cilia.policy.engine.mapstate import (
     ALLOW,
     ANY_PEER,
     AUDITED_DEFAULT,
+    AUTH,
+    AUTH_FAILS,
     DENY,
     NO_ENTRIES,
     Entries,
@@ -30,7 +32,7 @@ from cilia.policy.engine.mapstate import (
 from cilia.policy.engine.names import NameLists, merge_names, names_in
 from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.peersets import Layout, PeerEntries, lay_out, split_by_direction
-from cilia.policy.engine.rules import NamedPort, Rule
+from cilia.policy.engine.rules import Authentication, NamedPort, Rule
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, asks_only_cluster
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
@@ -78,14 +80,18 @@ class Group:
     def __init__(self, key: GroupKey) -> None:
         self.key = key
         self.subjects: set[Identity] = set()
-        self._rule_entries: dict[Selection, list[RuleEntry]] = {}
+        self._listed = {each for bound in key.specs for each in bound.listed}
+        self._has_auth = any(
+            rule.authentication is not Authentication.DISABLED for bound in key.specs for rule in bound.spec.rules
+        )
+        self._rule_entries: dict[Selection, list[RuleEntry]] = {selection: [] for _, selection in self._listed}
         self._named: dict[Selection, list[tuple[Rule, BoundSpec]]] = {}
         self._merged: dict[PeerClass, PeerEntries] = {}
         expanded = list(self._expand_all())
         rule_entries = [each for each in expanded if not each.names]
         self._audited_beside = rule_entries if any(bound.spec.audit for bound in key.specs) else None
         if self._audited_beside is not None:
-            rule_entries = list(limit_audited_denials(rule_entries))
+            rule_entries = list(limit_audited_denials(rule_entries, has_auth=self._has_auth))
         self.any_peer = merge_rule_entries(rule_entries, audited=key.audited) | merge_names(expanded)
         self.by_name = merge_names(self._expand_fqdns())
         self.criteria = Criteria(frozenset(self._rule_entries), bool(self._named))
@@ -166,9 +172,14 @@ class Group:
             for selection in self._rule_entries.keys() - every_pod
             if selection.may_select_our_pods
             for entry in self._rule_entries[selection]
-            if entry.precedence == DENY
+            if entry.precedence in (DENY, AUTH, AUTH_FAILS)
         }
-        if any(rule.deny for each, named in self._named.items() if each.may_select_our_pods for rule, _ in named):
+        if any(
+            rule.deny or rule.requires_authentication
+            for each, named in self._named.items()
+            if each.may_select_our_pods
+            for rule, _ in named
+        ):
             denied.add(True)
         return {match: entry for match, entry in entries.items() if match.egress not in denied}
 
@@ -176,7 +187,8 @@ class Group:
         known = self._merged.get(peers)
         if known is None:
             entries, fallback = self._merge_entries(peers), self._fallback_of(peers)
-            known = self._merged[peers] = split_by_direction(entries, fallback, peers.remoteness)
+            listed = {egress for egress, selection in self._listed if selection in peers.selections}
+            known = self._merged[peers] = split_by_direction(entries, fallback, peers.remoteness, listed=listed)
         return known
 
     def _fallback_of(self, peers: PeerClass) -> Entries:
@@ -190,7 +202,7 @@ class Group:
         expanded = list(self._rule_entries_of(peers))
         rule_entries = [each for each in expanded if not each.names]
         if self._audited_beside is not None:
-            rule_entries = list(limit_audited_denials(rule_entries, self._audited_beside))
+            rule_entries = list(limit_audited_denials(rule_entries, self._audited_beside, has_auth=self._has_auth))
         entries = merge_rule_entries(rule_entries, self.any_peer, audited=self.key.audited) | merge_names(expanded)
         if peers.is_host and self.key.probes_pass:
             return {match: entry for match, entry in entries.items() if match.egress} | FROM_HOST

@@ -10,6 +10,8 @@ Traffic that only an audited policy denies is forwarded and reported. Audited de
 allows and below enforced denials, and exist only where traffic is allowed
 (``limit_audited_denials``). An audited policy's default deny is a catch-all entry with the lowest
 precedence.
+
+A requirement of authentication ranks above allows and audited denials, so neither lifts it.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -20,7 +22,7 @@ from cilia.abi.enums import PolicyPrecedence
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry
 from cilia.policy.engine.port_ranges import PORT_BITS, split_range
-from cilia.policy.engine.rules import NamedPort, PortRange, Rule
+from cilia.policy.engine.rules import Authentication, NamedPort, PortRange, Rule
 
 ANY_PEER: Final = Identity(0)
 DENY: Final = PolicyPrecedence.DENY.value
@@ -31,7 +33,14 @@ AUDITED_DEFAULT: Final = PolicyPrecedence.AUDITED_DEFAULT.value
 plain allow, 0 an audited default deny, between them room for redirections (Cilium's
 pkg/policy/types/entry.go).
 """
-_AUDITED: Final = (AUDITED_DENY, AUDITED_DEFAULT)
+AUDITED_AUTH: Final = PolicyPrecedence.AUDITED_AUTH.value
+LOW_AUDITED_DENY: Final = PolicyPrecedence.LOW_AUDITED_DENY.value
+AUTH: Final = PolicyPrecedence.AUTH.value
+AUTH_AUDITED_DENY: Final = PolicyPrecedence.AUTH_AUDITED_DENY.value
+AUTH_FAILS: Final = PolicyPrecedence.AUTH_FAILS.value
+NEEDS_AUTH: Final = (AUDITED_AUTH, AUTH, AUTH_AUDITED_DENY)
+"""Precedences of the entries that deny only unauthenticated peers (bpf/maps/policy.h)."""
+_AUDITED: Final = (AUDITED_DENY, AUDITED_DEFAULT, AUDITED_AUTH, LOW_AUDITED_DENY)
 
 
 class Match(NamedTuple):
@@ -73,7 +82,10 @@ def expand_rule(
     """Yield the entries of a rule for each of its peers; ``audit``: its policy is audited."""
     precedence = ALLOW
     if rule.deny:
-        precedence = AUDITED_DENY if audit else DENY
+        enforced = AUTH_FAILS if rule.authentication is Authentication.ALWAYS_FAIL else DENY
+        precedence = AUDITED_DENY if audit else enforced
+    elif rule.requires_authentication:
+        precedence = AUDITED_AUTH if audit else AUTH
     for protocol, port, bits in _expand(rule, lookup):
         match = Match(rule.egress, DNS_PROTOCOLS[protocol] if rule.dns else protocol, port, bits)
         yield RuleEntry(match, precedence, policy, cookie, rule.dns or rule.fqdns)
@@ -92,7 +104,9 @@ def _expand(rule: Rule, lookup: NameLookup) -> Iterator[tuple[int, int, int]]:
             yield from ((port.protocol, number, PORT_BITS) for number in numbers)
 
 
-def limit_audited_denials(own: Collection[RuleEntry], any_peer: Collection[RuleEntry] = ()) -> Iterator[RuleEntry]:
+def limit_audited_denials(
+    own: Collection[RuleEntry], any_peer: Collection[RuleEntry] = (), *, has_auth: bool = False
+) -> Iterator[RuleEntry]:
     """Limit the audited denials among one peer's rule entries to what is allowed.
 
     Where nothing allows, the denial of the other policies stands, which an audited entry would
@@ -101,19 +115,21 @@ def limit_audited_denials(own: Collection[RuleEntry], any_peer: Collection[RuleE
     Args:
         own: The peer's rule entries.
         any_peer: Those for any peer, which speak about it, too.
+        has_auth: Some rule of the subject is about authentication.
     """
     own_denials, any_peer_denials = (
         [each for each in some if each.precedence == AUDITED_DENY] for some in (own, any_peer)
     )
-    own_allows, any_peer_allows = ([each for each in some if each.precedence <= ALLOW] for some in (own, any_peer))
+    own_allows, any_peer_allows = ([each for each in some if each.precedence <= AUTH] for some in (own, any_peer))
     yield from (rule_entry for rule_entry in own if rule_entry.precedence != AUDITED_DENY)
     pairs = chain(
         product(own_denials, own_allows), product(own_denials, any_peer_allows), product(any_peer_denials, own_allows)
     )
+    plain = LOW_AUDITED_DENY if has_auth else AUDITED_DENY
     for denial, allow in pairs:
         match = intersect(denial.match, allow.match)
         if match is not None:
-            yield denial._replace(match=match)
+            yield denial._replace(match=match, precedence=AUTH_AUDITED_DENY if allow.precedence == AUTH else plain)
 
 
 def intersect(one: Match, other: Match) -> Match | None:
@@ -174,7 +190,7 @@ def join_ports(entries: Entries) -> Entries:
 
 def _entry(rule_entry: RuleEntry, *, audited: bool) -> PolicyEntry:
     is_audited = rule_entry.precedence in _AUDITED
-    deny = is_audited or rule_entry.precedence == DENY
+    deny = rule_entry.precedence != ALLOW
     return PolicyEntry(deny, rule_entry.precedence, rule_entry.cookie, is_audited or (audited and deny))
 
 

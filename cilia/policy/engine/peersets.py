@@ -52,15 +52,21 @@ class PeerEntries:
 NOTHING: Final = PeerEntries((), NO_ENTRIES)
 
 
-def split_by_direction(entries: Entries, of_every_pod: Entries = NO_ENTRIES, remoteness: int = 0) -> PeerEntries:
+def split_by_direction(
+    entries: Entries, of_every_pod: Entries = NO_ENTRIES, remoteness: int = 0, *, listed: Collection[bool] = ()
+) -> PeerEntries:
     """Split a peer's entries into what its sets hold and what it holds itself.
 
     Args:
         of_every_pod: Entries that it has where nothing stands under itself.
         remoteness: Of a remote cluster's pods, which hold nothing themselves; 0: it is none.
+        listed: Directions (True for egress) in which the peer joins a set that no unknown pod is
+            in, even an empty one. Agents then subscribe to its addresses.
     """
     parts = tuple(
-        part for egress in (False, True) for part in _one_direction(entries, of_every_pod, egress, remoteness)
+        part
+        for egress in (False, True)
+        for part in _one_direction(entries, of_every_pod, egress, remoteness, is_listed=egress in listed)
     )
     return PeerEntries(parts, _rows(parts, {})) if parts else NOTHING
 
@@ -71,17 +77,19 @@ def _in_direction(entries: Entries, *, egress: bool) -> Entries:
 
 
 def _one_direction(
-    entries: Entries, of_every_pod: Entries, egress: bool, remoteness: int
+    entries: Entries, of_every_pod: Entries, egress: bool, remoteness: int, *, is_listed: bool
 ) -> Iterator[DirectionEntries]:
     own, others = _in_direction(entries, egress=egress), _in_direction(of_every_pod, egress=egress)
-    if own == others:
+    if own == others and not is_listed:
         return
     everything = Match(egress, 0, 0, 0)
     has_names = any(entry.names for entry in own.values())  # too large to repeat for each peer
-    if not remoteness and not has_names and len(own) == 1 and (not others or everything in own):
+    if not (remoteness or has_names or is_listed) and len(own) == 1 and (not others or everything in own):
         yield DirectionEntries(egress, 0, b"", own, 0)
         return
     content = msgspec.msgpack.encode([(match, _hashed_fields(own[match])) for match in sorted(own)])
+    if is_listed:
+        content += b"listed"
     digest = int.from_bytes(blake2b(content, digest_size=4).digest(), "big")
     yield DirectionEntries(egress, FIRST_PEER_SET | digest & (1 << HASH_BITS) - 1, content, own, remoteness)
 

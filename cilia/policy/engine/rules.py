@@ -145,6 +145,15 @@ class NamedPort:
 Ports = tuple[PortRange | NamedPort, ...]
 
 
+class Authentication(Enum):
+    """A rule's ``authentication.mode``. Where rules overlap, the strictest mode wins."""
+
+    DISABLED = "disabled"
+    REQUIRED = "required"
+    ALWAYS_FAIL = "test-always-fail"
+    """The rule is a deny rule, with the drop reason of a failed authentication."""
+
+
 @dataclass(frozen=True, slots=True)
 class Rule:
     """Peers and ports that one element of a policy allows or denies.
@@ -170,6 +179,12 @@ class Rule:
     is_fallback: bool = False
     fqdns: tuple[str, ...] = ()
     dns: tuple[str, ...] = ()
+    authentication: Authentication = Authentication.DISABLED
+
+    @property
+    def requires_authentication(self) -> bool:
+        """Whether it allows its peers if they are authenticated, and denies them otherwise."""
+        return self.authentication is Authentication.REQUIRED
 
     @property
     def prefixes(self) -> frozenset[Prefix]:
@@ -217,10 +232,10 @@ class Spec:
 
     @property
     def enforced(self) -> "Spec":
-        """The spec less what an audit only reports: denials and isolation."""
+        """The spec less what an audit only reports: denials, isolation and authentication."""
         if not self.audit:
             return self
-        allows = tuple(rule for rule in self.rules if not rule.deny)
+        allows = tuple(replace(rule, authentication=Authentication.DISABLED) for rule in self.rules if not rule.deny)
         return replace(self, rules=allows, isolates_ingress=False, isolates_egress=False)
 
 

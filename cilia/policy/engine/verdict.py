@@ -10,7 +10,16 @@ from cilia.contracts.identities import Reserved, is_any_pod, is_own_node, prefix
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, PolicyEntry, PolicyKey
 from cilia.dns.patterns import matches
-from cilia.policy.engine.mapstate import ANY_PEER, AUDITED_DEFAULT, DENY, Match, broader
+from cilia.policy.engine.mapstate import (
+    ANY_PEER,
+    AUDITED_DEFAULT,
+    AUTH_AUDITED_DENY,
+    AUTH_FAILS,
+    DENY,
+    NEEDS_AUTH,
+    Match,
+    broader,
+)
 from cilia.policy.engine.port_ranges import PORT_BITS
 
 
@@ -26,6 +35,8 @@ class Verdict:
     entry: PolicyEntry | None = None
     pattern: str | None = None
     """The name pattern that allows it. ``entry`` then has the cookie of that pattern's policy."""
+    is_authenticated: bool = False
+    """The entry requires authentication, and the peer has it."""
 
     @property
     def is_default_deny(self) -> bool:
@@ -35,12 +46,14 @@ class Verdict:
     @property
     def audited(self) -> bool:
         """Tell whether it would be denied, were it not for an audit."""
-        return self.entry is not None and self.entry.audit
+        if self.entry is None:
+            return False
+        return self.entry.precedence == AUTH_AUDITED_DENY if self.is_authenticated else self.entry.audit
 
     @property
     def is_final(self) -> bool:
         """Whether the entry has the precedence of a deny rule, which nothing overrules."""
-        return self.entry is not None and self.entry.precedence == DENY
+        return self.entry is not None and self.entry.precedence in (DENY, AUTH_FAILS)
 
     @property
     def cookie(self) -> int:
@@ -56,6 +69,7 @@ class StateLookup:
     """Map state in the form in which many packets are looked up.
 
     Like the data plane it probes for the lengths of prefix that are in use, and for no others.
+    It assumes that the cluster encrypts, so that all pods are authenticated.
 
     Args:
         unknown_pod_of: Gives the unknown pod of the remote cluster that a number is of, if it is.
@@ -131,6 +145,8 @@ class StateLookup:
             own = other
         if own is None:
             return DEFAULT_DENY
+        if own[1].precedence in NEEDS_AUTH and (is_any_pod(peer) or is_own_node(peer)):
+            return Verdict(True, *own, is_authenticated=True)
         return Verdict(not own[1].deny or own[1].audit, *own)
 
     def _longest(self, identity: Identity, egress: bool, protocol: int, port: int) -> Found | None:

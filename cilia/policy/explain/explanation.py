@@ -25,7 +25,7 @@ from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.groups import lookup_in
 from cilia.policy.engine.mapstate import NameLookup
-from cilia.policy.engine.rules import Rule, Spec
+from cilia.policy.engine.rules import Authentication, Rule, Spec
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.judgement import Judge
@@ -90,6 +90,7 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
         judged.isolated_by,
         audited=judged.audited,
         services=_services(judge, subject, peer, judged.rules),
+        authentication=_authentication(judge, subject, judged.rules),
     )
     if judged.allowed or judged.rules or judged.because is VerdictReason.PROHIBITED:
         return side
@@ -98,6 +99,16 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
         nearest=tuple(_nearest(judge, subject, peer, packet, egress=egress)),
         suggestion=allow_policy(subject, peer, packet, egress=egress, home=judge.engine.home),
     )
+
+
+def _authentication(judge: Judge, subject: Party, deciding: Sequence[RulePath]) -> str:
+    """Return the strictest mode of the deciding rules; empty if a plain deny rule is among them."""
+    modes = {(rule.deny, rule.authentication) for path, rule in judge.applying(subject).rules if path in deciding}
+    if (True, Authentication.DISABLED) in modes:
+        return ""
+    if (True, Authentication.ALWAYS_FAIL) in modes:
+        return Authentication.ALWAYS_FAIL.value
+    return Authentication.REQUIRED.value if (False, Authentication.REQUIRED) in modes else ""
 
 
 def _services(judge: Judge, subject: Party, peer: Party, deciding: Sequence[RulePath]) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from cilia.contracts.explanations import RulePath, VerdictReason
+from cilia.policy.engine.authentication import can_authenticate
 from cilia.policy.engine.engine import INIT, Engine
 from cilia.policy.engine.groups import lookup_in
 from cilia.policy.engine.mapstate import Match, broader, expand_rule
@@ -118,7 +119,7 @@ class Judge:
         self, applying: Applying, subject: Party, peer: Party, packet: Packet, *, egress: bool
     ) -> SideVerdict:
         matching = [
-            (path, rule.deny)
+            (path, rule.deny or (rule.requires_authentication and not can_authenticate(peer.peer)))
             for path, rule in applying.rules
             if rule.egress == egress and self._rule_matches(rule, subject, peer, packet)
         ]

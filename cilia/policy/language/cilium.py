@@ -8,6 +8,7 @@ from typing import Final
 from cilia.policy.engine.rules import Ports, Rule, Selector, Spec, split_names
 from cilia.policy.language import layer7
 from cilia.policy.language.addresses import read_cidr_set, read_prefix, select_prefix
+from cilia.policy.language.authentication import read_authentication
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
 from cilia.policy.language.entities import read_entities
 from cilia.policy.language.names import read_dns_rule, read_patterns
@@ -119,12 +120,11 @@ def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
     marked = len(at.document.unenforced)
     present = [item for kind in kinds if (item := body.get(prefix + kind)) is not None]
     peers, parts = read_both(lambda: _peers(present, prefix, namespace), lambda: _ports(body, egress=egress, deny=deny))
-    if (authentication := body.get("authentication")) is not None:
-        layer7.check_authentication(authentication)
-    rule = Rule(egress, deny, peers, None, path_in_object(at))
+    has_names = bool(_section(body, "toFQDNs")) or any(dns for _, dns in parts)
+    rule = read_authentication(body, Rule(egress, deny, peers, None, path_in_object(at)), has_names=has_names)
     if len(at.document.unenforced) > marked:  # a rule that can't be enforced yet opens nothing
         ports = tuple(dict.fromkeys(port for some, _ in parts for port in some or ()))
-        return [replace(rule, peers=None if deny else (), ports=ports or None)]
+        return [Rule(egress, deny, None if deny else (), ports or None, rule.path)]
     if not present and parts[0][0] is None:
         rule = replace(rule, peers=())  # an empty rule isolates and says nothing else
     elif len(present) == 1 and (services := _section(body, "toServices")):

@@ -1,4 +1,4 @@
-"""Validates fields that are not enforced yet: HTTP rules, groups, TLS, authentication.
+"""Validates fields that are not enforced yet: HTTP rules, groups, TLS.
 
 Mistakes that a later implementation would reject are rejected now. Each field is then marked as
 unenforced, so that none is silently ignored.
@@ -18,13 +18,6 @@ def check_group(at: Field) -> None:
     """Check an element of ``fromGroups`` or ``toGroups``."""
     aws = at.mapping().only("aws").require("aws")
     aws.mapping().only("labels", "securityGroupsIds", "securityGroupsNames", "region")
-
-
-def check_authentication(at: Field) -> None:
-    """Check ``authentication``; only ``disabled`` has nothing to enforce."""
-    mode = at.mapping().only("mode").require("mode").one_of(("disabled", "required", "test-always-fail"))
-    if mode != "disabled":
-        at.mark_unenforced()
 
 
 def check_port_rule(body: Mapping, *, egress: bool) -> None:

@@ -13,8 +13,9 @@ from cilia.policy.language.parse import CCNP, CNP, NP, SHADOW
 
 MAX_WARNINGS: Final = 10
 """Warnings about one object."""
+NO_EXEMPTION: Final = "is disabled, which does not exempt a flow from another rule that requires authentication"
 _CILIUM_PREFIX: Final = re.compile(r"([^/]+\.)?cili(um|a)\.io/|io\.cilium[./]")
-_MAY_WARN: Final = ("null", '"annotations"', '"namespace":""', '"cidrGroupRef":""', '"key":""')
+_MAY_WARN: Final = ("null", '"annotations"', '"namespace":""', '"cidrGroupRef":""', '"key":""', '"disabled"')
 """A canonical document without these strings needs no closer look."""
 _EMPTY_STRINGS: Final = {
     "namespace": "is empty, so Services in all namespaces match",
@@ -81,5 +82,7 @@ def _describe_blanks(path: str, value: Value) -> Iterator[str]:
                 yield f"{join(path, key)} has no value (null) and counts as absent, so it restricts nothing"
             elif item == "" and key in _EMPTY_STRINGS and path.endswith(("]", "k8sService", "k8sServiceSelector")):
                 yield f"{join(path, key)} {_EMPTY_STRINGS[key]}"
+            elif key == "authentication" and item == {"mode": "disabled"}:
+                yield f"{join(path, key)} {NO_EXEMPTION}"
             elif isinstance(item, dict | list):
                 yield from _describe_blanks(join(path, key), item)

@@ -125,10 +125,14 @@ class Trial:
             labels = tuple(sorted(map(str, self._world.engine.labels[identity])))
             yield Participant(name, address, end, RecordedPeer(labels), False)
 
+    def can_send(self, source: Participant, destination: Participant) -> bool:
+        """Return True if the node can be given a packet between two parties."""
+        return source.is_local or destination.is_local
+
     def compare_one(self, pick: Random) -> str:
         """Draw a flow, send it, compare; returns how it went."""
         source, destination = pick.sample(self._parties, 2)
-        while not source.is_local and not destination.is_local:
+        while not self.can_send(source, destination):
             source, destination = pick.sample(self._parties, 2)
         (protocol,) = pick.choices(tuple(PROTOCOLS), tuple(PROTOCOLS.values()))
         port = _port(pick, protocol)
@@ -162,7 +166,7 @@ class Trial:
             raise Difference("audit", bool(event.audited), audited, where)
         if stopped is not None:
             reason = DropReason.DENIED_BY_RULE if stopped.because is VerdictReason.RULE else DropReason.POLICY_DENIED
-            if event.reason != reason:
+            if event.reason != (DropReason.AUTH_REQUIRED if stopped.authentication else reason):
                 raise Difference("reason", event.reason, stopped, where)
         ends = (source, destination) if deciding is said.egress else (destination, source)
         self._compare_policy(event.cookie, deciding, *ends, where)

@@ -151,7 +151,6 @@ UNENFORCED = [
     (http("terminatingTLS: {secret: {name: s}}"), "spec.egress[0].toPorts[0].terminatingTLS"),
     (http("listener: {name: l, envoyConfig: {name: c}}"), "spec.egress[0].toPorts[0].listener"),
     (peer("toGroups: [{aws: {region: r}}]"), "spec.egress[0].toGroups"),
-    (peer("toEndpoints: [{}], authentication: {mode: required}"), "spec.egress[0].authentication"),
 ]
 
 

@@ -23,7 +23,7 @@ spec:
   ingress:
   - {{fromEndpoints: [{SELECTOR}], toPorts: {PORTS}}}
   - {{fromNodes: [{SELECTOR}], icmps: [{{fields: [{{type: 8, family: IPv4}}]}}]}}
-  - {{fromEntities: [host], authentication: {{mode: disabled}}}}
+  - {{fromEntities: [host], authentication: {{mode: required}}}}
   ingressDeny: [{{fromCIDR: [192.0.2.0/24]}}]
   egress:
   - toCIDRSet: [{{cidr: 10.0.0.0/8, except: [10.1.0.0/16]}}, {{cidrGroupRef: g}}, {{cidrGroupSelector: {SELECTOR}}}]

@@ -41,7 +41,6 @@ def http(**rule: Json) -> Json:
         ("egress", on(WEB, serverNames=["example.com"]), "toPorts[0].serverNames"),
         ("egress", on(WEB, originatingTLS=SECRET), "toPorts[0].originatingTLS"),
         ("ingress", {"fromGroups": [{"aws": {"region": "here"}}]}, "fromGroups"),
-        ("ingress", {"authentication": {"mode": "required"}}, "authentication"),
     ],
 )
 def test_what_is_right_is_said_not_to_be_enforced_yet(direction: str, rule: Json, field: str) -> None:

@@ -23,7 +23,7 @@ from tests.unit.policy.names import ANY_LOOKUP, dns, fqdns, listed, policy, row
         ({"toPorts": [dns("*", protocol="SCTP")]}, "UDP and TCP only"),
         (fqdns("a") | ANY_LOOKUP, "selects the DNS server"),
         (fqdns("a") | {"toPorts": [dns(protocol="TCP") | {"rules": {"http": [{}]}}]}, "not enforced yet"),
-        (ANY_LOOKUP | {"authentication": {"mode": "required"}}, "not enforced yet"),
+        (ANY_LOOKUP | {"authentication": {"mode": "required"}}, "together with toFQDNs or a DNS rule"),
     ],
 )
 def test_an_unenforceable_rule_is_refused_but_loads_and_opens_nothing_if_stored(rule: Json, reason: str) -> None:

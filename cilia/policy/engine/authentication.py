@@ -1,0 +1,28 @@
+"""Determines which peers can authenticate, and which of them a policy map must list.
+
+A node authenticates a remote pod by the pod's ipcache entry, and subscribes to addresses only for
+the identities that its policy maps list. Rules for all pods or for any peer normally list none.
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from cilia.contracts.identities import is_own_node
+from cilia.policy.engine.rules import ANYBODY, NAMESPACED, RESERVED, Operator, Requirement, Rule, Selector
+from cilia.policy.engine.selectors import Peer, asks_only_cluster
+
+_KNOWN_POD: Final = (NAMESPACED, Requirement(RESERVED, "host", Operator.ABSENT))
+"""Every pod meets these. They exclude a cluster's unknown pod, because they ask about a label."""
+
+
+def select_listed_pods(rule: Rule) -> Iterator[Selector]:
+    """Yield selectors for the pods that need their own entries only in order to authenticate."""
+    if rule.requires_authentication:
+        for selector in filter(asks_only_cluster, (ANYBODY,) if rule.peers is None else rule.peers):
+            yield replace(selector, requirements=(*selector.requirements, *_KNOWN_POD))
+
+
+def can_authenticate(peer: Peer) -> bool:
+    """Return True for pods and for the subject's own node."""
+    return NAMESPACED.admits(peer.labels) or is_own_node(peer.identity)

@@ -1,0 +1,133 @@
+"""Rules with ``authentication``, from their text to map entries, subscriptions and explanations."""
+
+import json
+from itertools import product
+
+import pytest
+
+from cilia.commands.policy.explain import describe_explanation
+from cilia.contracts.identities import Reserved
+from cilia.contracts.ids import Identity
+from cilia.policy.engine.events import PolicyRemoved
+from cilia.policy.engine.verdict import StateLookup, decide
+from cilia.policy.errors import NotEnforced
+from cilia.policy.explain.explanation import explain
+from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.parties import party_of_identity
+from cilia.policy.language.enforcement import AUDIT
+from cilia.policy.language.parse import CNP, parse_policies
+from cilia.policy.language.warnings import policy_warnings
+from services.agent.policy.peers import RESERVED_PODS, peers_told_apart
+from tests.unit.policy.mesh import (
+    A_STRANGER,
+    B_JOB,
+    B_WEB,
+    C_WEB,
+    DB,
+    WEB,
+    A,
+    all_of,
+    app,
+    document,
+    meshed,
+    passing,
+    pod,
+    rule,
+)
+
+WORLD = Identity(Reserved.WORLD_IPV4)
+REQUIRED, DISABLED, FAILS = (
+    {"authentication": {"mode": each}} for each in ("required", "disabled", "test-always-fail")
+)
+ALL = {"fromEntities": ["all"]}
+PORT = {"toPorts": [{"ports": [{"port": "80", "protocol": "TCP"}]}]}
+
+
+def verdict(engine, peer, port=80):
+    return decide(engine.map_state(DB), peer, egress=False, protocol=6, port=port)
+
+
+def explained(engine, peer):
+    return explain(
+        Judge(engine), party_of_identity(engine, peer, "x"), party_of_identity(engine, DB, "db"), Packet(6, 80)
+    )
+
+
+def subscribed(engine):
+    return peers_told_apart(engine.map_state(DB).items()) - set(RESERVED_PODS)
+
+
+@pytest.mark.parametrize("others", [[], [ALL], [rule(all_of("a"), 80)], [rule(app("web"), 81) | FAILS]])
+@pytest.mark.parametrize(
+    ("peers", "expected"),
+    [
+        (rule(app("web"), 80), {WEB}),
+        (rule(all_of("a"), 80), {WEB, DB}),
+        (rule(all_of("a", "b")), {WEB, DB, B_WEB, B_JOB}),
+        (PORT, {WEB, DB, B_WEB, B_JOB, C_WEB}),
+    ],
+)
+def test_agents_subscribe_to_the_pods_that_must_authenticate(peers, expected, others):
+    engine = meshed(document(ingress=[peers | REQUIRED, *others]))
+    assert subscribed(engine) == expected
+    lookup = StateLookup(engine.map_state(DB), A.unknown_pod_of)
+    for peer in expected:
+        found = lookup.decide(peer, egress=False, protocol=6, port=80)
+        assert found.is_authenticated
+        assert found.entry.deny, "an older agent must not allow it"
+    assert DB in engine.apply([pod(A_STRANGER, "web")])
+    assert subscribed(engine) == expected | {A_STRANGER}
+    engine.apply([PolicyRemoved(f"{CNP}/shop/db")])
+    assert not subscribed(engine)
+
+
+def test_an_unknown_identity_does_not_escape_a_requirement_through_a_rule_for_all_pods():
+    assert A_STRANGER not in passing(meshed(document(ingress=[rule(all_of("a")), rule(app("web")) | REQUIRED])))
+
+
+@pytest.mark.parametrize("mode", [{}, DISABLED])
+@pytest.mark.parametrize(("strict", "lax"), [(ALL, PORT), (PORT, ALL), (ALL, PORT | {"fromEntities": ["world"]})])
+def test_no_allow_rule_lifts_a_requirement(strict, lax, mode):
+    engine = meshed(document(ingress=[strict | REQUIRED, lax | mode]))
+    assert [verdict(engine, peer).allowed for peer in (WORLD, WEB, Reserved.HOST)] == [False, True, True]
+    assert verdict(engine, WORLD, 81).allowed == (lax is ALL)
+
+
+def test_an_audited_policy_reports_and_does_not_lift_a_requirement():
+    shapes = (ALL, PORT, {"fromEntities": ["world", "cluster"]})
+    for required, other, mode in product(shapes, shapes, (REQUIRED, FAILS)):
+        audited = json.loads(document(ingress=[other | mode]))
+        audited["metadata"] |= {"name": "trial", "annotations": {AUDIT: "true"}}
+        engine = meshed(f"{document(ingress=[ALL, required | REQUIRED])}\n---\n{json.dumps(audited)}")
+        for peer, expected in ((WORLD, (False, False)), (WEB, (True, mode is FAILS))):
+            for found in (verdict(engine, peer), explained(engine, peer).ingress):
+                assert (found.allowed, found.audited) == expected
+
+
+@pytest.mark.parametrize(
+    ("mode", "peer", "allowed", "text"),
+    [
+        (REQUIRED, WEB, True, "only while encryption is on"),
+        (REQUIRED, WORLD, False, "only pods and the pod's own node"),
+        (FAILS, WEB, False, "the mode is test-always-fail"),
+    ],
+)
+def test_an_explanation_names_the_mode(mode, peer, allowed, text):
+    found = explained(meshed(document(ingress=[ALL, PORT | mode])), peer)
+    assert found.allowed == allowed
+    assert text in list(describe_explanation(found))[-1]
+
+
+@pytest.mark.parametrize("mode", [REQUIRED, FAILS])
+def test_authentication_under_tofqdns_is_refused_or_allows_nothing(mode):
+    text = document(egress=[{"toFQDNs": [{"matchName": "a.example"}]} | mode])
+    with pytest.raises(NotEnforced, match=r"egress\[0\].authentication.*toFQDNs"):
+        parse_policies(text)
+    (stored,) = parse_policies(text, allow_unenforced=True)[0].policy.specs[0].rules
+    assert (stored.peers, stored.fqdns) == ((), ())
+
+
+def test_disabled_causes_a_warning():
+    (warning,) = policy_warnings(CNP, document(ingress=[ALL | DISABLED]))
+    assert warning.startswith("spec.ingress[0].authentication is disabled, which does not exempt")
