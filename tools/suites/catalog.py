@@ -46,7 +46,7 @@ _PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["p
 _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
 _OWN_SUITES: Final = tuple(
-    f"tests/cluster/{each}" for each in ("balancing", "bgp", "cni", "mesh", "programs", "resolvers")
+    f"tests/cluster/{each}" for each in ("balancing", "bgp", "cni", "encryption", "mesh", "programs", "resolvers")
 )
 
 SUITES: Final = (
@@ -173,6 +173,13 @@ SUITES: Final = (
         minutes=10,
         tests=("tests/kubernetes",),
         excluded=("tests/kubernetes/scenarios",),
+    ),
+    Suite(
+        "encryption",
+        "WireGuard under a capture of the underlay: switching, rotations, faults, a mesh, chaos",
+        f"pytest -n 2 {_BY_CLUSTER} tests/cluster/encryption",
+        minutes=9,
+        tests=("tests/cluster/encryption",),
     ),
     Suite(
         "kubernetes",

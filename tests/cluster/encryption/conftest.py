@@ -1,0 +1,17 @@
+"""The shared cluster with or without encryption. A test may leave it in either state."""
+
+import pytest
+
+from laboratory.encryption import encrypt
+
+
+@pytest.fixture
+def encrypted(cluster):
+    encrypt(cluster, "enable")
+    return cluster
+
+
+@pytest.fixture
+def unencrypted(cluster):
+    encrypt(cluster, "disable")
+    return cluster

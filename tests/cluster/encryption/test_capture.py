@@ -1,0 +1,45 @@
+"""The checks of this package fail when they should."""
+
+import pytest
+
+from cilia.localcluster.namespaces import ip
+from laboratory.attempts import reaches_udp
+from laboratory.capture import capture
+from laboratory.echo_servers import echoing
+from laboratory.pool import in_both_modes
+from tests.cluster.encryption import CLUSTER_CONFIG
+from tests.cluster.encryption.traffic import PORT, Datagrams, marked_traffic, pods_on
+
+pytestmark = pytest.mark.cluster
+CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
+
+
+def test_the_capture_finds_every_marked_message_without_encryption(unencrypted):
+    with (
+        capture(unencrypted) as wire,
+        marked_traffic(pods_on(unencrypted, "node1", "node2")) as traffic,
+        pytest.raises(AssertionError, match="WireGuard on node1: 0 sent"),
+    ):
+        traffic.assert_encrypted(unencrypted, "node1")
+    assert (traffic.losses(), wire.fragments, wire.wireguard_packets) == ([], [], 0)
+    assert len(wire.pod_packets) >= len(wire.marked) >= 2 * sum(stream.sent for stream in traffic.streams) > 0
+
+
+async def test_the_capture_finds_fragments_of_both_families(unencrypted):
+    client, server = unencrypted.host("node1"), unencrypted.host("node2")
+    with capture(unencrypted) as wire:
+        async with echoing([server], udp=[PORT]):
+            for address in server.addresses:
+                assert await reaches_udp(client, address, PORT, size=2000, seconds=10)
+    assert [each.source.version for each in wire.fragments] == [4] * 4 + [6] * 4
+
+
+def test_datagrams_count_as_lost_while_a_node_is_unplugged(unencrypted):
+    hub = f"-n {unencrypted.layout.hub}"
+    with marked_traffic(pods_on(unencrypted, "node1", "node2"), kinds=[Datagrams], is_answered=False) as traffic:
+        traffic.wait_for_echoes()
+        ip(hub, ["link set to-node2 nomaster"])
+        traffic.wait_for_attempts(10)
+        ip(hub, ["link set to-node2 master br0"])
+        traffic.wait_for_echoes()
+    assert len(traffic.losses()) == 2
