@@ -27,6 +27,12 @@ enum match_bits {
 	MATCH_EVALUATED = 0x80,
 };
 
+/* How the packet travels, in one byte. */
+enum hop_bits {
+	HOP_KIND = 0x7f,      /* enum next_hop_kind of a forwarded packet */
+	HOP_ENCRYPTED = 0x80, /* the packet arrived through WireGuard, or leaves through it */
+};
+
 /* New members go at the end. The ring outlives an upgrade, and the agent reads the members that an
  * older event lacks as 0. */
 struct event {
@@ -56,7 +62,7 @@ struct event {
 	struct address frontend;
 	__u32 egress_cookie; /* cookie of the egress verdict, also if ingress decided after it */
 	__u8 match[2];       /* enum match_bits by enum policy_direction; 0: not evaluated */
-	__u8 next_hop;       /* enum next_hop_kind of a forwarded packet */
+	__u8 next_hop;       /* enum hop_bits */
 	__u8 icmp_code;
 };
 

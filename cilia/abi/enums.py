@@ -268,6 +268,13 @@ class Hook(IntEnum):
     HOOKS = 8
 
 
+class HopBits(IntEnum):
+    """``enum hop_bits``."""
+
+    KIND = 127
+    ENCRYPTED = 128
+
+
 class HostAddressKind(IntEnum):
     """``enum host_address_kind``."""
 

@@ -207,6 +207,8 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """
     next_hop: str = ""
     """Where a forwarded packet went: ``pod``, ``overlay``, ``host`` (its stack) or ``uplink``."""
+    encrypted: bool = False
+    """The packet reached this node through WireGuard, or was sent into the encrypted tunnel."""
 
     @property
     def family(self) -> int:

@@ -25,6 +25,8 @@ def read_checks(given: Proto) -> Iterator[Check]:
         yield lambda flow: flow.uuid in given.uuid
     yield from _endpoint_checks(given, "source")
     yield from _endpoint_checks(given, "destination")
+    if given.encrypted:
+        yield lambda flow: flow.IP.encrypted in given.encrypted
     if given.interface:
         yield lambda flow: any(_is_at(flow.interface, each) for each in given.interface)
     if patterns := read_each(given, "node_name", node_pattern):

@@ -17,7 +17,7 @@ from cilia.hubble.reasons import reason_number
 
 DROP, TRACE, POLICY_VERDICT, L7 = 1, 4, 5, 129
 """Event types (Cilium's pkg/monitor/api)."""
-DENIALS: Final = ("policy-denied", "denied-by-rule")
+DENIALS: Final = ("policy-denied", "denied-by-rule", "auth-required")
 """Drop reasons that are policy verdicts."""
 TO_ENDPOINT: Final = 0
 TRACE_POINTS: Final = {"pod": TO_ENDPOINT, "host": 3, "overlay": 4, "uplink": 11}

@@ -54,7 +54,7 @@ def read_filter(given: Proto) -> list[FlowFilter]:
         )
     except _Impossible:
         return []
-    if any(getattr(given, field) for field in ABSENT) or set(given.encrypted) == {True}:
+    if any(getattr(given, field) for field in ABSENT):
         return []
     return only_dns(base) if given.dns_query else [base]
 

@@ -49,7 +49,7 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
         "uuid": uuid_of(flow, flow.origin),
         "emitter": {"name": "Cilia", "version": __version__},
         "verdict": flow.verdict.upper(),
-        "IP": addresses if flow.source or flow.destination else None,
+        "IP": {**addresses, "encrypted": flow.encrypted} if flow.source or flow.destination else None,
         "l4": layer4_of(flow),
         "source": _endpoint(source, flow.source_id, flow.source_owner, cluster),
         "destination": _endpoint(destination, flow.destination_id, flow.destination_owner, cluster),

@@ -122,7 +122,7 @@ static __always_inline bool is_replaced(const struct dns_context *dns, enum dns_
 
 /* Count a message, and emit its event if it is valid. */
 __noinline int report_dns(const struct dns_context *dns, const struct packet *packet,
-			  const struct event_info *info, __u32 outcome)
+			  const struct event_info *info, __u32 outcome, __u32 was_decrypted)
 {
 	struct dns_event *report;
 	struct event *event;
@@ -159,6 +159,7 @@ __noinline int report_dns(const struct dns_context *dns, const struct packet *pa
 	event->audited = outcome == DNS_OUTCOME_AUDITED;
 	event->reason = outcome == DNS_OUTCOME_DENIED ? DROP_POLICY_DENIED : 0;
 	event->kind = is_replaced(dns, outcome) ? EVENT_DROP : EVENT_TRACE;
+	fill_encrypted(event, was_decrypted);
 	submit_event(event, flags);
 	return 0;
 }

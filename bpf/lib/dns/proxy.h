@@ -120,6 +120,6 @@ static __always_inline int inspect_request(struct __sk_buff *ctx, struct dns_con
 				     : inspect_query(dns, &dns->packet);
 	if (outcome != DNS_OUTCOME_TOO_LONG &&
 	    (outcome != DNS_OUTCOME_ANSWER || !request->is_continued))
-		report_dns(dns, &dns->packet, &dns->info, outcome);
+		report_dns(dns, &dns->packet, &dns->info, outcome, false);
 	return outcome == DNS_OUTCOME_NO_ROOM && !must_learn(dns) ? DNS_OUTCOME_ANSWER : outcome;
 }

@@ -10,6 +10,7 @@
 #include "lib/base/copy.h"
 #include "lib/base/count.h"
 #include "lib/base/likely.h"
+#include "lib/base/mark.h"
 #include "lib/ct/key.h"
 #include "lib/fast/parse.h"
 #include "lib/parse/tunnel.h"
@@ -35,6 +36,7 @@ static __always_inline void emit_denial_event(struct __sk_buff *ctx, const struc
 	copy_words(event, &denial->event, sizeof(*event));
 	event->tcp_flags = fast->tcp_flags;
 	event->length = ctx->len;
+	fill_encrypted(event, is_decrypted(ctx));
 	submit_event(event, flags);
 }
 

@@ -15,6 +15,7 @@
 #include "lib/base/count.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/mark.h"
+#include "lib/base/mark.h"
 #include "lib/base/packet.h"
 #include "lib/dns/context.h"
 #include "lib/dns/datagram.h"
@@ -102,7 +103,7 @@ __noinline enum stage stage_dns(struct __sk_buff *ctx, struct pipeline *state)
 	load_datagram(ctx, packet, dns);
 	dns->now_ns = bpf_ktime_get_ns();
 	outcome = state->info.is_reply ? inspect_answer(dns, packet) : inspect_query(dns, packet);
-	report_dns(dns, packet, &state->info, outcome);
+	report_dns(dns, packet, &state->info, outcome, is_decrypted(ctx));
 	if (is_invalid(outcome) && is_filtered(dns))
 		return forward_unless(ctx, state,
 				      outcome == DNS_OUTCOME_MALFORMED ? -DROP_INVALID_PACKET

@@ -11,11 +11,13 @@
 #include "lib/base/config.h"
 #include "lib/base/count.h"
 #include "lib/base/likely.h"
+#include "lib/base/mark.h"
 #include "lib/base/packet.h"
 #include "lib/trace/budget.h"
 #include "maps/event.h"
 #include "maps/identity.h"
 #include "maps/metrics.h"
+#include "maps/next_hop.h"
 
 /* The reader is woken each time the pending bytes cross a multiple of WAKE_BYTES, a power of two.
  * It polls for smaller amounts. A wake-up costs the sending CPU about 6 us, which is twenty times
@@ -133,6 +135,15 @@ static __always_inline void fill_event_info(struct event *event, const struct ev
 	event->next_hop = info->next_hop;
 }
 
+/* Set HOP_ENCRYPTED in an event whose other members are filled. A dropped packet never leaves, so
+ * only its arrival counts. */
+static __always_inline void fill_encrypted(struct event *event, bool was_decrypted)
+{
+	if ((wireguard_port && was_decrypted) ||
+	    (encrypts && event->kind != EVENT_DROP && event->next_hop == NEXT_HOP_TUNNEL))
+		event->next_hop |= HOP_ENCRYPTED;
+}
+
 /* Return true if a flow is a health probe: it has a health endpoint at one end, and no user's pod
  * at the other. */
 static __always_inline bool is_health_probe(const struct event_info *info)
@@ -163,5 +174,6 @@ static __always_inline void emit_event(struct __sk_buff *ctx, const struct packe
 	event->ifindex = ctx->ifindex;
 	fill_packet(event, packet);
 	fill_event_info(event, info);
+	fill_encrypted(event, is_decrypted(ctx));
 	submit_event(event, flags);
 }

@@ -16,6 +16,7 @@ from cilia.traffic import entity_of
 
 BY_DEFAULT: Final = "policy-denied"
 BY_RULE: Final = "denied-by-rule"
+AUTH_REQUIRED: Final = "auth-required"
 SHOWN_ADDRESSES: Final = 4
 _RCODES: Final = {each.value: each.name for each in Rcode}
 _ICMP: Final = {
@@ -36,7 +37,7 @@ def describe_flow(flow: Flow) -> str:
         second += f" via {describe_service(flow)}"
     seen = f"{format_clock(flow)} {flow.node}".strip()
     line = f"{seen}: {first} {'<-' if flow.is_reply else '->'} {second} {describe_packet(flow)}"
-    return f"{line} {describe_verdict(flow)}"
+    return f"{line} {describe_verdict(flow)}{' (encrypted)' if flow.encrypted else ''}"
 
 
 def describe_end(flow: Flow, end: End) -> str:
@@ -141,6 +142,8 @@ def describe_cause(flow: Flow) -> str:
     if flow.reason == BY_DEFAULT:
         policies = f" ({', '.join(map(policy_name, flow.isolated_by))})" if flow.isolated_by else ""
         return f"{'no DNS rule allows the name' if flow.dns else 'denied by default'}{policies}{_describe_expiry(flow)}"
+    if flow.reason == AUTH_REQUIRED and flow.policy:
+        return f"{AUTH_REQUIRED} by {policy_name(flow.policy)}"
     if flow.reason not in ("", BY_RULE):
         return flow.reason
     return f"{'denied' if flow.reason else 'allowed'} by {policy_name(flow.policy) or 'default'}"

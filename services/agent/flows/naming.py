@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from cilia.abi.enums import DropReason, EventKind, Hook, NextHopKind, PolicyDirection
+from cilia.abi.enums import DropReason, EventKind, Hook, HopBits, NextHopKind, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdict, PolicyMatch
@@ -32,7 +32,12 @@ NEXT_HOPS: Final[dict[int, str]] = {
     NextHopKind.TUNNEL: "overlay",
     NextHopKind.ROUTE: "uplink",
 }
-JUDGED: Final = (DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE, DropReason.POLICY_NOT_READY)
+JUDGED: Final = (
+    DropReason.POLICY_DENIED,
+    DropReason.DENIED_BY_RULE,
+    DropReason.POLICY_NOT_READY,
+    DropReason.AUTH_REQUIRED,
+)
 """Drops that the policy of one side is behind."""
 
 
@@ -140,7 +145,8 @@ def context_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> 
         icmp_code=event.icmp_code,
         match=match_of(event) if is_judged else PolicyMatch.NONE,
         egress=_egress_verdict(names, *sides) if is_judged and len(sides) > 1 else None,
-        next_hop="" if dropped else NEXT_HOPS.get(event.next_hop, ""),
+        next_hop="" if dropped else NEXT_HOPS.get(event.next_hop & HopBits.KIND, ""),
+        encrypted=bool(event.next_hop & HopBits.ENCRYPTED),
     )
 
 

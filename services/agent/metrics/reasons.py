@@ -26,6 +26,8 @@ WORDINGS: Final = {reason: reason.name.replace("_", " ").capitalize() for reason
     DropReason.FRAGMENT_UNKNOWN: "First logical datagram fragment not found",
     DropReason.SOURCE_RANGE: "Denied by LB src range check",
     DropReason.DENIED_BY_RULE: "Policy denied by denylist",
+    DropReason.AUTH_REQUIRED: "Authentication required",
+    DropReason.UNENCRYPTED: "Traffic is unencrypted",
     DropReason.TTL_EXCEEDED: "TTL exceeded",
 }
 """Values of the label ``reason``: our name as a phrase, unless Cilium has another."""

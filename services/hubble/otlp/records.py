@@ -35,6 +35,8 @@ def record_of(flow: Flow, observed_ns: int) -> LogRecord:
     packet = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else flow.protocol
     record.body.string_value = f"{ends} {packet} {flow.verdict} {flow.reason}".rstrip()
     record.attributes.add(key="cilia.flow.is_reply").value.bool_value = flow.is_reply
+    if flow.encrypted:
+        record.attributes.add(key="cilia.flow.encrypted").value.bool_value = True
     for key, value in _attributes(main_event(flow) if flow.egress else flow):
         if not value:
             continue

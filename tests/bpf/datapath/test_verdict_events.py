@@ -3,7 +3,7 @@
 import pytest
 
 from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, R, W
+from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, R, W, node, populate
 from tests.unit.agent.flows.test_naming import named
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
@@ -62,3 +62,15 @@ def test_a_verdict_has_the_next_hop(here, peer, next_hop):
     here.allow(A, EGRESS)
     here.allow(B, INGRESS)
     assert flow_of(here, tcp(A, peer, 40000)).next_hop == next_hop
+
+
+def test_only_a_packet_that_leaves_through_the_encrypted_tunnel_is_encrypted(here):
+    here.allow(A, EGRESS)
+    assert not flow_of(here, tcp(A, R, 40000)).encrypted
+    with node(variables={"wireguard_port": 51871, "encrypts": True}) as sender:
+        populate(sender)
+        assert not any(flow_of(sender, tcp(A, R, port)).encrypted for port in (40000, 40001)), "denied"
+        sender.allow(A, EGRESS)
+        sender.allow(B, INGRESS)
+        flows = [flow_of(sender, tcp(A, peer, 40002, 81)) for peer in (B, R, W)]
+    assert {flow.next_hop: flow.encrypted for flow in flows} == {"pod": False, "overlay": True, "uplink": False}

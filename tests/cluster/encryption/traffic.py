@@ -11,7 +11,7 @@ Clients and servers run in a thread, so a test can call the CLI and other blocki
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from threading import Event
 

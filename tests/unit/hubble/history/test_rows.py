@@ -19,7 +19,10 @@ FLOWS = [
 
 def test_flows_with_different_owners_share_one_context_and_keep_all_fields() -> None:
     egress = EgressVerdict("shop/web", PolicyMatch.L3_ONLY)
-    flows = [replace(each, icmp_code=3, match=PolicyMatch.L3_L4, egress=egress, next_hop="pod") for each in FLOWS]
+    flows = [
+        replace(each, icmp_code=3, match=PolicyMatch.L3_L4, egress=egress, next_hop="pod", encrypted=True)
+        for each in FLOWS
+    ]
     with in_memory(flows) as sql:
         assert joined(pages(sql, ALL)) == flows
         assert len(select(sql, "id", CONTEXTS)) == 1
