@@ -17,6 +17,7 @@
 #include "lib/parse/tunnel.h"
 #include "lib/pipeline/conntrack.h"
 #include "lib/pipeline/dns.h"
+#include "lib/pipeline/encryption.h"
 #include "lib/pipeline/error_copy.h"
 #include "lib/pipeline/forward.h"
 #include "lib/pipeline/host.h"
@@ -101,11 +102,20 @@ int to_pod(struct __sk_buff *ctx)
 	return end_pipeline(ctx, state, next);
 }
 
+/* Packets that WireGuard has decrypted: TC ingress of a WireGuard device that is not an uplink. */
+SEC("tc")
+int from_wireguard(struct __sk_buff *ctx)
+{
+	ctx->tc_index = DECRYPTED_INDEX;
+	return TC_ACT_UNSPEC; /* TC_ACT_OK would reset tc_index */
+}
+
 /* Packets that other nodes send through the tunnel: TC ingress of the VXLAN device. */
 SEC("tc")
 int from_overlay(struct __sk_buff *ctx)
 {
-	int action = fast_from_overlay(ctx);
+	bool is_refused = is_strict && !is_decrypted(ctx);
+	int action = unlikely(is_refused) ? FAST_MISS : fast_from_overlay(ctx);
 	struct pipeline *state;
 	enum stage next;
 
@@ -116,6 +126,8 @@ int from_overlay(struct __sk_buff *ctx)
 		return TC_ACT_SHOT;
 	state->parse_verdict =
 	    parse_tunnel(ctx, &state->packet) ? parse(ctx, &state->packet) : -DROP_NO_TUNNEL_KEY;
+	if (is_refused)
+		state->parse_verdict = -DROP_UNENCRYPTED;
 	if (state->parse_verdict)
 		return drop(ctx, &state->packet, NULL, state->parse_verdict);
 	next = state->packet.identity == IDENTITY_WORLD ? STAGE_NODEPORT_TUNNEL : STAGE_CONNTRACK;
@@ -157,17 +169,21 @@ int from_uplink(struct __sk_buff *ctx)
 	enum stage next;
 
 	if (is_l3_device(ctx)) {
-		if (is_tunnel_packet(ctx, 0) || !is_ip(ctx))
+		if (wireguard_port && is_wireguard_device(ctx))
+			ctx->tc_index = DECRYPTED_INDEX;
+		if (is_left_to_tunnel(ctx, 0, false) || !is_ip(ctx))
 			return TC_ACT_UNSPEC;
 		if (add_ethernet_header(ctx, HOOK_FROM_UPLINK))
 			return TC_ACT_SHOT;
-	} else if (likely(is_tunnel_packet(ctx, ETH_HLEN))) {
+	} else if (likely(is_left_to_tunnel(ctx, ETH_HLEN, false))) {
 		return TC_ACT_UNSPEC;
 	}
 	state = begin_pipeline(HOOK_FROM_UPLINK);
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
+	if (is_strict && arrived_in_clear(ctx, state))
+		return drop(ctx, &state->packet, NULL, -DROP_UNENCRYPTED);
 	if (!state->parse_verdict && overlay_ifindex && is_to_tunnel(&state->packet))
 		return TC_ACT_UNSPEC;
 	next = masquerades && !state->parse_verdict ? STAGE_REVERSE_NAT : STAGE_ORIGIN;
@@ -193,18 +209,24 @@ static __always_inline int leave_by_uplink(struct __sk_buff *ctx)
 	struct pipeline *state;
 	enum stage next;
 
-	if (complete_relayed(ctx))
+	if (complete_relayed(ctx) && !is_strict)
 		return TC_ACT_UNSPEC;
 	state = begin_pipeline(HOOK_TO_UPLINK);
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet);
+	if (is_strict && leaves_in_clear(ctx, state))
+		return drop(ctx, &state->packet, NULL, -DROP_UNENCRYPTED);
+	if (is_strict && relay_mark(ctx))
+		return TC_ACT_UNSPEC;
 	if (state->parse_verdict)
 		next = STAGE_MASQUERADE;
 	else
 		next = masquerades ? STAGE_SNAT : STAGE_NODEPORT_REPLY;
 	run_stage(ctx, state, &next, STAGE_SNAT, stage_snat);
 	run_stage(ctx, state, &next, STAGE_NODEPORT_REPLY, stage_nodeport_reply);
+	if (encrypts)
+		run_stage(ctx, state, &next, STAGE_MASQUERADE, stage_pod_to_node);
 	run_stage(ctx, state, &next, STAGE_MASQUERADE, stage_masquerade);
 	return end_pipeline(ctx, state, next);
 }
@@ -217,10 +239,10 @@ int to_uplink(struct __sk_buff *ctx)
 	bool is_l3 = is_l3_device(ctx);
 	int action;
 
-	if (is_l3 ? was_stripped(ctx) || is_tunnel_packet(ctx, 0) || !is_ip(ctx)
-		  : likely(is_tunnel_packet(ctx, ETH_HLEN)))
+	if (is_l3 ? was_stripped(ctx) || is_left_to_tunnel(ctx, 0, true) || !is_ip(ctx)
+		  : likely(is_left_to_tunnel(ctx, ETH_HLEN, true)))
 		return TC_ACT_UNSPEC;
-	if (!masquerades && !has_external_flows())
+	if (!masquerades && !encrypts && !has_external_flows())
 		return TC_ACT_UNSPEC;
 	if (is_l3 && add_ethernet_header(ctx, HOOK_TO_UPLINK))
 		return TC_ACT_SHOT;

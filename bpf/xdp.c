@@ -14,14 +14,14 @@
 char _license[] SEC("license") = "Dual BSD/GPL";
 
 /* Packets that arrive from outside the node. Those that are not relayed here go on to
- * from_uplink. */
+ * from_uplink. XDP cannot send through WireGuard, so it relays nothing under encryption. */
 SEC("xdp")
 int balance_xdp(struct xdp_md *ctx)
 {
 	const struct ethhdr *ethernet = xdp_bytes(ctx, 0, sizeof(*ethernet));
 	int action = XDP_PASS;
 
-	if (!ethernet || !has_external_flows())
+	if (encrypts || !ethernet || !has_external_flows())
 		return XDP_PASS;
 	if (ethernet->h_proto == bpf_htons(ETH_P_IP))
 		action = xdp_relay(ctx, 4);

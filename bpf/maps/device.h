@@ -20,12 +20,17 @@ enum device_role {
 	DEVICE_BRIDGE = 3,
 };
 
+enum l3_kind {
+	L3_OTHER = 1,
+	L3_WIREGUARD = 2, /* one of Cilia's own WireGuard devices */
+};
+
 struct device {
 	/* Masquerading addresses, for kernels that do not return a route's source; 0: none. */
 	struct address ipv4;
 	struct address ipv6;
 	__u8 role;  /* enum device_role */
-	__u8 is_l3; /* its packets have no Ethernet header */
+	__u8 is_l3; /* enum l3_kind if its packets have no Ethernet header, or else 0 */
 	__u8 pad[2];
 };
 

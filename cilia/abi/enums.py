@@ -158,6 +158,14 @@ class DropReason(IntEnum):
     UNKNOWN_DEVICE = 254
 
 
+class EncryptedKind(IntEnum):
+    """``enum encrypted_kind``."""
+
+    NONE = 0
+    PODS = 1
+    NODE = 2
+
+
 class EndpointFlag(IntEnum):
     """``enum endpoint_flag``."""
 
@@ -309,6 +317,13 @@ class IpcacheFlag(IntEnum):
     BARRED = 2
     FOREIGN = 4
     UNPLACED = 8
+
+
+class L3Kind(IntEnum):
+    """``enum l3_kind``."""
+
+    OTHER = 1
+    WIREGUARD = 2
 
 
 class MatchBits(IntEnum):

@@ -28,6 +28,7 @@ DNS_PATTERNS: Final = MapLayout("cilia_dns_patterns", MapKind.HASH, structs.AUTO
 DNS_PROXY: Final = MapLayout("cilia_dns_proxy", MapKind.ARRAY, codec.U32, structs.DNS_PROXY, 1)
 DNS_QUERIES: Final = MapLayout("cilia_dns_queries", MapKind.HASH, structs.DNS_SET_KEY, codec.raw(448), 16384, 0x1)
 DNS_STATES: Final = MapLayout("cilia_dns_states", MapKind.HASH, structs.AUTOMATON_KEY, codec.raw(924), 32768, 0x1)
+ENCRYPTED: Final = MapLayout("cilia_encrypted", MapKind.LPM_TRIE, structs.IPCACHE_KEY, codec.U32, 65536, 0x1)
 ENDPOINTS: Final = MapLayout("cilia_endpoints", MapKind.HASH, structs.ENDPOINT_KEY, structs.ENDPOINT, 4096, 0x1)
 ENTRY_NODES: Final = MapLayout("cilia_entry_nodes", MapKind.HASH, codec.U32, structs.ENTRY_NODE, 512, 0x1)
 ERROR_BUDGET: Final = MapLayout("cilia_error_budget", MapKind.ARRAY, codec.U32, structs.EVENT_BUDGET, 1)

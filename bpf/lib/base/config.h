@@ -110,7 +110,15 @@ const volatile bool has_fast_path = true;
  * of an ipcache entry, and may be 0. */
 static __always_inline bool is_behind_tunnel(__be32 node)
 {
-	return !is_native || (link_mask && node && (node ^ node_ipv4) & link_mask);
+	return !is_native || (encrypts && node) ||
+	       (link_mask && node && (node ^ node_ipv4) & link_mask);
+}
+
+/* Return true while encryption is being switched on or off with native routing. Some nodes then use
+ * the tunnel and others do not, so a packet may arrive either way. */
+static __always_inline bool is_switching_path(void)
+{
+	return is_native && wireguard_port && !is_strict;
 }
 
 static __always_inline void write_gateway_mac(__u8 *mac)

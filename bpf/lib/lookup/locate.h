@@ -20,7 +20,7 @@
  * A pod that no local policy selects, or that is not known yet, gets IDENTITY_POD from the entry of
  * its address block. Tunnel destinations always come from the ipcache, never from a packet.
  *
- * With native routing an address is remote only if its node is behind the tunnel (`link_mask`).
+ * With native routing an address is remote only if is_behind_tunnel() holds for its node.
  * With an overlay, a routed address with an allocated pod identity is unreachable: either its node
  * is not known yet, or it belonged to a local pod that is gone.
  *
@@ -153,6 +153,19 @@ static __always_inline bool is_labelled_host(__u32 identity)
 	return identity >> IDENTITY_SCOPE_SHIFT == IDENTITY_SCOPE_HOST;
 }
 
+/* Return the tunnel endpoint of an ipcache entry, or 0 if this node must not send to it. Native
+ * routing tunnels to other clusters only to encrypt. */
+static __always_inline __be32 usable_tunnel(__be32 node, __u32 flags)
+{
+	return is_native && wireguard_port && !encrypts && flags & IPCACHE_FOREIGN ? 0 : node;
+}
+
+/* Return true if this node tunnels the packets of pods to the node of an ipcache entry. */
+static __always_inline bool is_tunnelled(__be32 node, __u32 flags)
+{
+	return is_behind_tunnel(usable_tunnel(node, flags));
+}
+
 /* Locate any address. */
 static __always_inline void locate(const struct address *address, struct location *location)
 {
@@ -175,7 +188,7 @@ static __always_inline void locate(const struct address *address, struct locatio
 	location->owner = entry->owner;
 	location->is_blocked = entry->flags & IPCACHE_BARRED;
 	location->has_no_node = entry->flags & IPCACHE_UNPLACED;
-	if (is_behind_tunnel(entry->tunnel) && !(entry->flags & IPCACHE_ROUTED))
+	if (is_tunnelled(entry->tunnel, entry->flags) && !(entry->flags & IPCACHE_ROUTED))
 		location->tunnel = entry->tunnel;
 }
 
@@ -274,6 +287,8 @@ static __always_inline int locate_remote(const struct packet *packet, struct loc
 		return -DROP_INVALID_IDENTITY;
 	source->identity = is_remote_node(known.identity) ? known.identity : packet->identity;
 	source->owner = known.owner;
+	if (is_switching_path() && !is_tunnelled(source->tunnel, known.flags))
+		source->tunnel = 0; /* replies follow this node's phase, not the sender's */
 	return 0;
 }
 

@@ -55,7 +55,7 @@ __noinline bool is_non_masquerade(const struct packet *packet)
 	if (!entry)
 		return false;
 	if (is_remote_node(entry->identity))
-		return !is_behind_tunnel(entry->tunnel);
+		return !is_tunnelled(entry->tunnel, entry->flags);
 	return is_allocated(entry->identity);
 }
 

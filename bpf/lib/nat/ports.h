@@ -13,6 +13,7 @@
 #include "lib/base/address.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/lookup/encrypted.h"
 #include "lib/nat/idle.h"
 #include "lib/nat/mapping.h"
 #include "maps/address.h"
@@ -96,8 +97,9 @@ __noinline bool is_port_taken(const struct nat_key *reply)
  * flow take the same port on two CPUs at the same time, the replies go to the pod. */
 static __always_inline bool is_port_free(struct __sk_buff *ctx, const struct nat_key *reply)
 {
-	return reply->local_port != bpf_htons(tunnel_port) && !is_port_taken(reply) &&
-	       !has_socket(ctx, reply);
+	return reply->local_port != bpf_htons(tunnel_port) &&
+	       !is_wireguard_port(reply->local_port) && !is_exempt_port(reply->local_port) &&
+	       !is_port_taken(reply) && !has_socket(ctx, reply);
 }
 
 /* Return the port that a TCP connection should get, as an offset into a range of `ports` ports.

@@ -39,7 +39,8 @@ __noinline int is_from_node_to_pod(const struct packet *packet)
 	tunnel = lookup_tunnel_node(&packet->source, &sender);
 	if (!is_remote_node(sender.identity))
 		return false;
-	return packet->tunnel ? is_from_node(packet, tunnel) : !is_behind_tunnel(tunnel);
+	return packet->tunnel ? is_from_node(packet, tunnel)
+			      : is_switching_path() || !is_behind_tunnel(tunnel);
 }
 
 /* Check that this node may reply directly to the client of `np->fresh` (DSR); returns 0 or a

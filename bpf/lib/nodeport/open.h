@@ -43,12 +43,24 @@ static __always_inline bool find_external_frontend(struct lb_selection *selectio
 	return find_frontend(selection);
 }
 
+/* Return the tunnel endpoint for relayed packets to a remote pod or node; 0: they are routed. */
+__noinline __be32 relay_tunnel_to(const struct address *address)
+{
+	struct ipcache_info known;
+	__be32 node;
+
+	if (!address)
+		return 0;
+	node = lookup_tunnel_node(address, &known);
+	node = usable_tunnel(node, known.flags);
+	return relays_by_tunnel || is_behind_tunnel(node) ? node : 0;
+}
+
 /* Clear `np->fresh`, and set its forwarding mode and tunnel for the selected backend; returns 0 or
  * a verdict. The mode is WAY_LOCAL or WAY_SNAT. prepare_external() may change it to WAY_DSR. */
 __noinline int choose_mode(struct nodeport_context *np)
 {
 	struct location backend = {};
-	struct ipcache_info known;
 
 	if (!np)
 		return -DROP_CT_CREATE;
@@ -65,7 +77,7 @@ __noinline int choose_mode(struct nodeport_context *np)
 	np->fresh.tunnel = backend.tunnel;
 	np->fresh.is_to_pod = is_pod(backend.identity);
 	if (relays_by_tunnel && np->fresh.is_to_pod)
-		np->fresh.tunnel = lookup_tunnel_node(&np->selection.backend.address, &known);
+		np->fresh.tunnel = relay_tunnel_to(&np->selection.backend.address);
 	return is_unroutable_pod(&backend) ? -DROP_NO_ENDPOINT : 0;
 }
 
@@ -156,7 +168,8 @@ __noinline int client_identity(const struct address *address)
 		locate(address, &client);
 	if (!client.identity)
 		return client.is_blocked ? -DROP_BARRED : -DROP_MARTIAN;
-	return client.ifindex || client.tunnel ? -DROP_INVALID_SOURCE : (int)client.identity;
+	return client.ifindex || (client.tunnel && !is_switching_path()) ? -DROP_INVALID_SOURCE
+									 : (int)client.identity;
 }
 
 /* Find the frontend that the tuple `np->key` goes to; returns false if there is none. A connection

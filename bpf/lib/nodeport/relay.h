@@ -60,6 +60,11 @@ __noinline int lookup_route(struct __sk_buff *ctx, struct hop *hop, const struct
 		*(struct address *)route.ipv6_src = ends->local;
 		*(struct address *)route.ipv6_dst = ends->remote;
 	}
+	if (is_strict && !tunnel) { /* the rules of node-to-node encryption match these */
+		route.l4_protocol = ends->protocol;
+		route.sport = ends->local_port;
+		route.dport = ends->remote_port;
+	}
 	found = bpf_fib_lookup(ctx, &route, sizeof(route), 0);
 	bpf_check_mtu(ctx, route.ifindex, &mtu, 0, 0);
 	if (tunnel && overlay_mtu)

@@ -13,6 +13,7 @@
 
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
+#include "lib/lookup/encrypted.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/ipv4.h"
 #include "maps/identity.h"
@@ -25,22 +26,43 @@ static __always_inline bool is_to_tunnel(const struct packet *packet)
 	       packet->destination_port == bpf_htons(tunnel_port);
 }
 
+struct udp_headers {
+	struct iphdr ip;
+	struct udphdr udp;
+};
+
+/* Return the headers of a whole UDP packet over IPv4 without options, or NULL. `link_bytes` is the
+ * constant ETH_HLEN, or 0 on a device without Ethernet headers. */
+static __always_inline const struct udp_headers *plain_udp(struct __sk_buff *ctx, __u32 link_bytes)
+{
+	const struct ethhdr *ethernet = frame_bytes(ctx, link_bytes + sizeof(struct udp_headers));
+	const struct iphdr *ip = (const void *)ethernet + link_bytes;
+
+	if (!ethernet || (link_bytes ? ethernet->h_proto : ctx->protocol) != bpf_htons(ETH_P_IP) ||
+	    *(const __u8 *)ip != IPV4_NO_OPTIONS || ip->protocol != IPPROTO_UDP ||
+	    ip->frag_off & bpf_htons(MORE_FRAGMENTS | FRAGMENT_OFFSET))
+		return NULL;
+	return (const void *)ip;
+}
+
 /* Return true if a packet at an uplink is VXLAN traffic, which the kernel and the programs on the
  * VXLAN device handle. Pods cannot send such packets (see is_to_tunnel()). A packet with IP options
- * or a fragment is not recognised here, and goes through the parser like any other packet.
- * `link_bytes` is the constant ETH_HLEN, or 0 on a device without Ethernet headers. */
+ * or a fragment is not recognised here, and goes through the parser like any other packet. */
 static __always_inline bool is_tunnel_packet(struct __sk_buff *ctx, __u32 link_bytes)
 {
-	const struct ethhdr *ethernet =
-	    frame_bytes(ctx, link_bytes + sizeof(struct iphdr) + sizeof(struct udphdr));
-	const struct iphdr *ip = (const void *)ethernet + link_bytes;
-	const struct udphdr *udp = (const void *)(ip + 1);
+	const struct udp_headers *outer = plain_udp(ctx, link_bytes);
 
-	return overlay_ifindex && ethernet &&
-	       (link_bytes ? ethernet->h_proto : ctx->protocol) == bpf_htons(ETH_P_IP) &&
-	       *(const __u8 *)ip == IPV4_NO_OPTIONS && ip->protocol == IPPROTO_UDP &&
-	       !(ip->frag_off & bpf_htons(MORE_FRAGMENTS | FRAGMENT_OFFSET)) &&
-	       udp->dest == bpf_htons(tunnel_port);
+	return overlay_ifindex && outer && outer->udp.dest == bpf_htons(tunnel_port);
+}
+
+/* Return true if a packet at an uplink is from or for this node's WireGuard sockets. */
+static __always_inline bool is_wireguard_packet(struct __sk_buff *ctx, __u32 link_bytes,
+						bool is_leaving)
+{
+	const struct udp_headers *outer = plain_udp(ctx, link_bytes);
+
+	return outer && (is_leaving ? outer->ip.saddr : outer->ip.daddr) == node_ipv4 &&
+	       is_wireguard_port(is_leaving ? outer->udp.source : outer->udp.dest);
 }
 
 /* Return true if a packet is IP in IP, IPv6 in IP or GRE. A host with such a tunnel device would

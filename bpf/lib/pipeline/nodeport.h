@@ -74,6 +74,16 @@ static __always_inline int from_client(struct __sk_buff *ctx, struct packet *pac
 	return set_ends(ctx, packet, &np->ends, true);
 }
 
+/* Move a flow between two nodes into or out of the tunnel, if encryption was switched on or off
+ * under native routing. Either end may send the flow's next packet. */
+static __always_inline void follow_encryption(struct external_flow *flow)
+{
+	bool is_outdated = flow->tunnel ? !encrypts : encrypts;
+
+	if (is_native && is_outdated && (flow->is_to_pod || flow->way == WAY_REMOTE_SNAT))
+		flow->tunnel = relay_tunnel_to(&flow->inner.remote);
+}
+
 /* Handle a packet that matches the inner key of a flow: a reply from a backend on another node, or
  * a packet that another node relayed to a local backend. Returns a verdict. */
 static __always_inline int from_relay(struct __sk_buff *ctx, struct packet *packet,
@@ -82,7 +92,10 @@ static __always_inline int from_relay(struct __sk_buff *ctx, struct packet *pack
 	np->ends = flow->outer;
 	if (!is_same_key(&flow->inner, &np->key))
 		return -DROP_CT_REUSED;
-	if (flow->tunnel && !is_from_node(packet, flow->tunnel))
+	if (!packet->tunnel)
+		follow_encryption(flow);
+	if (flow->tunnel && (packet->tunnel || !is_switching_path()) &&
+	    !is_from_node(packet, flow->tunnel))
 		return -DROP_UNKNOWN_SENDER;
 	if (flow->way == WAY_SNAT) {
 		track_fragment(ctx, packet);
@@ -215,7 +228,10 @@ __noinline enum stage stage_nodeport_tunnel(struct __sk_buff *ctx, struct pipeli
 	flow = lookup_external(&np->key);
 	if (!flow)
 		return STAGE_CONNTRACK;
-	if (!flow->tunnel && (flow->way != WAY_LOCAL || !is_tunnelled_by_node(packet)))
+	if (encrypts)
+		follow_encryption(flow);
+	if (!flow->tunnel &&
+	    ((flow->way != WAY_LOCAL && !is_switching_path()) || !is_tunnelled_by_node(packet)))
 		return conclude(ctx, state, -DROP_UNKNOWN_SENDER);
 	verdict = from_relay(ctx, packet, np, flow);
 	if (verdict)
@@ -255,6 +271,7 @@ __noinline enum stage stage_nodeport_reply(struct __sk_buff *ctx, struct pipelin
 	if (has_lb_option(ctx, packet)) /* the frontend's address may be the node's */
 		return conclude(ctx, state, -DROP_ENCAP_PROHIBITED);
 	track_fragment(ctx, packet);
+	follow_encryption(flow);
 	if (flow->way == WAY_LOCAL)
 		verdict = set_ends(ctx, packet, &np->ends, false);
 	else if (flow->tunnel)

@@ -68,9 +68,11 @@ __noinline int choose_routed_hop(struct __sk_buff *ctx, struct pipeline *state,
 		kind = next_hop_of(is_pod_low ? &old->side[0] : &old->side[1]).kind;
 		if (kind == NEXT_HOP_ROUTE || kind == NEXT_HOP_HOST)
 			return kind;
+		if (is_native && kind == NEXT_HOP_TUNNEL)
+			return NEXT_HOP_ROUTE;
 	}
 	if (!is_from_pod)
-		return packet->hook == HOOK_FROM_UPLINK ? NEXT_HOP_ROUTE : NEXT_HOP_HOST;
+		return packet->hook == HOOK_TO_POD ? NEXT_HOP_HOST : NEXT_HOP_ROUTE;
 	if (state->info.is_reply || is_link_local_ipv4(&packet->destination) ||
 	    (!routes_world_in_bpf && is_external_identity(state->decision.destination.identity)))
 		return NEXT_HOP_HOST;

@@ -12,10 +12,12 @@
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/lb/frontend.h"
+#include "lib/lookup/encrypted.h"
 #include "lib/lookup/locate.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/tunnel.h"
 #include "maps/address.h"
+#include "maps/encrypted.h"
 #include "maps/identity.h"
 #include "maps/metrics.h"
 
@@ -51,7 +53,8 @@ static __always_inline int locate_other_source(struct __sk_buff *ctx, const stru
 	if (source->identity == IDENTITY_HOST && packet->hook == HOOK_FROM_UPLINK &&
 	    ctx->ifindex != LOOPBACK_IFINDEX)
 		return -DROP_OWN_SOURCE;
-	return source->ifindex || source->tunnel ? -DROP_INVALID_SOURCE : 0;
+	return source->ifindex || (source->tunnel && !is_switching_path()) ? -DROP_INVALID_SOURCE
+									   : 0;
 }
 
 /* Locate and check the source of a packet; returns 0 or a verdict. `source` must be all zero, or
@@ -112,5 +115,8 @@ static __always_inline int check_destination(struct __sk_buff *ctx, const struct
 		return -DROP_NO_FRONTEND;
 	if (packet->hook == HOOK_FROM_OVERLAY)
 		return is_here ? 0 : -DROP_NO_ENDPOINT;
+	if (is_strict && is_external_identity(destination->identity) &&
+	    encrypted_kind_of(&packet->destination) == ENCRYPTED_PODS)
+		return -DROP_UNENCRYPTED; /* a pod of an unknown node, or an unused address */
 	return is_unroutable_pod(destination) ? -DROP_NO_ENDPOINT : 0;
 }

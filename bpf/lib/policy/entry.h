@@ -123,7 +123,8 @@ __noinline int recall_remote(struct location *end, const struct address *address
 	if (!end || !address || !old || end->ifindex || end->tunnel)
 		return 0;
 	tunnel = next_hop_of(side ? &old->side[0] : &old->side[1]).tunnel;
-	if (!tunnel || lookup_tunnel_node(address, &known) != tunnel)
+	if (!tunnel || lookup_tunnel_node(address, &known) != tunnel ||
+	    !is_tunnelled(tunnel, known.flags))
 		return 0;
 	if (!is_remote_node(known.identity))
 		end->identity = identity_of(old, side);
