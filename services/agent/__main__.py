@@ -34,6 +34,8 @@ from services.agent.dns.subsystem import DnsSubsystem
 from services.agent.drift.loop import Look
 from services.agent.drift.reporter import DriftReporter
 from services.agent.drift.subsystem import DriftSubsystem, LookGroup
+from services.agent.encryption.datapath import Datapath
+from services.agent.encryption.subsystem import EncryptionSubsystem
 from services.agent.endpoint.subsystem import EndpointSubsystem, PodStore
 from services.agent.events.sources import note_drift, note_endpoint, note_peer, note_policy
 from services.agent.events.subsystem import EventSubsystem
@@ -185,7 +187,8 @@ async def open_subsystems(
     subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
     subsystems += [_close_with(stack, each) for each in _optional_subsystems(config, flows, events)]
     subsystems += [open_names(config, node, balancer), docker := DockerSubsystem(node, store.endpoints, config.names)]
-    status = _status(config, kernel, node, endpoints, cni, docker, health, subsystems)
+    subsystems.append(encryption := _encryption(config, kernel, core))
+    status = _status(config, kernel, core, cni, docker, health, encryption, subsystems)
     _measure(metrics, kernel, status, subsystems)
     calls = {name: call for subsystem in subsystems for name, call in subsystem.calls().items()}
     return [
@@ -194,14 +197,20 @@ async def open_subsystems(
     ]
 
 
+def _encryption(config: Config, kernel: Kernel, core: _Core) -> EncryptionSubsystem:
+    mesh, pods = core.mesh.follower, core.endpoints.endpoints
+    datapath = Datapath(config, kernel, ipcache=core.ipcache, routes=core.routes.reconciler, mesh=mesh, pods=pods)
+    return EncryptionSubsystem(config, kernel, node=core.node, mesh=mesh, datapath=datapath)
+
+
 def _status(
     config: Config,
     kernel: Kernel,
-    node: NodeSubsystem,
-    endpoints: EndpointSubsystem,
+    core: _Core,
     cni: CniSubsystem,
     docker: DockerSubsystem,
     health: HealthSubsystem,
+    encryption: EncryptionSubsystem,
     subsystems: list[Subsystem],
 ) -> Status:
     settings = RunningSettings(
@@ -209,8 +218,8 @@ def _status(
     )
     return Status(
         config,
-        node,
-        endpoints,
+        core.node,
+        core.endpoints,
         subsystems,
         settings,
         missing_features=kernel.missing_features(),
@@ -218,6 +227,7 @@ def _status(
         unprotected=cni.unprotected,
         docker_problems=docker.problems,
         health=health.summarize,
+        encryption=encryption.summarize,
     )
 
 

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from cilia.contracts.agent import LoopStatus
+from cilia.contracts.encryption import Plan
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import missing_features, reads_kernel_context
 from cilia.datapath.objects import LoadedObject
@@ -20,6 +21,7 @@ from services.agent.loader.attachments import drop_former_links
 from services.agent.loader.datapath import defences_off
 from services.agent.loader.devices import NodeDevices, ensure_devices
 from services.agent.loader.drift import ProgramDrift
+from services.agent.loader.encryption import DatapathEncryption, read_plan
 from services.agent.loader.host_watch import HostWatch
 from services.agent.loader.programs import Programs
 from services.agent.metrics.packets import PacketCounters
@@ -36,9 +38,11 @@ class Kernel(Subsystem):
         links: Thread for what blocks on RTNL.
         readers: Thread for what blocks on an RCU grace period, or reads whole maps.
         is_first_run: No agent has run on this node before.
+        saved_plan: The encryption plan with which the programs were first loaded.
     """
 
     is_first_run = False
+    saved_plan = Plan()
 
     def __init__(
         self,
@@ -134,12 +138,14 @@ async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
     async with open_worker("links") as links, open_worker("readers") as readers:
         try:
             await links.run(drop_former_links, Path(config.pin_directory))
-            devices = await links.run(ensure_devices, config, blocks)
+            plan = await links.run(read_plan, config.state_directory)
+            devices = await links.run(ensure_devices, config, blocks, None, DatapathEncryption.of(plan))
             programs = Programs(config, devices, blocks)
             objects = await links.run(programs.install)
         except (AgentError, DatapathError, OSError) as error:
             raise CannotStart(str(error)) from error
         kernel = Kernel(config, devices, blocks, programs, objects, links, readers)
+        kernel.saved_plan = plan
         settle_changes(objects)
         try:
             yield kernel

@@ -5,7 +5,9 @@ interface of the agent. ``__main__`` opens the subsystems in order. It collects 
 supervisor, their statuses and errors for the API, and their gauges for the metrics.
 """
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 from cilia.calls import Calls
 from cilia.contracts.agent import LoopStatus
@@ -23,6 +25,10 @@ class Subsystem:
 
     def loops(self) -> Mapping[str, Loop]:
         """Return the loops to supervise, by name."""
+        return {}
+
+    def delays(self) -> Mapping[str, asyncio.Event]:
+        """Return the loops of other subsystems that must not start before an event, by name."""
         return {}
 
     def calls(self) -> Calls:
@@ -63,11 +69,18 @@ def join_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:
         ValueError: Two have one name: one of them would never run.
     """
     joined: dict[str, Loop] = {}
+    delays: dict[str, asyncio.Event] = {}
     for subsystem in subsystems:
+        delays |= subsystem.delays()
         loops = subsystem.loops()
         if same := joined.keys() & loops.keys():
             raise ValueError(
                 f"{type(subsystem).__name__} reuses the loop names of another subsystem: {', '.join(sorted(same))}"
             )
         joined |= loops
-    return joined
+    return joined | {name: partial(_run_after, event, joined[name]) for name, event in delays.items()}
+
+
+async def _run_after(event: asyncio.Event, loop: Loop) -> None:
+    await event.wait()
+    await loop()

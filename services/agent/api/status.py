@@ -7,6 +7,7 @@ from typing import Final
 
 from cilia import __version__
 from cilia.contracts.agent import AgentState, AgentStatus, TableStatus
+from cilia.contracts.encryption import NodeEncryption
 from cilia.contracts.messages import OwnCertificate
 from cilia.contracts.node_health import NodeHealth
 from cilia.metrics import Metrics, measure_process, rss_bytes
@@ -47,6 +48,7 @@ class Status:
         unprotected: Callable[[], tuple[str, ...]] = tuple,
         docker_problems: Callable[[], tuple[str, ...]] = tuple,
         health: Callable[[], NodeHealth | None] = lambda: None,
+        encryption: Callable[[], NodeEncryption | None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._config = config
@@ -59,6 +61,7 @@ class Status:
         self._unprotected = unprotected
         self._docker_problems = docker_problems
         self._health = health
+        self._encryption = encryption
         self._clock = clock
         self._started = clock()
 
@@ -96,6 +99,7 @@ class Status:
             docker_problems=self._docker_problems()[:MAX_NAMED],
             warnings=tuple(text for each in self._subsystems for text in each.warnings() if text)[:MAX_NAMED],
             health=self._health(),
+            encryption=self._encryption(),
             ailment=self.degraded(),
             endpoints_audited=sum(pod.audit for pod in self._endpoints.endpoints),
         )

@@ -85,6 +85,17 @@ class Ipcache:
             del self._adopted[prefix]
             self._update(prefix)
 
+    def set_tunnels(self, *, tunnels: bool) -> None:
+        """Add the tunnel endpoints to all entries, or remove them."""
+        if tunnels == self._tunnels:
+            return
+        before = {name: self._host_locations(row) for name, row in self._nodes.items()}
+        self._tunnels = tunnels
+        for name, row in self._nodes.items():
+            self._move_host(name, before[name], self._host_locations(row))
+        for prefix in list(self.desired):
+            self._update(prefix)
+
     def set_host(self, address: int) -> None:
         """Note an address of this node itself."""
         prefix = Prefix(address)

@@ -43,7 +43,7 @@ class IpcacheSubsystem(Subsystem):
         """
         tables = node.tables
         own = filter(None, (config.ipv4, config.ipv6))
-        self.desired = Ipcache(config.node, *own, tunnels=config.has_tunnel)
+        self.desired = Ipcache(config.node, *own, tunnels=config.has_tunnel or bool(kernel.devices.encryption.port))
         for address in config.barred:
             self.desired.bar(number(address))
         self.revisions = AddressRevisions(kernel.objects)

@@ -32,6 +32,7 @@ NO_TCX: Final = (errno.EINVAL, errno.EOPNOTSUPP)
 FROM_POD, TO_POD = "from_pod", "to_pod"
 FROM_OVERLAY, TO_OVERLAY = "from_overlay", "to_overlay"
 FROM_UPLINK, TO_UPLINK = "from_uplink", "to_uplink"
+FROM_WIREGUARD: Final = "from_wireguard"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +58,9 @@ def attach_points(devices: NodeDevices) -> list[AttachPoint]:
         AttachPoint(program, side, uplink)
         for program, side in ((TO_UPLINK, Side.EGRESS), (FROM_UPLINK, Side.INGRESS))
         for uplink in devices.hooked
+    ]
+    found += [
+        AttachPoint(FROM_WIREGUARD, Side.INGRESS, each) for each in devices.wireguard if each not in devices.hooked
     ]
     if devices.vxlan:
         found.append(AttachPoint(FROM_OVERLAY, Side.INGRESS, devices.vxlan))

@@ -5,12 +5,14 @@ point, so that no packet bypasses them. Calls block on RTNL, and on RCU for a ne
 run in the worker thread.
 """
 
+import struct
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from cilia.abi import maps
+from cilia.contracts.encryption import MAX_EXEMPT_PORTS
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import ensure_bpffs, kernel_version, reads_kernel_context
 from cilia.datapath.migration import Migration, recover
@@ -19,6 +21,7 @@ from cilia.netns import own_netns_cookie
 from services.agent.address import ipv4_number, number, packed
 from services.agent.config import Config, Dispatch, DnsDenial, HostRouting, NativeFallback, RoutingMode
 from services.agent.loader.devices import NodeDevices
+from services.agent.loader.encryption import DatapathEncryption
 from services.agent.loader.format_1 import seed_host_addresses
 from services.agent.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
 from services.agent.loader.sizes import dns_entries, dns_sets, max_entries, memory_bytes
@@ -153,6 +156,19 @@ def variables(
         "dns_grace_seconds": config.dns.grace_seconds,
         "dns_name_sets": name_sets,
         "dns_address_sets": address_sets,
+        **_encryption_variables(devices.encryption),
+    }
+
+
+def _encryption_variables(encryption: DatapathEncryption) -> dict[str, int | bool | bytes]:
+    if not encryption.port:
+        return {}  # the setting object_file may name an object that lacks them
+    ports = encryption.exempt_ports
+    return {
+        "wireguard_port": encryption.port,
+        "encrypts": encryption.encrypts,
+        "is_strict": encryption.is_strict,
+        "exempt_ports": struct.pack(f"!{len(ports)}H", *ports).ljust(2 * MAX_EXEMPT_PORTS, b"\0"),
     }
 
 
@@ -164,7 +180,7 @@ def has_l3_devices(devices: NodeDevices) -> bool:
 def needs_reload(before: NodeDevices, after: NodeDevices) -> bool:
     """Return true if a change of the devices changes the programs' variables."""
     old, new = ((each.vxlan, each.mtu_bytes, each.has_ipsec, has_l3_devices(each)) for each in (before, after))
-    return old != new or before.subnets.get(4) != after.subnets.get(4)
+    return old != new or before.encryption != after.encryption or before.subnets.get(4) != after.subnets.get(4)
 
 
 def defences_off(*, reads_offload: bool) -> tuple[str, ...]:

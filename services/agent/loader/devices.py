@@ -7,7 +7,7 @@
     cilia_net    keeps the pods' shared tc blocks alive, which are freed with their last device;
                  packets routed to it are dropped and reported, without neighbour resolution
     cilia_vxlan  VXLAN with the remote end set per packet (collect metadata); no address, learning
-                 or neighbour resolution. Exists only if a setting needs the tunnel.
+                 or neighbour resolution. Exists only if a setting or encryption needs the tunnel.
 
 Existing devices are reused after a restart. Calls block on RTNL and must run in the worker thread.
 """
@@ -21,8 +21,9 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final
 
-from cilia.abi.enums import DeviceRole
+from cilia.abi.enums import DeviceRole, L3Kind
 from cilia.abi.structs import Device
+from cilia.contracts.encryption import DEVICES as WIREGUARD_DEVICES
 from cilia.netlink.requests import (
     add_address,
     delete_address,
@@ -38,6 +39,7 @@ from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
 from services.agent.config import MAX_MTU_BYTES, Config, HostRouting, NativeFallback
 from services.agent.errors import LinkFailed
+from services.agent.loader.encryption import UNENCRYPTED, DatapathEncryption, wireguard_mtu
 from services.agent.loader.sysctls import enable_forwarding, enable_ipv6
 from services.agent.loader.uplinks import carries_traffic, select_uplinks, underlay_of
 from services.agent.netlink.addresses import DeviceAddress, read_addresses
@@ -72,6 +74,10 @@ class NodeDevices:
     """How often one of Cilia's own devices was found deleted or down."""
     subnets: Mapping[int, IPv4Network | IPv6Network] = field(default_factory=dict)
     """Subnets of the node's addresses by IP version. They are read only for ``native_fallback``."""
+    underlay_mtu_bytes: int = 1500
+    encryption: DatapathEncryption = UNENCRYPTED
+    wireguard: tuple[int, ...] = ()
+    """The WireGuard devices, which the encryption subsystem creates."""
 
     @property
     def hooked(self) -> tuple[int, ...]:
@@ -79,7 +85,9 @@ class NodeDevices:
         return tuple(dict.fromkeys([*self.uplinks, *_hooked(self.entries)]))
 
 
-def ensure_devices(config: Config, blocks: TcBlocks, before: NodeDevices | None = None) -> NodeDevices:
+def ensure_devices(
+    config: Config, blocks: TcBlocks, before: NodeDevices | None = None, encryption: DatapathEncryption = UNENCRYPTED
+) -> NodeDevices:
     """Read the host's devices, and create, update or remove Cilia's own to match.
 
     Args:
@@ -92,7 +100,7 @@ def ensure_devices(config: Config, blocks: TcBlocks, before: NodeDevices | None 
     """
     with RtNetlink() as netlink:
         try:
-            return _ensure(netlink, config, blocks, before)
+            return _ensure(netlink, config, blocks, before, encryption)
         except OSError as error:
             raise LinkFailed("creation", "cilia_*", "", str(error)) from error
 
@@ -119,15 +127,17 @@ def set_gateways(ifindex: int, gateways: Iterable[str]) -> None:
                 raise LinkFailed("address", HOST, "", os.strerror(error))
 
 
-def _ensure(netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDevices | None) -> NodeDevices:
+def _ensure(
+    netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDevices | None, encryption: DatapathEncryption
+) -> NodeDevices:
     addresses, links = list(read_addresses(netlink)), read_links(netlink)
     own = [*filter(None, (config.ipv4, config.ipv6))]
     entries, uplinks, problems = select_uplinks(links, addresses, own=own, names=config.uplinks)
     underlay = links.get(underlay_of(addresses, config.ipv4))
     if underlay is not None:
-        mtu = pod_mtu(config, underlay, [links[index] for index in _hooked(entries, DeviceRole.UPLINK)])
+        outer_mtu = underlay_mtu(config, underlay, [links[index] for index in _hooked(entries, DeviceRole.UPLINK)])
     elif before is not None:
-        mtu = before.mtu_bytes
+        outer_mtu = before.underlay_mtu_bytes
     else:
         raise LinkFailed("lookup", f"the device with address {config.ipv4}", "", "no device has it")
     for name in config.uplinks if before is None else ():
@@ -139,14 +149,33 @@ def _ensure(netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDe
     is_damaged = any(index and not (index in links and links[index].is_up) for index in (host, net, vxlan))
     if is_damaged:
         log.warning("%s, %s or %s was deleted or set down; restoring it", HOST, NET, VXLAN)
-    if before is None or before.mtu_bytes != mtu or is_damaged:
-        host, net, vxlan = _own_devices(netlink, config, blocks, mtu, (host, net, vxlan))
+    mtu, has_tunnel = inner_mtu(config, outer_mtu, encryption), config.has_tunnel or bool(encryption.port)
+    if before is None or before.mtu_bytes != mtu or is_damaged or has_tunnel != bool(vxlan):
+        host, net, vxlan = _own_devices(netlink, config, blocks, mtu, (host, net, vxlan), has_tunnel=has_tunnel)
+    wireguard = tuple(index for index, link in links.items() if link.name in WIREGUARD_DEVICES)
+    role = DeviceRole.UPLINK if encryption.has_uplinks else DeviceRole.IGNORED
+    entries |= dict.fromkeys(wireguard, Device(bytes(16), bytes(16), role, L3Kind.WIREGUARD))
     entries |= dict.fromkeys(filter(None, (host, net, vxlan)), Device(bytes(16), bytes(16), DeviceRole.IGNORED, 0))
     repairs = before.repairs + is_damaged if before else 0
     subnets = dict(before.subnets if before else {})  # a missing address may be back soon
     if config.native_fallback is not NativeFallback.NONE:
         subnets |= subnets_of(own, addresses, links)
-    return NodeDevices(host, net, vxlan, uplinks, mtu, entries, names, _has_ipsec(config), problems, repairs, subnets)
+    return NodeDevices(
+        host,
+        net,
+        vxlan,
+        uplinks,
+        mtu,
+        entries,
+        names,
+        _has_ipsec(config),
+        problems,
+        repairs,
+        subnets,
+        outer_mtu,
+        encryption,
+        wireguard,
+    )
 
 
 def subnets_of(
@@ -168,7 +197,7 @@ def subnets_of(
 
 
 def _own_devices(
-    netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int, former: tuple[int, int, int]
+    netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int, former: tuple[int, int, int], *, has_tunnel: bool
 ) -> tuple[int, int, int]:
     """Create or update Cilia's devices; return the indexes of HOST, NET and VXLAN.
 
@@ -176,7 +205,7 @@ def _own_devices(
     """
     if not ifindex(HOST):
         netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu, indexes=former[:2]))
-    port = config.vxlan_port if config.has_tunnel else None
+    port = config.vxlan_port if has_tunnel else None
     host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port, former[2])
     with suppress(FileExistsError):
         netlink.call(*bind_to_blocks(net, blocks))
@@ -207,12 +236,22 @@ def _overlay(netlink: RtNetlink, vxlan_port: int | None, former: int) -> int:
 
 
 def pod_mtu(config: Config, underlay: Link, uplinks: Iterable[Link]) -> int:
-    """Return the MTU of pods. IPv6 needs 1280 bytes, so the tunnel may have to fragment."""
+    """Return the MTU of pods without encryption."""
+    return inner_mtu(config, underlay_mtu(config, underlay, uplinks), UNENCRYPTED)
+
+
+def underlay_mtu(config: Config, underlay: Link, uplinks: Iterable[Link]) -> int:
+    """Return the MTU of the network between the nodes."""
     mtu = underlay.mtu_bytes
     if not carries_traffic(underlay):  # a routed host with its address on lo
         mtu = min((link.mtu_bytes for link in uplinks if carries_traffic(link)), default=mtu)
-    mtu = config.mtu or min(mtu, MAX_MTU_BYTES)
-    if config.has_tunnel:
+    return config.mtu or min(mtu, MAX_MTU_BYTES)
+
+
+def inner_mtu(config: Config, underlay_bytes: int, encryption: DatapathEncryption) -> int:
+    """Return the MTU of pods. IPv6 needs 1280 bytes, so the tunnel may have to fragment."""
+    mtu = wireguard_mtu(underlay_bytes) if encryption.port else underlay_bytes
+    if config.has_tunnel or encryption.port:
         mtu -= VXLAN_OVERHEAD_BYTES
     return max(mtu, MIN_IPV6_MTU_BYTES) if config.pool6 else mtu
 

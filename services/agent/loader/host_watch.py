@@ -6,15 +6,16 @@ costs a few system calls and does not depend on the number of pods or nodes.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from typing import Final
 
 from cilia.datapath.errors import DatapathError
 from cilia.netlink.tc import TcBlocks
-from cilia.notify import Wakeup
+from cilia.notify import Broadcast, Wakeup
 from services.agent.config import Config
 from services.agent.errors import AgentError
 from services.agent.loader.devices import NodeDevices, ensure_devices, keep_host_ready, set_gateways
+from services.agent.loader.encryption import DatapathEncryption
 from services.agent.loader.programs import Programs
 from services.agent.loader.uplinks import POD_DEVICE
 from services.agent.netlink.notices import Notices, Subject, link_name
@@ -44,6 +45,26 @@ class HostWatch:
         self._config, self._blocks, self._programs, self._links = config, blocks, programs, links
         self._changed = Wakeup()
         self._failure = ""
+        self._encryption = devices.encryption
+        self._begun = self._finished = 0
+        """Numbers of the latest update that began, and of the latest that ended."""
+        self._updated = Broadcast()
+
+    async def set_encryption(self, encryption: DatapathEncryption, wireguard: Set[int]) -> None:
+        """Wait until the programs enforce ``encryption`` and are attached to these devices.
+
+        Raises:
+            OSError: The kernel refused. The loop keeps retrying.
+        """
+        self._encryption = encryption
+        is_current = self._begun == self._finished and not self._failure
+        if is_current and self.devices.encryption == encryption and wireguard <= set(self.devices.wireguard):
+            return
+        begun = self._begun
+        self._changed.set()
+        await self._updated.wait_until(lambda: self._finished > begun)
+        if self._failure:
+            raise OSError(self._failure)
 
     def errors(self) -> tuple[str, ...]:
         """Return what is wrong with the host, or what could not be applied."""
@@ -70,10 +91,13 @@ class HostWatch:
                 if failure != self._failure:
                     log.error("%s", failure)
                 self._failure = failure
+            self._finished = self._begun
+            self._updated.notify()
             await asyncio.sleep(GATHER_SECONDS)
 
     async def _update(self) -> None:
-        devices = await self._links.run(ensure_devices, self._config, self._blocks, self.devices)
+        self._begun += 1
+        devices = await self._links.run(ensure_devices, self._config, self._blocks, self.devices, self._encryption)
         before, self.devices = self.devices, devices
         if devices != before or self._failure:
             await self._links.run(self._programs.set_devices, devices)

@@ -32,6 +32,12 @@ def enable_forwarding(devices: Iterable[str], *, ipv6: bool) -> list[str]:
     return changed
 
 
+def loosen_rp_filter(device: str) -> None:
+    """Make a device's reverse path filter loose if it is strict. The higher value takes effect."""
+    if max(_read(f"ipv4/conf/{each}/rp_filter") for each in ("all", device)) == "1":
+        _write(f"ipv4/conf/{device}/rp_filter", "2")
+
+
 def enable_ipv6(device: str) -> None:
     """Turn on IPv6 for one of Cilia's devices, on a host that turns it off by default.
 

@@ -51,6 +51,7 @@ class Follower:
     Attributes:
         pinned: Places that a former agent left, until the tables are complete.
         listeners: Called after each change of the table of clusters.
+        node_listeners: Called after each change of the remote nodes, or of ``pinned``.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class Follower:
         self._advanced = Broadcast()
         self._left = Wakeup()
         self.listeners: list[Callable[[], None]] = []
+        self.node_listeners: list[Callable[[], None]] = []
         self.departures = Departures(
             routes, ipcache.plan.applied.get, lambda gone: ipcache.set_foreign(gone, word.written.shift)
         )
@@ -109,6 +111,16 @@ class Follower:
     def cluster_at(self, address: int) -> str:
         """Return the cluster whose node or pod has an address; empty: none of the others."""
         return self._claims.cluster_at(address) if self._claims else ""
+
+    def set_encrypted(self, *, is_on: bool) -> None:
+        """Subscribe to all clusters and store their tunnel endpoints, or stop doing so."""
+        if is_on == self._hearing.needs_all:
+            return
+        self._hearing.use_names(self._shards)  # open connections may need them
+        self._hearing.needs_all = is_on
+        self.follow_hearing()
+        if self._claims is not None and not self.pinned:
+            self._write(self._claims.holding)
 
     def follow_hearing(self) -> None:
         """Hear the clusters that are to be heard now."""
@@ -165,6 +177,11 @@ class Follower:
                 (self._fed.add if is_whole else self._fed.discard)(change.shard)
                 await asyncio.sleep(0)
             self._advanced.notify()
+            self._tell_node_listeners()
+
+    def _tell_node_listeners(self) -> None:
+        for listener in self.node_listeners:
+            listener()
 
     async def run_remote_nodes(self) -> None:
         """Run the mirror of remote nodes, once there is a mesh."""
@@ -176,6 +193,7 @@ class Follower:
         await self._advanced.wait_until(lambda: self._has_clusters and not self.awaited)
         former, self.pinned = self.pinned, {}
         self._hand_on(former)
+        self._tell_node_listeners()
         await self._routes.release()
         await asyncio.Event().wait()
 
@@ -198,7 +216,11 @@ class Follower:
         changes: dict[Prefix, Claim | None] = dict.fromkeys(former)
         if self._claims is not None:
             changes |= self._claims.take_changes()
-        entries = {prefix: claim and location_of(claim, tunnels=self._tunnels) for prefix, claim in changes.items()}
+        self._write(changes)
+
+    def _write(self, changes: Mapping[Prefix, Claim | None]) -> None:
+        tunnels = self._tunnels or self._hearing.needs_all
+        entries = {prefix: claim and location_of(claim, tunnels=tunnels) for prefix, claim in changes.items()}
         routes = routes_of(changes, tunnels=self._tunnels)
         if not self._tunnels:  # a route into the overlay leads nowhere without an entry
             self.departures.hold_back(entries, routes)

@@ -29,6 +29,8 @@ class Hearing:
         self.numbering: Numbering | None = None
         self.remotes: Mapping[str, Cluster] = {}
         self.is_small = True
+        self.needs_all = False
+        """The node encrypts. WireGuard ignores an unknown peer, so no drop would reveal a use."""
         self._networks = PrefixMap[Set[str]]()
         self._spare: set[str] = set()
         """Clusters that were heard when the mesh was small."""
@@ -60,7 +62,7 @@ class Hearing:
     def heard(self) -> Set[str]:
         """Names of the clusters to hear."""
         used = (name for name, row in self.remotes.items() if name in self._names or row.cluster_id in self._ids)
-        return self._spare.union(used)
+        return self._spare.union(self.remotes if self.needs_all else used)
 
     @property
     def has_outgrown(self) -> bool:

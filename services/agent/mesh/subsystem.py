@@ -53,24 +53,24 @@ class MeshSubsystem(Subsystem):
         # Without tunnels nothing tells a node that isn't heard of from the world.
         self._hearing = Hearing(config.mesh_nodes if tunnels else math.inf)
         self._word = NumberingWord(kernel.objects, ipcache.revisions.renew_all)
-        self._follower = Follower(
+        self.follower = Follower(
             self._tables, self._hearing, self._word, ipcache.reconciler, routes.reconciler, tunnels=tunnels
         )
-        node.feeds.append(self._follower.feed_nodes)
-        self._uses = Uses(self._hearing, self._follower, Users(ipcache.peers, services, sinks, ends))
+        node.feeds.append(self.follower.feed_nodes)
+        self._uses = Uses(self._hearing, self.follower, Users(ipcache.peers, services, sinks, ends))
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables, and those that follow them."""
         return {
             "table clusters": self._tables.clusters.run,
-            "table remote-nodes": self._follower.run_remote_nodes,
-            "clusters": self._follower.watch_clusters,
-            "new clusters": self._follower.admit,
-            "remote nodes": self._follower.watch_nodes,
-            "mesh prune": self._follower.prune,
-            "departures": self._follower.departures.run,
+            "table remote-nodes": self.follower.run_remote_nodes,
+            "clusters": self.follower.watch_clusters,
+            "new clusters": self.follower.admit,
+            "remote nodes": self.follower.watch_nodes,
+            "mesh prune": self.follower.prune,
+            "departures": self.follower.departures.run,
             "unused clusters": self._uses.run,
-            "numbering": self._follower.forget_numbering,
+            "numbering": self.follower.forget_numbering,
         }
 
     def looks(self) -> dict[str, Look]:
@@ -79,10 +79,10 @@ class MeshSubsystem(Subsystem):
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return how many clusters are heard, and whether those of a former agent are in force."""
-        kept = len(self._follower.pinned)
+        kept = len(self.follower.pinned)
         if kept or self._hearing.numbering:
             why = f"keeping {kept} remote-cluster entries until the mesh and policy components respond" if kept else ""
-            yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self._follower.awaited or int(bool(kept)), 0, why)
+            yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self.follower.awaited or int(bool(kept)), 0, why)
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many clusters are heard, and the counters of the tables."""

@@ -21,6 +21,7 @@ class Subject(IntFlag):
     LINKS = 0x1
     ADDRESSES = 0x10 | 0x100
     ROUTES = 0x40 | 0x400
+    RULES = 0x80 | 0x40000
 
 
 class Notices:

@@ -90,6 +90,8 @@ class Registration:
         """Sequence and blocks of the node's latest row in the nodes table."""
         self.pools_heard = Broadcast()
         """Told whenever ``pool`` has heard of the cluster's pools."""
+        self.listeners: list[Callable[[Registered], Awaitable[None]]] = []
+        """Awaited with each response to a registration, before pods can be created."""
         self.disk_error = ""
         """Reason why a restart would know an older membership; empty if it wouldn't."""
 
@@ -289,6 +291,8 @@ class Registration:
         await self._keep()
         log.info("registered", extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)})
         await self._registered(answer.revision)
+        for listener in self.listeners:
+            await listener(answer)
         (sequence, listed), self._listed = self._listed, (0, ())
         if sequence > answer.revision and not set(self._pool.blocks) <= set(listed):
             self._leave()  # ipam has taken a block back since it responded

@@ -9,6 +9,7 @@ Each IPv4 or IPv6 block of a remote node has one route:
   device has others, because all nodes recognise it.
 - Native with a fallback: as native to the nodes in this node's subnet. The other blocks get the
   overlay's route, or none if the host's own routes lead to them.
+- Under encryption, every mode has the overlay's routes.
 
 Each pod network of a remote cluster also has a route, so that its traffic never takes the default
 route. It leads to a device whose program drops packets outside the known blocks. In overlay mode,
@@ -129,6 +130,8 @@ class Routes:
         self._dead_end = dead_end
         self._node = node
         self._way = way
+        self.encrypted_way: Way | None = None
+        """Replaces the routing mode's way while the node encrypts; see :meth:`renew`."""
         self._nodes: dict[NodeName, Node] = {}
         self._holders: dict[Network, list[NodeName]] = {}
         self._abroad: dict[Network, Abroad] = {}
@@ -183,14 +186,14 @@ class Routes:
 
     def _update(self, block: Network) -> None:
         holders = self._holders.get(block)
-        wanted = None
+        way, wanted = self.encrypted_way or self._way, None
         if holders and holders[-1] != self._node:
-            wanted = self._way.route_to(self._nodes[holders[-1]], block)
+            wanted = way.route_to(self._nodes[holders[-1]], block)
         elif holders and self._dead_end:
             wanted = Route(NEXT_HOP[block.version], self._dead_end, onlink=True)
         elif not holders:
             abroad = self._abroad.get(block)
-            wanted = (abroad and self._way.route_to(abroad.node, block)) or self._kept.get(block)
+            wanted = (abroad and way.route_to(abroad.node, block)) or self._kept.get(block)
         if wanted == self.desired.get(block):
             return
         if wanted is None:

@@ -109,6 +109,13 @@ class RouteReconciler(Reconciler[Network, Route]):
         self._registered.set()
         self.wake()
 
+    def set_encrypted(self, vxlan: int) -> None:
+        """Route all remote blocks into this VXLAN device; 0: follow the routing mode again."""
+        way = OverlayWay(vxlan, self._sources) if vxlan else None
+        if way != self._routes.encrypted_way:
+            self._routes.encrypted_way = way
+            self.renew()
+
     def renew(self) -> None:
         """Compute all routes again, after a change of the node's subnets."""
         self._routes.renew()

@@ -45,7 +45,7 @@ class Setting:
     def close(self) -> None:
         pass
 
-    def _ensure_devices(self, config: Config, blocks: Any) -> NodeDevices:
+    def _ensure_devices(self, config: Config, blocks: Any, *_: object) -> NodeDevices:
         self.asked = {"uplinks": config.uplinks, "blocks": blocks}
         if self.devices_error is not None:
             raise self.devices_error

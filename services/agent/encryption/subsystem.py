@@ -1,0 +1,244 @@
+"""Encryption subsystem: follows ipam's plan, publishes the node's keys, and acknowledges steps."""
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.backoff import Backoff
+from cilia.calls import Calls
+from cilia.contracts.encryption import NodeEncryption, Phase, Plan, PublishKeys, SyncEncryption
+from cilia.contracts.ipam import Registered
+from cilia.contracts.tables import WireguardKey
+from cilia.datapath.errors import DatapathError
+from cilia.errors import Refused, Unavailable
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.netlink.rtnetlink import HEADER
+from cilia.notify import Broadcast, Wakeup
+from services.agent.config import Config
+from services.agent.encryption.datapath import Datapath
+from services.agent.encryption.reconciler import EncryptionReconciler
+from services.agent.encryption.sources import Sources
+from services.agent.kernel import Kernel
+from services.agent.loader.encryption import LOST_PLAN, write_plan
+from services.agent.mesh.follower import Follower
+from services.agent.netlink.notices import Notices, Subject
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.routes.table import RT_TABLE_MAIN
+from services.agent.subsystem import Subsystem
+
+log = logging.getLogger(__name__)
+
+ANSWER_SECONDS: Final = 2.0
+SYNC_SECONDS: Final = 0.8
+FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 2.0
+REST_SECONDS_PER_PEER: Final = 0.0001
+"""Pause after a pass. A pass reads all peers, so changes in a large cluster are batched."""
+NO_PLAN: Final = (
+    "this node encrypts, but ipam has no encryption state; run `cilia encrypt enable` or `cilia encrypt disable`"
+)
+
+
+class EncryptionSubsystem(Subsystem):
+    """The node's part in encryption. While that is off, it does no periodic work."""
+
+    def __init__(
+        self, config: Config, kernel: Kernel, *, node: NodeSubsystem, mesh: Follower, datapath: Datapath
+    ) -> None:
+        self._config, self._kernel, self._node = config, kernel, node
+        self._due, self._passed = Wakeup(), Broadcast()
+        self._sources = Sources(node, mesh, self._wake)
+        self._reconciler = EncryptionReconciler(config, kernel, self._sources, datapath)
+        self._plan = self._saved = kernel.saved_plan
+        self._applied = Plan()
+        self._is_active = self._plan.step.phase is not Phase.OFF or bool(kernel.devices.wireguard)
+        """The kernel has, or should have, state of encryption."""
+        self._is_confirmed = False
+        """ipam has sent a plan to this process."""
+        self._needs_plan = False
+        self._waiting = self._failure = self._disagreement = ""
+        self._may_forward = asyncio.Event()
+        if kernel.devices.wireguard or not (kernel.is_first_run or self._is_active):
+            self._may_forward.set()
+        node.registration.listeners.append(self._on_registered)
+        kernel.host.listeners.append(self._wake)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that applies the plan, and those that wake it."""
+        return {
+            "encryption": self._run,
+            "encrypted pools": self._sources.watch_pools,
+            "encrypted routes": self._watch_routing,
+        }
+
+    def delays(self) -> dict[str, asyncio.Event]:
+        """Keep a new or rebooted node from sending to remote pods before it knows the plan."""
+        return dict.fromkeys(("table nodes", "table services"), self._may_forward)
+
+    def calls(self) -> Calls:
+        """Return the call by which ipam's leader announces a step."""
+        return {"encryption-sync": (SyncEncryption, self._sync)}
+
+    def errors(self) -> Iterable[str]:
+        """Return why the node cannot encrypt, if its traffic depends on that."""
+        return (self._failure,) if self._plan.step.phase.includes(Phase.SENDING) else ()
+
+    def warnings(self) -> Iterable[str]:
+        """Return the problems that do not affect traffic."""
+        return self._disagreement, "" if any(self.errors()) else self._failure
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show the phase, the peers and failures."""
+        devices = self._reconciler.devices
+        text = "phase of encryption, from 0 (off) over 5 (strict) to 8 (strict between nodes too)"
+        metrics.gauge("encryption_phase", text, lambda: self._reconciler.enforced.rank)
+        text = "WireGuard peers of this node"
+        metrics.gauge(
+            "encryption_peers", text, lambda: max((each.peers for each in devices.states.values()), default=0)
+        )
+        text = "1 if the node cannot apply the cluster's encryption state"
+        metrics.gauge("encryption_failing", text, lambda: int(bool(self._failure or self._disagreement)))
+
+    def summarize(self) -> NodeEncryption | None:
+        """Return the node's state, or None while encryption is off."""
+        return self._state() if self._is_active else None
+
+    def _state(self) -> NodeEncryption:
+        devices = self._reconciler.devices
+        counted = tuple(devices.counted()) if devices.states else ()
+        waiting = self._failure or self._disagreement or self._waiting
+        return NodeEncryption(
+            self._applied.version, self._applied.step, waiting, devices.driver.name if counted else "", counted
+        )
+
+    def _wake(self) -> None:
+        if self._is_active:
+            self._due.set()
+
+    async def _sync(self, request: SyncEncryption) -> NodeEncryption:
+        if request.version != self._plan.version:
+            self._needs_plan = True
+            self._due.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SYNC_SECONDS):
+                await self._passed.wait_until(lambda: self._applied.version == request.version)
+        return self._state()
+
+    async def _on_registered(self, answer: Registered) -> None:
+        """Take the plan, and hold pods back until the programs refuse what the plan forbids."""
+        plan = answer.encryption or Plan()
+        if not self._is_confirmed:
+            self._take(plan)
+        elif plan.version != self._plan.version:
+            self._needs_plan = True  # the loop may have fetched a newer plan than this one
+        # A row without keys is new: the node was deleted, and its keys must not come back.
+        self._reconciler.revokes |= self._is_active and not answer.node.wireguard and answer.encryption is not None
+        self._is_active |= bool(answer.node.wireguard)
+        self._due.set()
+        if self._plan is not LOST_PLAN and self._plan.step.phase.includes(Phase.SENDING):
+            await self._passed.wait_until(lambda: self._reconciler.enforced.includes(Phase.SENDING))
+        self._may_forward.set()
+
+    def _take(self, plan: Plan) -> None:
+        """Follow a plan. An etcd that has lost its data must not switch encryption off."""
+        self._is_confirmed = True
+        is_lost = not plan.version and self._plan.step.phase.includes(Phase.SENDING)
+        self._disagreement = NO_PLAN if is_lost else ""
+        if not is_lost:
+            self._plan = plan
+            self._is_active |= plan.step.phase is not Phase.OFF
+
+    async def _run(self) -> None:
+        backoff = Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
+        while True:
+            version = self._plan.version
+            await self._pass()
+            self._passed.notify()
+            devices = self._reconciler.devices
+            await asyncio.sleep(REST_SECONDS_PER_PEER * sum(each.peers for each in devices.states.values()))
+            is_unfinished = self._waiting or self._failure or self._needs_plan
+            if version != self._plan.version or not is_unfinished:
+                backoff.reset()
+            if is_unfinished or devices.has_greetings:
+                await self._due.wait(backoff.next_seconds())
+            else:
+                await self._due.wait(self._config.routes_refresh_seconds if self._is_active else None)
+
+    async def _pass(self) -> None:
+        unreachable = await self._fetch_plan() if self._needs_plan else ""
+        plan = self._plan
+        if plan is LOST_PLAN:
+            self._waiting = unreachable or "the saved encryption state is lost, and ipam has not responded yet"
+            return
+        failure, waiting = await self._save(plan), ""
+        if self._is_active:
+            try:
+                waiting = await self._reconciler.apply(plan)
+            except (DatapathError, OSError) as error:
+                failure = f"failed to apply encryption: {getattr(error, 'strerror', None) or error}"
+            waiting = await self._publish_keys() or waiting
+        if failure and failure != self._failure:
+            log.error("%s", failure)
+        self._waiting, self._failure = waiting or unreachable, failure
+        if not (waiting or failure):
+            if plan.step != self._applied.step:
+                log.info(
+                    "applied a step of encryption", extra={"phase": plan.step.phase, "key_step": plan.step.key_step}
+                )
+            self._applied = plan
+            self._is_active = plan.step.phase is not Phase.OFF or self._plan.step.phase is not Phase.OFF
+
+    async def _save(self, plan: Plan) -> str:
+        try:
+            if plan != self._saved:
+                await self._kernel.readers.run(write_plan, self._config.state_directory, plan)
+        except OSError as error:
+            return f"failed to save the encryption state in {self._config.state_directory}: {error.strerror}"
+        self._saved = plan
+        return ""
+
+    async def _fetch_plan(self) -> str:
+        self._needs_plan = False
+        problem = await self._ask_ipam(None)
+        self._needs_plan |= bool(problem)
+        return problem and f"failed to fetch the encryption state from ipam: {problem}"
+
+    async def _publish_keys(self) -> str:
+        row, keys = self._sources.own_row, self._reconciler.devices.keys
+        if row and {replace(key, since_ns=0) for key in row.wireguard} == set(keys):
+            return ""
+        if not self._reconciler.has_peers or self._reconciler.revokes:
+            return "the node's WireGuard key is not published yet"
+        version = self._plan.version
+        problem = await self._ask_ipam(keys)
+        if self._plan.version != version:
+            self._due.set()
+        return problem and f"failed to publish the node's WireGuard key: {problem}"
+
+    async def _ask_ipam(self, keys: tuple[WireguardKey, ...] | None) -> str:
+        """Publish keys if given, and take the plan; return the problem or an empty string."""
+        bus, registration = self._node.bus, self._node.registration
+        if not registration.is_registered:
+            return "the node is not registered"
+        request = PublishKeys(self._config.node, await registration.incarnation(), keys)
+        try:
+            self._take(
+                await bus.request(
+                    bus.subjects.request("ipam", "encryption-keys"), request, Plan, timeout=ANSWER_SECONDS
+                )
+            )
+        except (Refused, Unavailable) as error:
+            return str(error)
+        return ""
+
+    async def _watch_routing(self) -> None:
+        """Wake the loop when a rule changes, or a route outside the main and local tables."""
+        await self._passed.wait_until(lambda: self._is_active)
+        with Notices(
+            Subject.ROUTES | Subject.RULES, ignores=lambda each: each[HEADER.size + 4] >= RT_TABLE_MAIN
+        ) as notices:
+            await notices.watch(self._wake)
