@@ -5,8 +5,10 @@ ipam's leader changes the *plan* one step at a time. It asks each agent to apply
 than one step apart, and adjacent steps can exchange packets. A settled plan causes no messages.
 """
 
+import re
+from collections.abc import Sequence
 from enum import IntEnum, StrEnum
-from typing import Final
+from typing import Final, Self
 
 from cilia.contracts.ids import Incarnation, NodeName
 from cilia.contracts.messages import Message, NodeMessage
@@ -16,6 +18,8 @@ DEFAULT_PORT: Final = 51871
 DEVICES: Final = ("cilia_wg0", "cilia_wg1")
 """Names of the WireGuard devices by slot. Each key rotation moves the traffic to the other slot."""
 MAX_EXEMPT_PORTS: Final = 16
+_PUBLIC_KEY: Final = re.compile(r"(?!A{43})[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")
+"""The canonical base64 of 32 bytes that are not all zero, so that equal keys have equal text."""
 
 
 class Phase(StrEnum):
@@ -42,11 +46,14 @@ class Phase(StrEnum):
     @property
     def rank(self) -> int:
         """Position in the order of the phases."""
-        return list(Phase).index(self)
+        return _RANKS[self]
 
     def includes(self, other: "Phase") -> bool:
         """Return True if this phase is ``other`` or a later one."""
         return self.rank >= other.rank
+
+
+_RANKS: Final = {phase: rank for rank, phase in enumerate(Phase)}
 
 
 class Rotation(IntEnum):
@@ -107,16 +114,73 @@ class Plan(Message, frozen=True):
     The local cluster has the empty name.
     """
     skipped: tuple[str, ...] = ()
-    """Nodes, and remote clusters as ``<cluster>/``, for which the current change does not wait."""
+    """Nodes, and remote clusters as ``<cluster>/``, for which the current change does not wait.
+    A remote node is named ``<cluster>/<node>``.
+    """
     changed_ns: int = 0
     """Unix time in ns at which ``step`` began."""
     keys_ns: int = 0
     """Unix time in ns at which encryption was enabled, or the latest rotation began."""
+    is_syncing: bool = False
+    """The leader is collecting acknowledgements of ``version``, even if the step is unchanged."""
 
     @property
     def is_settled(self) -> bool:
         """Whether the nodes have acknowledged the target."""
-        return self.previous == self.step == self.target
+        return self.previous == self.step == self.target and not self.is_syncing
+
+
+class Progress(Message, frozen=True):
+    """The part of a plan that a cluster exports to its mesh. Phases above STRICT count as STRICT.
+
+    A cluster that exports none has Progress().
+    """
+
+    step: Step = Step()
+    previous: Step = Step()
+    is_enabled: bool = False
+    """The cluster's target is to encrypt."""
+
+    @classmethod
+    def of(cls, plan: Plan) -> Self:
+        """Return the progress of a plan."""
+        step, previous = (
+            Step(Phase.STRICT, each.key_step) if each.phase.includes(Phase.STRICT) else each
+            for each in (plan.step, plan.previous)
+        )
+        return cls(step, previous, plan.target.phase is not Phase.OFF)
+
+    @property
+    def lowest(self) -> Phase:
+        """The earliest phase that one of its nodes may be in."""
+        return min(self.step.phase, self.previous.phase, key=lambda phase: phase.rank)
+
+    @property
+    def highest(self) -> Phase:
+        """The latest phase that one of its nodes may be in."""
+        return max(self.step.phase, self.previous.phase, key=lambda phase: phase.rank)
+
+    @property
+    def key_step(self) -> int:
+        """The key step that all its nodes have reached."""
+        return min(self.step.key_step, self.previous.key_step)
+
+
+def key_problem(keys: Sequence[WireguardKey]) -> tuple[str, str, str] | None:
+    """Return the field, value and reason of the first error in a node's keys; None if valid."""
+    for index, key in enumerate(keys):
+        if not 0 <= key.slot < len(DEVICES):
+            return "slot", str(key.slot), "must be 0 or 1"
+        if not _PUBLIC_KEY.fullmatch(key.public_key):
+            return "public_key", key.public_key, "must be the base64 of 32 bytes that are not all zero"
+        if not 0 < key.port <= 0xFFFF:
+            return "port", str(key.port), "must be 1 to 65535"
+        if not 0 <= key.since_ns < 1 << 63:
+            return "since_ns", str(key.since_ns), "is not a Unix time in ns"
+        for field in ("slot", "public_key"):
+            if any(getattr(other, field) == getattr(key, field) for other in keys[:index]):
+                return field, str(getattr(key, field)), "occurs twice"
+    return None
 
 
 class PublishKeys(NodeMessage, frozen=True):
@@ -166,7 +230,10 @@ class NodeEncryption(Message, frozen=True):
 
 
 class ChangeEncryption(Message, frozen=True):
-    """``ipam.encryption-change``: set a new target. The response is the stored Plan."""
+    """``ipam.encryption-change``: set a new target. The response is the stored Plan.
+
+    The subject does not end with a node's name, so that no agent may send this request.
+    """
 
     phase: Phase | None = None
     """OFF, STRICT or NODES_STRICT; None keeps the target phase."""

@@ -65,6 +65,8 @@ key                                                         value
 ``<export>/identities/<number>``                            canonical labels (text)
 ``<export>/endpoints/<node>/<id>``                          ``Endpoint``
 ``<export>/backends/<namespace>/<name>/<address>``          ``SharedBackend``
+``<export>/encryption/progress``                            ``Progress``; absent while off
+``<root>/mesh/encryption/<remote>/progress``                ``Progress``
 ``<root>/mesh/remotes/<remote>``                            ``Remote``
 ``<root>/mesh/standings/<remote>``                          ``Standing``
 ``<root>/mesh/nodes/<remote>/<node>``                       as in the export, but nodes have their
@@ -130,6 +132,7 @@ class ExportKeys:
         self.identities = self.root + "identities/"
         self.endpoints = self.root + "endpoints/"
         self.backends = self.root + "backends/"
+        self.encryption = self.root + "encryption/progress"
 
 
 class Keys:
@@ -175,6 +178,7 @@ class Keys:
         self.remote_identities = self.mesh + "identities/"
         self.remote_endpoints = self.mesh + "endpoints/"
         self.remote_backends = self.mesh + "backends/"
+        self.remote_encryption = self.mesh + "encryption/"
         self.secrets = f"cilia/secrets/v1/{cluster}/"
         self.export = ExportKeys(cluster)
         self.leaders = self.root + "leaders/"

@@ -255,6 +255,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             *(subjects.node(NodeName("*"), call) for call in ("bgp-peers", "bgp-routes", "fqdn-list")),
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
+            subjects.request("ipam", "encryption-status"),
             subjects.request("recorder", "flows"),
             subjects.request("mesh", "survey"),
             *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),

@@ -20,6 +20,10 @@ from cilia.table.publisher import TablePublisher
 from services.ipam.cache import IpamCache
 from services.ipam.collection import Collection
 from services.ipam.config import Config
+from services.ipam.encryption.leader import EncryptionLeader
+from services.ipam.encryption.requests import EncryptionRequests
+from services.ipam.encryption.settings import Settings
+from services.ipam.encryption.store import PlanStore
 from services.ipam.grants import Grants
 from services.ipam.heartbeats import Heartbeats
 from services.ipam.orphans import Orphans
@@ -35,13 +39,17 @@ async def run(config: Config) -> None:
     configured = parse_pools(config.pools) if config.pools else {}
     if configured:  # report bad settings even if etcd is down
         keep_back(configured, reserved=config.reserved, excluded=config.excluded)
-    keys, metrics = Keys(config.cluster), Metrics()
+    keys, metrics, settings = Keys(config.cluster), Metrics(), Settings.of(config)
     cache = IpamCache(keys)
     metrics.gauges("cilium_nodes_all_num", "nodes registered", lambda: [({}, len(cache.nodes))])
     metrics.gauge("nodes_stale", "nodes whose agents have stopped sending heartbeats", lambda: len(cache.stale))
     async with open_resources("ipam", config) as resources:
         bus, etcd = resources.bus, resources.etcd
         await store_pools(etcd, keys, configured, reserved=config.reserved, excluded=config.excluded)
+        plans, fence = PlanStore(etcd, keys), leader_fence(keys, "ipam", config.replica)
+        await plans.initialise(settings)
+        encryption = EncryptionLeader(bus=bus, store=plans, cache=cache, settings=settings, leader_fence=fence)
+        encryption.measure(metrics)
         tables = tuple(TablePublisher(bus, table) for table in (NODES, STALE_NODES, POOLS))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.survivors)
         removal = Removal(etcd, keys, cache, Random())
@@ -52,7 +60,7 @@ async def run(config: Config) -> None:
             keys=keys,
             cache=cache,
             removal=removal,
-            leader_fence=leader_fence(keys, "ipam", config.replica),
+            leader_fence=fence,
             stale_seconds=config.stale_seconds,
             dead_seconds=config.dead_seconds,
         )
@@ -64,7 +72,7 @@ async def run(config: Config) -> None:
             resources=resources,
             unreadable=informer.unreadable,
             publishers=tables,
-            calls=requests.calls,
+            calls={**requests.calls, **EncryptionRequests(plans, requests.grants, settings).calls},
             loops={
                 "informer": informer.run,
                 "heartbeats": lambda: run_while_elected(resources.election, heartbeats.run),
@@ -72,6 +80,7 @@ async def run(config: Config) -> None:
                 "pools": lambda: run_while_elected(resources.election, lambda: keep_pools(etcd, keys, cache)),
                 "pool objects": lambda: run_while_elected(resources.election, PoolObjects(etcd, keys, cache).run),
                 "orphans": lambda: run_while_elected(resources.election, orphans.run),
+                "encryption": lambda: run_while_elected(resources.election, encryption.run),
             },
             ready=informer.ready,
             metrics=metrics,

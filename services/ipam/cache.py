@@ -20,6 +20,7 @@ from cilia.notify import Wakeup
 from cilia.owner.cache import RowChange
 from cilia.owner.pod_pools import check_stored
 from cilia.owner.survivors import Survivors
+from services.ipam.encryption.cache import EncryptionCache
 from services.ipam.pools import AddressPool
 
 _NODE: Final = msgspec.json.Decoder(Node)
@@ -76,7 +77,8 @@ class IpamCache:
         self._keys = keys
         self._objects_prefix = f"{keys.services}{PodPoolSpec.kind}//"
         own = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.stale, keys.node_labels)
-        self.prefixes = (*own, self._objects_prefix, keys.remotes)
+        self.encryption = EncryptionCache(keys)
+        self.prefixes = (*own, self._objects_prefix, keys.remotes, *self.encryption.prefixes)
         """Prefixes of the keys that it folds."""
         self._known_pools: dict[str, AddressPool] = {}
         self.pools_changed = Wakeup()
@@ -85,6 +87,7 @@ class IpamCache:
 
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
+        self.encryption.clear()
         self._nodes: dict[NodeName, Node] = {}
         self._pools: dict[str, AddressPool] = {}
         self.pool_values: dict[str, bytes] = {}
@@ -105,9 +108,9 @@ class IpamCache:
 
     @property
     def survivors(self) -> Survivors:
-        """Nodes, their labels and blocks, and pools, which a restore of etcd must not undo."""
+        """Nodes, labels, blocks, pools and the encryption plan, which a restore must not undo."""
         keys = self._keys
-        prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.node_labels)
+        prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.node_labels, keys.encryption)
         return Survivors(prefixes, self._surviving_rows)
 
     def _surviving_rows(self) -> dict[str, bytes]:
@@ -118,7 +121,7 @@ class IpamCache:
             **{self._keys.node_labels + name: labels for name, labels in self.node_labels.items()},
             **{self._keys.former_grant(name): memory.row for name, memory in self.former_grants.items()},
         }
-        return {key: msgspec.json.encode(row) for key, row in rows.items()}
+        return {key: msgspec.json.encode(row) for key, row in rows.items()} | self.encryption.stored
 
     @property
     def nodes(self) -> Mapping[NodeName, Node]:
@@ -183,6 +186,7 @@ class IpamCache:
         self.revision = max(self.revision, revision)
         if key.startswith(keys.nodes):
             node = read_node(value)
+            self.encryption.replace_node(self._nodes.get(node.name), node)
             self._nodes[node.name] = node
             return (RowChange(NODES, node.name, node),)
         if key.startswith(keys.pools):
@@ -206,6 +210,9 @@ class IpamCache:
             self.node_labels[NodeName(key.removeprefix(keys.node_labels))] = _NODE_LABELS.decode(value)
         elif key.startswith(keys.remotes):
             self.remotes[key] = msgspec.json.decode(value, type=Remote).membership
+            self.encryption.changed.set()
+        elif key.startswith(self.encryption.prefixes):
+            self.encryption.put(key, value, revision)
         elif key.startswith(self._objects_prefix):
             name = key.removeprefix(self._objects_prefix)
             self.pool_objects[name] = None
@@ -218,7 +225,7 @@ class IpamCache:
         keys = self._keys
         if key.startswith(keys.nodes):
             name = NodeName(key.removeprefix(keys.nodes))
-            self._nodes.pop(name, None)
+            self.encryption.replace_node(self._nodes.pop(name, None), None)
             return (RowChange(NODES, name, None),)
         if key.startswith(keys.pools):
             pool = key.removeprefix(keys.pools)
@@ -240,6 +247,9 @@ class IpamCache:
             self.node_labels.pop(NodeName(key.removeprefix(keys.node_labels)), None)
         elif key.startswith(keys.remotes):
             self.remotes.pop(key, None)
+            self.encryption.changed.set()
+        elif key.startswith(self.encryption.prefixes):
+            self.encryption.delete(key)
         elif key.startswith(self._objects_prefix):
             self.pool_objects.pop(key.removeprefix(self._objects_prefix), None)
             self.pools_changed.set()

@@ -1,7 +1,8 @@
 """Settings of ipam."""
 
-from typing import ClassVar
+from typing import ClassVar, Literal
 
+from cilia.contracts.encryption import DEFAULT_PORT
 from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
 
@@ -30,10 +31,29 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     counts only while at least half of the nodes send heartbeats. It must exceed ``stale_seconds``.
     If 0, silent nodes are never removed.
     """
+    encryption: Literal["keep", "off", "pods", "nodes"] = "keep"
+    """Traffic to encrypt with WireGuard: ``pods`` for traffic between pods of different nodes,
+    ``nodes`` for traffic between the nodes as well, or ``off``. With ``keep``, the cluster keeps
+    its state, and ``cilia encrypt`` changes it.
+    """
+    wireguard_port: int = DEFAULT_PORT
+    """First of the two consecutive UDP ports that WireGuard uses. A change takes effect when
+    encryption is next enabled.
+    """
+    encryption_exempt_ports: tuple[int, ...] = (4222, 6222, 2379, 2380, 6443, 179)
+    """TCP ports that node-to-node encryption leaves in clear text, so that a node can always
+    publish a new key. The ports of ``nats.urls`` and ``etcd.endpoints`` are added. At most 16 ports
+    are allowed in total.
+    """
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)
         self.require_positive("stale_seconds")
+        if not 0 < self.wireguard_port < 0xFFFF:
+            raise BadConfig("wireguard_port", self.wireguard_port, source="configuration", reason="must be 1 to 65534")
+        for port in self.encryption_exempt_ports:
+            if not 0 < port <= 0xFFFF:
+                raise BadConfig("encryption_exempt_ports", port, source="configuration", reason="must be 1 to 65535")
         if 0 < self.dead_seconds <= self.stale_seconds or self.dead_seconds < 0:
             raise BadConfig(
                 "dead_seconds",

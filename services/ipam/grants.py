@@ -7,7 +7,7 @@ are rejected. A node's last grant is kept under a separate key, and is preferred
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from random import Random
@@ -141,18 +141,27 @@ class Grants:
             NotRegistered: ``incarnation`` is not the node's.
             TooContended, Unavailable: Try again.
         """
-        backoff = self._backoff()
         own = tuple(address for address in addresses if not self.cache.is_for_pods(address))
+        return await self.update(node, incarnation, lambda row: msgspec.structs.replace(row, addresses=own))
+
+    async def update(self, node: NodeName, incarnation: Incarnation, change: Callable[[Node], Node]) -> Revision:
+        """Change fields of a node's row other than its blocks. An unchanged row is not written.
+
+        Raises:
+            NotRegistered: ``incarnation`` is not the node's.
+            TooContended, Unavailable: Try again.
+        """
+        backoff = self._backoff()
         for _ in range(ATTEMPTS):
             found = await self.find(node)
             if found is None or found.incarnation != incarnation:
                 raise NotRegistered(node, incarnation)
-            row = msgspec.structs.replace(found.row, addresses=own)
+            row = change(found.row)
             revision = found.revision if row == found.row else await self._write(row, modified=found.revision)
             if revision is not None:
                 return revision
             await backoff.pause()
-        raise TooContended(f"update the addresses of node {node}", ATTEMPTS)
+        raise TooContended(f"update node {node}", ATTEMPTS)
 
     async def drain(self, node: NodeName, *, draining: bool) -> Revision:
         """Note whether a node takes new pods.
@@ -224,6 +233,8 @@ class Grants:
             pod_cidrs=cidrs,
             in_kubernetes=request.in_kubernetes,
             routing=request.routing,
+            # Keys were accepted for one address. The new address may belong to another node.
+            wireguard=found.row.wireguard if request.ipv4 == found.row.ipv4 else (),
         )
         if row == found.row:
             return found

@@ -24,6 +24,7 @@ from cilia.contracts.ipam import (
 from cilia.contracts.labels import NODE, BadLabel, node
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
+from services.ipam.encryption.store import PlanStore
 from services.ipam.errors import BadField
 from services.ipam.grants import Grants
 from services.ipam.labels import store_labels
@@ -73,7 +74,8 @@ class Requests:
         if not (request.pool or request.pool6):
             raise BadField("pool", request.pool, "a node needs at least one pool (pool or pool6)")
         registration = await self.grants.register(request)
-        return Registered(registration.incarnation, self.stale_seconds, registration.row, registration.revision)
+        plan, _ = await PlanStore(self.grants.etcd, self.grants.keys).read()
+        return Registered(registration.incarnation, self.stale_seconds, registration.row, registration.revision, plan)
 
     async def grow(self, request: GrowBlocks) -> Granted:
         """Grant one more block."""

@@ -1,0 +1,1 @@
+"""Coordinates encryption between nodes (docs/internals/encryption.md)."""

@@ -1,0 +1,168 @@
+"""The leader's loop, which moves the plan to its target and reports what it waits for.
+
+Acknowledgements are kept in memory, so a new leader asks the agents again. The loop reads the plan
+and the nodes from the same cache. A node that is missing there registered after the plan was
+written, and received that plan with its registration.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.bus import Bus
+from cilia.calls import serve_alone
+from cilia.contracts.encryption import EncryptionStatus, Plan, Progress, Step, Straggler
+from cilia.contracts.ids import NodeName
+from cilia.contracts.mesh import cluster_of
+from cilia.contracts.messages import Empty
+from cilia.errors import Refused, Unavailable
+from cilia.kvstore import Compare
+from cilia.metrics import Metrics, Series
+from services.ipam.cache import IpamCache
+from services.ipam.encryption import lockstep, steps
+from services.ipam.encryption.poller import Poller
+from services.ipam.encryption.settings import Settings
+from services.ipam.encryption.store import PlanStore
+
+log = logging.getLogger(__name__)
+
+DRAIN_SECONDS: Final = 0.5
+"""Time for packets in flight to arrive, before a step that would drop them."""
+RETRY_SECONDS: Final = 2.0
+BATCH_SECONDS: Final = 0.02
+"""Pause after a wakeup, so that one pass over the nodes handles many acknowledgements."""
+MAX_STRAGGLERS: Final = 100
+MAX_NAMES: Final = 10
+"""Skipped names that the warning lists."""
+
+
+@dataclass(slots=True, kw_only=True)
+class EncryptionLeader:
+    """Steps the plan. ``run`` is for the leader; etcd checks ``leader_fence`` with each write."""
+
+    bus: Bus
+    store: PlanStore
+    cache: IpamCache
+    settings: Settings
+    leader_fence: Compare
+    _poller: Poller | None = None
+    _blockers: list[Straggler] = field(default_factory=list)
+    """Remote clusters and nodes without a key that delay the step after an acknowledged one."""
+
+    async def run(self) -> None:
+        """Serve ``encryption-status`` and take steps until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            self._poller = poller = Poller(self.bus, self.cache, group)
+            group.create_task(serve_alone(self.bus, "ipam", {"encryption-status": (Empty, self.status)}))
+            try:
+                while True:
+                    try:
+                        must_retry = await self._reconcile(poller)
+                    except (Unavailable, Refused) as error:
+                        log.warning("failed to update the encryption plan, will retry: %s", error)
+                        must_retry = True
+                    await self.cache.encryption.changed.wait(RETRY_SECONDS if must_retry else None)
+                    await asyncio.sleep(BATCH_SECONDS)
+            finally:
+                self._poller, self._blockers = None, []
+
+    async def status(self, _: Empty) -> EncryptionStatus:
+        """Report the plan as etcd has it, so that a user always sees their own change."""
+        plan, _revision = await self.store.read()
+        stragglers = sorted(self._stragglers(plan), key=lambda each: each.name)
+        warnings = (*self.settings.warnings(plan), *lockstep.warnings(plan, self._remotes), *_skip_warnings(plan))
+        shown = tuple(stragglers[:MAX_STRAGGLERS])
+        return EncryptionStatus(plan, len(self.cache.nodes), len(stragglers), shown, warnings)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Add the gauges, which have a value only on the leader."""
+
+        def age_seconds(since_ns: int) -> float:
+            return max(0, self.store.stamp().now_ns - since_ns) / 1e9 if since_ns else 0.0
+
+        def series(read: Callable[[Plan], float]) -> Series:
+            plan = self.cache.encryption.plan
+            return [] if plan is None or self._poller is None else [({}, read(plan))]
+
+        metrics.gauges(
+            "cilia_encryption_stragglers",
+            "nodes and remote clusters that a change of encryption is waiting for",
+            partial(series, lambda plan: len(self._stragglers(plan))),
+        )
+        metrics.gauges(
+            "cilia_encryption_step_seconds",
+            "duration of the current encryption step; 0 if no change is in progress",
+            partial(series, lambda plan: 0.0 if plan.is_settled else age_seconds(plan.changed_ns)),
+        )
+        metrics.gauges(
+            "cilia_encryption_key_age_seconds",
+            "time since encryption was enabled or the latest key rotation began; 0 without encryption",
+            partial(series, lambda plan: age_seconds(plan.keys_ns)),
+        )
+
+    @property
+    def _remotes(self) -> lockstep.Remotes:
+        progress = self.cache.encryption.progress
+        return {each.name: progress.get(each.name, Progress()) for each in self.cache.remotes.values()}
+
+    def _stragglers(self, plan: Plan) -> list[Straggler]:
+        if plan.is_settled or self._poller is None:
+            return []
+        skipped, lagging = set(plan.skipped), (Straggler(*each) for each in self._poller.lagging.items())
+        return [each for each in (lagging if plan.is_syncing else self._blockers) if each.name not in skipped]
+
+    async def _reconcile(self, poller: Poller) -> bool:
+        """Make at most one change of the plan. Return True to run again even without an event."""
+        stored, revision = self.cache.encryption.plan, self.cache.encryption.revision
+        if stored is None:
+            poller.poll(Plan(), set())
+            return False
+        nodes = self.cache.nodes.keys()
+        poller.poll(stored, nodes if stored.is_syncing else nodes & set(stored.skipped))
+        plan, self._blockers = await self._decide(stored, poller.lagging)
+        if plan == stored:
+            return bool(self._blockers)  # the cache does not watch the keys of remote nodes
+        is_written = await self.store.write(plan, revision, self.leader_fence)
+        if is_written and plan.step != stored.step:
+            log.info("encryption: starting phase %s, key step %d", plan.step.phase, plan.step.key_step)
+        return not is_written
+
+    async def _decide(self, stored: Plan, lagging: Mapping[NodeName, str]) -> tuple[Plan, list[Straggler]]:
+        stamp = self.store.stamp()
+        plan = lockstep.follow(self.settings.apply(stored, stamp), self._remotes, stamp)
+        plan = steps.reverse_if_unwanted(plan, stamp)
+        if plan != stored:
+            return plan, []
+        if plan.is_syncing:
+            return steps.acknowledged(plan) if lagging.keys() <= set(plan.skipped) else plan, []
+        if plan.is_settled:
+            own = Progress.of(plan)
+            behind = {name for name, remote in self._remotes.items() if remote != own}
+            skipped = tuple(name for name in plan.skipped if name in lagging or cluster_of(name) in behind)
+            return replace(plan, skipped=skipped), []
+        return await self._advance(plan, steps.next_step(plan, lockstep.leading_key_step(self._remotes)))
+
+    async def _advance(self, plan: Plan, step: Step) -> tuple[Plan, list[Straggler]]:
+        """Return the plan that begins ``step``, or the same plan and the reasons to wait."""
+        if steps.stops_accepting(plan.step, step) and not lockstep.stragglers(plan, step, self._remotes):
+            await asyncio.sleep(DRAIN_SECONDS)
+        if clusters := lockstep.stragglers(plan, step, self._remotes):
+            return plan, clusters
+        begun = steps.begin(plan, step, self.store.stamp())
+        if not steps.needs_keys(plan.step, step):
+            return begun, []
+        # A newly connected cluster may be so far ahead that it has no device in this slot.
+        remotes = lockstep.awaited(plan, self._remotes).items()
+        keys = await self.store.read_keys(plan, (name for name, each in remotes if step.slots[-1] in each.step.slots))
+        return plan if keys.missing else replace(begun, revisions=keys.revisions), keys.missing
+
+
+def _skip_warnings(plan: Plan) -> Iterator[str]:
+    if plan.skipped:
+        more = f" and {len(plan.skipped) - MAX_NAMES} more" if len(plan.skipped) > MAX_NAMES else ""
+        yield f"skipped {', '.join(plan.skipped[:MAX_NAMES])}{more}: their pods may be unreachable until they catch up"

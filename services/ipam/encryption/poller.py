@@ -1,0 +1,100 @@
+"""Asks agents to apply a version of the plan, until each has acknowledged it."""
+
+import asyncio
+from collections.abc import Set
+from typing import Final
+
+from cilia.backoff import Backoff
+from cilia.bus import Bus
+from cilia.contracts.encryption import NodeEncryption, Phase, Plan, SyncEncryption
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.errors import NoResponders, Refused, Unavailable
+from services.ipam.cache import IpamCache
+
+CONCURRENCY: Final = 256
+"""Requests in flight to responsive agents. The others get as many turns of their own."""
+TIMEOUT_SECONDS: Final = 3.0
+FIRST_PAUSE_SECONDS: Final = 0.05
+MAX_PAUSE_SECONDS: Final = 2.0
+MAX_SKIPPED_PAUSE_SECONDS: Final = 10.0
+MAX_REASON_LENGTH: Final = 500
+PENDING: Final = "it has not applied the step yet"
+
+
+class Poller:
+    """The acknowledgements of one version at a time, with one task for each lagging node."""
+
+    def __init__(self, bus: Bus, cache: IpamCache, group: asyncio.TaskGroup) -> None:
+        self._bus = bus
+        self._cache = cache
+        self._group = group
+        self._plan = Plan()
+        self._skipped: frozenset[str] = frozenset()
+        self._tasks: dict[NodeName, asyncio.Task[None]] = {}
+        self._turns = asyncio.Semaphore(CONCURRENCY)
+        self._slow_turns = asyncio.Semaphore(CONCURRENCY)
+        self.lagging: dict[NodeName, str] = {}
+        """The polled nodes that have not acknowledged, with the reason."""
+
+    def poll(self, plan: Plan, nodes: Set[NodeName]) -> None:
+        """Poll exactly these nodes. An acknowledgement counts until the version changes."""
+        for name in self._tasks.keys() - (nodes if plan.version == self._plan.version else set()):
+            self._tasks.pop(name).cancel()
+            self.lagging.pop(name, None)
+        self._plan, self._skipped = plan, frozenset(plan.skipped)
+        for name in nodes - self._tasks.keys():
+            self.lagging[name] = PENDING
+            self._tasks[name] = self._group.create_task(self._sync(name))
+
+    async def _sync(self, name: NodeName) -> None:
+        is_slow = name in self._skipped or name in self._cache.stale
+        max_pause = MAX_SKIPPED_PAUSE_SECONDS if name in self._skipped else MAX_PAUSE_SECONDS
+        backoff = Backoff(FIRST_PAUSE_SECONDS, max_pause)
+        while True:
+            async with self._slow_turns if is_slow else self._turns:
+                try:
+                    reason = await self._ask(name)
+                except Unavailable as error:
+                    reason, is_slow = f"its agent does not respond: {error.reason}", True
+                except (Refused, ValueError) as error:
+                    reason = f"its agent failed to apply the step: {error}"
+            if not reason:
+                break
+            self.lagging[name] = reason[:MAX_REASON_LENGTH]
+            await backoff.pause()
+        del self.lagging[name]
+        self._cache.encryption.changed.set()
+
+    async def _ask(self, name: NodeName) -> str:
+        """Return why the leader must wait for a node; empty if it need not."""
+        state = await self._request_sync(name)
+        if state is None:
+            if self._has_nothing_to_disable(name):
+                return ""
+            try:
+                await self._bus.request(
+                    self._bus.subjects.node(name, "status"), Empty(), Empty, timeout=TIMEOUT_SECONDS
+                )
+            except NoResponders:
+                return "its agent is not running, or not connected to NATS"
+            state = await self._request_sync(name)  # the agent may have started between the two requests
+        if state is None:
+            return "" if self._plan.target.phase is Phase.OFF else "its agent is too old to encrypt; upgrade it"
+        if state.version == self._plan.version:
+            return ""
+        if self._plan.step.phase is not Phase.OFF and self._has_nothing_to_disable(name):
+            return ""
+        return state.waiting or PENDING
+
+    async def _request_sync(self, name: NodeName) -> NodeEncryption | None:
+        subject, request = self._bus.subjects.node(name, "encryption-sync"), SyncEncryption(self._plan.version)
+        try:
+            return await self._bus.request(subject, request, NodeEncryption, timeout=TIMEOUT_SECONDS)
+        except NoResponders:
+            return None
+
+    def _has_nothing_to_disable(self, name: NodeName) -> bool:
+        """Return True if the target is OFF and the node, having no key, encrypts no traffic."""
+        row = self._cache.nodes.get(name)
+        return self._plan.target.phase is Phase.OFF and not (row and row.wireguard)

@@ -1,0 +1,125 @@
+"""The encryption calls that every replica serves: a node's keys, and a user's changes."""
+
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from cilia.calls import Calls
+from cilia.contracts.encryption import ChangeEncryption, Phase, Plan, PublishKeys, key_problem
+from cilia.contracts.ids import NodeName
+from cilia.contracts.mesh import cluster_of
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.tables import Node, WireguardKey
+from cilia.errors import Refused
+from services.ipam.encryption import steps
+from services.ipam.encryption.settings import Settings
+from services.ipam.encryption.store import PlanStore, UnreadablePlan
+from services.ipam.errors import BadField, TooContended
+from services.ipam.grants import ATTEMPTS, Grants
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptionRequests:
+    """Handlers of ``encryption-keys`` and ``encryption-change``."""
+
+    store: PlanStore
+    grants: Grants
+    settings: Settings
+
+    @property
+    def calls(self) -> Calls:
+        """The calls, for :func:`cilia.calls.serve`."""
+        return {
+            "encryption-keys": (PublishKeys, self.publish_keys),
+            "encryption-change": (ChangeEncryption, self.change),
+        }
+
+    async def publish_keys(self, request: PublishKeys) -> Plan:
+        """Replace a node's public keys if the request has any, and return the current plan."""
+        if (keys := request.keys) is not None:
+            if problem := key_problem(keys):
+                raise BadField(*problem)
+            await self.grants.update(request.node, request.incarnation, lambda row: self._with_keys(row, keys))
+        return (await self.store.read())[0]
+
+    async def change(self, request: ChangeEncryption) -> Plan:
+        """Store a new target or further skipped names. The leader then takes the steps."""
+        await self._check(request)
+        for _ in range(ATTEMPTS):
+            if (plan := await self._try_change(request)) is not None:
+                return plan
+        raise TooContended("change the encryption plan", ATTEMPTS)
+
+    def _with_keys(self, row: Node, keys: tuple[WireguardKey, ...]) -> Node:
+        since_ns, now_ns = {key.public_key: key.since_ns for key in row.wireguard}, self.store.stamp().now_ns
+        for key in keys:
+            if key.public_key not in since_ns:
+                self._check_new_key(row, key.public_key)
+        stamped = (replace(key, since_ns=since_ns.get(key.public_key, now_ns)) for key in keys)
+        return replace(row, wireguard=tuple(sorted(stamped, key=lambda key: key.slot)))
+
+    def _check_new_key(self, row: Node, public_key: str) -> None:
+        """Refuse a key that would take over another node's WireGuard peer or allowed address."""
+        cache = self.grants.cache
+        for other in cache.encryption.holders.get(public_key, ()):
+            if other != row.name:
+                raise _conflict("public_key", public_key, f"node {other!r} already has this key")
+        for other in cache.encryption.holders.get(row.ipv4, ()):
+            if other != row.name and other not in cache.stale:
+                text = f"node {other!r} already has a key for this address; if it is gone: cilia node delete {other}"
+                raise _conflict("ipv4", row.ipv4, text)
+
+    async def _check(self, request: ChangeEncryption) -> None:
+        if request.phase is not None:
+            if request.phase not in (Phase.OFF, Phase.STRICT, Phase.NODES_STRICT):
+                raise BadField("phase", request.phase.value, "must be off, strict or nodes-strict")
+            if self.settings.phase not in (None, request.phase):
+                text = f"ipam's setting encryption is {self.settings.mode!r}; change it, or set it to 'keep'"
+                raise _conflict("phase", request.phase.value, text)
+        for name in request.skip:
+            if not await self._exists(name):
+                text = f"there is no node or connected cluster {name!r}; a cluster is written as '<name>/'"
+                raise Refused(Problem(ProblemCode.NOT_FOUND, text, field="skip", value=name))
+
+    async def _exists(self, name: str) -> bool:
+        cluster, keys = cluster_of(name), self.store.keys
+        if not cluster:
+            return NodeName(name) in self.grants.cache.nodes
+        key = keys.remotes + cluster if name.endswith("/") else keys.remote_nodes + name
+        return await self.store.etcd.get(key) is not None
+
+    async def _try_change(self, request: ChangeEncryption) -> Plan | None:
+        """Return the stored plan; None if another write came first."""
+        stamp = self.store.stamp()
+        try:
+            stored, revision = await self.store.read()
+        except UnreadablePlan as error:
+            if request.phase is None:
+                raise
+            # The nodes' step is unknown, and going through the phases would send clear text.
+            plan = self.settings.apply(_changed(Plan(), request, stamp), stamp)
+            plan = steps.new_version(steps.at_target(plan, stamp), stamp)
+            return plan if await self.store.write(plan, error.revision) else None
+        plan = _changed(stored, request, stamp)
+        if plan == stored:
+            return plan
+        is_direct = plan.target.phase is not stored.target.phase and not self.grants.cache.nodes
+        if is_direct and (settled := await self.store.settle_if_empty(self.settings.apply(plan, stamp), revision)):
+            return settled
+        return plan if await self.store.write(plan, revision) else None
+
+
+def _changed(stored: Plan, request: ChangeEncryption, stamp: steps.Stamp) -> Plan:
+    phase = request.phase or stored.target.phase
+    if request.rotate and phase is Phase.OFF:
+        raise _conflict("rotate", "true", "encryption is disabled, so there are no keys to rotate")
+    plan = steps.with_target(stored, phase, rotate=request.rotate)
+    if plan.is_settled and (names := set(request.skip) - set(plan.skipped)):
+        raise _conflict("skip", min(names), "no change of encryption is in progress; start the change first")
+    if stored.is_settled and not plan.is_settled:
+        plan = replace(plan, changed_ns=stamp.now_ns)
+    return steps.with_skipped(plan, request.skip, stamp)
+
+
+def _conflict(field: str, value: str, text: str) -> Refused:
+    return Refused(Problem(ProblemCode.CONFLICT, text, field=field, value=value))
