@@ -5,6 +5,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from cilia.contracts.encryption import Plan, Progress
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
@@ -42,6 +43,7 @@ class MeshCache:
             keys.nodes: self._fold_node,
             keys.pools: self._fold_pool,
             keys.numbering: self._fold_numbering,
+            keys.encryption: self._fold_plan,
             keys.remotes: self._fold_remote,
             keys.remote_nodes: self._fold_remote_node,
         }
@@ -128,6 +130,10 @@ class MeshCache:
         self._own.numbering = _decode(value, Numbering) or Numbering()
         self.claimed_at = max(self.claimed_at, self._revision)
         return self._claim()
+
+    def _fold_plan(self, _: str, value: bytes | None) -> Iterable[Change]:
+        self.choice.set_encryption(Progress.of(_decode(value, Plan) or Plan()))
+        return ()
 
     def _fold_remote(self, name: str, value: bytes | None) -> Iterable[Change]:
         if (remote := _decode(value, Remote)) is None:

@@ -6,7 +6,13 @@ from cilia.kvstore import Op, delete, delete_prefix
 
 def imported_prefixes(keys: Keys) -> tuple[str, ...]:
     """Return the prefixes of imported rows; a remote's name and a slash follow each."""
-    return keys.remote_nodes, keys.remote_identities, keys.remote_endpoints, keys.remote_backends
+    return (
+        keys.remote_nodes,
+        keys.remote_identities,
+        keys.remote_endpoints,
+        keys.remote_backends,
+        keys.remote_encryption,
+    )
 
 
 def remove_remote(keys: Keys, name: str) -> list[Op]:

@@ -20,13 +20,15 @@ class Backlog:
 
     def __init__(self, keys: ExportKeys) -> None:
         self._keys = keys
-        self._kinds = (keys.endpoints, keys.backends, keys.identities, keys.nodes, keys.membership)
+        self._kinds = (keys.endpoints, keys.backends, keys.identities, keys.nodes, keys.membership, keys.encryption)
         order = (
             (keys.membership, True),  # readers judge all rows by it
             (keys.backends, False),  # addresses and blocks are free before others have them
             (keys.endpoints, False),
             (keys.nodes, False),
             (keys.nodes, True),
+            (keys.encryption, True),  # after the nodes' keys that it announces
+            (keys.encryption, False),
             (keys.identities, True),
             (keys.endpoints, True),
             (keys.backends, True),

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from cilia.contracts.encryption import Progress
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.label_selectors import LabelSelector
@@ -66,6 +67,11 @@ class Choice:
             self.set_identity(identity, None)
         for name in list(self._nodes):
             self.set_node(name, None)
+        self.set_encryption(Progress())
+
+    def set_encryption(self, progress: Progress) -> None:
+        """Export the cluster's encryption progress, unless encryption is off."""
+        self.backlog.want(self._keys.encryption, None if progress == Progress() else msgspec.json.encode(progress))
 
     def set_membership(self, claims: Membership) -> None:
         """Take our claims; only identities of their range are those of our pods."""

@@ -15,7 +15,7 @@ from cilia.pace import Steps
 from cilia.spans import Span
 from services.mesh.imports.bounds import Bounds, shown
 from services.mesh.imports.node_addresses import NodeAddresses
-from services.mesh.imports.quota import Quota, weight
+from services.mesh.imports.quota import COUNTED, Quota, weight
 from services.mesh.imports.rows import Candidate, Kind, Refusal, kind_of, read_row, without_addresses
 
 Rows: TypeAlias = dict[str, bytes | None]
@@ -53,7 +53,7 @@ class Admission:
     @property
     def counts(self) -> Counts:
         """Numbers of the admitted rows."""
-        return Counts(*(self._quota.used[kind] for kind in Kind))
+        return Counts(*(self._quota.used[kind] for kind in COUNTED))
 
     def refusals(self, most: int) -> tuple[str, ...]:
         """Return some refused rows in words."""

@@ -122,7 +122,7 @@ class Importer:
             Unavailable: Our etcd doesn't answer the first reads.
         """
         async with self._commons.recalls:
-            await self._recall([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS])
+            await self._recall([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS, Kind.ENCRYPTION])
         config = self._commons.config
         follower = Follower(
             bounds=self.bounds,

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.metrics import Metrics, Series
-from services.mesh.imports.rows import Kind
+from services.mesh.imports.quota import COUNTED
 
 
 @dataclass(slots=True)
@@ -32,7 +32,9 @@ def measure_imports(
 
     def rows() -> Series:
         return [
-            ({**_labels(each), "kind": kind.value}, getattr(each.counts, kind)) for each in reports() for kind in Kind
+            ({**_labels(each), "kind": kind.value}, getattr(each.counts, kind))
+            for each in reports()
+            for kind in COUNTED
         ]
 
     is_ready = reported(lambda each: each.standing.reach is Reach.READY)

@@ -14,6 +14,8 @@ HELD: Final = 4
 """Memory for a cluster's rows, refused ones too, as a multiple of the bytes that may be stored."""
 READ: Final = 32
 """Weight that is read in a second, as a multiple of the bytes that may be written in one."""
+COUNTED: Final = (Kind.NODES, Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS)
+"""Kinds with a quota. The encryption progress is one small row, which must always fit."""
 
 
 def weight(key: str, value: bytes | None) -> int:
@@ -30,7 +32,7 @@ class Quota:
     """Use of one cluster's room."""
 
     def __init__(self, config: Config) -> None:
-        self._most = {name: getattr(config, f"most_{name}") for name in (*Kind, "blocks", "bytes")}
+        self._most = {name: getattr(config, f"most_{name}") for name in (*COUNTED, "blocks", "bytes")}
         self.used: Counter[str] = Counter()
         """Rows by kind, blocks and bytes."""
 
@@ -48,6 +50,8 @@ class Quota:
 
 
 def _costs(kind: Kind, key: str, row: Candidate) -> tuple[tuple[str, int], ...]:
+    if kind not in COUNTED:
+        return ()
     return (kind, 1), ("blocks", len(row.blocks)), ("bytes", len(key) + len(row.value))
 
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cilia.balancing.fields import MAX_WEIGHT
 from cilia.balancing.ports import MAX_PORTS
+from cilia.contracts.encryption import Progress, key_problem
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, canonical, parse_labels
 from cilia.contracts.mesh import SharedBackend, remote_node
@@ -28,6 +29,7 @@ MAX_ADDRESSES: Final = 16
 """Further addresses of a node that are imported."""
 MIN_BLOCK: Final = 4
 """Addresses of the smallest block: its network's, the gateway's, and some pods'."""
+MAX_KEY_STEP: Final = 1 << 48
 OVERSIZED: Final = b"\0"
 """Value that is kept in place of one that is too large."""
 POD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container", NAMED_PORT})
@@ -48,6 +50,7 @@ class Kind(StrEnum):
     IDENTITIES = "identities"
     ENDPOINTS = "endpoints"
     BACKENDS = "backends"
+    ENCRYPTION = "encryption"
 
 
 KINDS: Final[Mapping[str, Kind]] = {kind.value: kind for kind in Kind}
@@ -136,7 +139,10 @@ def _node(bounds: Bounds, name: str, value: bytes) -> Candidate:
     kept = [each for each, number in further.items() if _is_for_nodes(bounds, number)][:MAX_ADDRESSES]
     blocks = tuple(_block(bounds, each) for each in row.pod_cidrs)
     _require(len(set(blocks)) == len(blocks), "pod_cidrs", row.pod_cidrs, "contain a duplicate block")
+    if problem := key_problem(row.wireguard):
+        raise _Bad(*problem)
     ours = Node(_our_name(bounds, name), row.ipv4, row.ipv6, (), row.pod_cidrs, tuple(kept), routing=row.routing)
+    ours = replace(ours, wireguard=row.wireguard)
     addresses = {*(number for _, _, number in own), *(further[each] for each in kept)}
     return Candidate(msgspec.json.encode(ours), (), tuple(sorted(addresses)), blocks)
 
@@ -218,11 +224,20 @@ def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
     return Candidate(msgspec.json.encode(ours), (), () if is_pod else (number,))
 
 
+def _encryption(_: Bounds, name: str, value: bytes) -> Candidate:
+    _require(name == "progress", "name", name, "must be 'progress'")
+    row = msgspec.json.decode(value, type=Progress)
+    for step in (row.step, row.previous):
+        _require(0 <= step.key_step <= MAX_KEY_STEP, "key_step", step.key_step, f"must be 0 to {MAX_KEY_STEP}")
+    return Candidate(msgspec.json.encode(row))
+
+
 _READERS: Final[Mapping[str, Callable[[Bounds, str, bytes], Candidate]]] = {
     Kind.NODES: _node,
     Kind.IDENTITIES: _identity,
     Kind.ENDPOINTS: _endpoint,
     Kind.BACKENDS: _backend,
+    Kind.ENCRYPTION: _encryption,
 }
 
 

@@ -28,7 +28,7 @@ OPERATION_BYTES: Final = 256
 """Bytes of an operation beside its row: our prefix, and protobuf's framing."""
 RESERVED_BYTES: Final = 4096
 """Bytes of a transaction for its conditions and the standing."""
-_ORDER: Final = (Kind.IDENTITIES, Kind.NODES, Kind.ENDPOINTS, Kind.BACKENDS)
+_ORDER: Final = (Kind.IDENTITIES, Kind.NODES, Kind.ENCRYPTION, Kind.ENDPOINTS, Kind.BACKENDS)
 
 
 def in_order(rows: Rows) -> list[tuple[str, bytes | None]]:
