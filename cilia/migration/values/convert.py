@@ -8,6 +8,7 @@ from cilia.contracts.migration import Support
 from cilia.migration.values.addresses import convert_addresses
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.dns import convert_dns
+from cilia.migration.values.encryption import SWITCH, convert_encryption
 from cilia.migration.values.explain import explain
 from cilia.migration.values.flow_export import convert_flow_export
 from cilia.migration.values.flow_metrics import convert_flow_metrics
@@ -58,6 +59,7 @@ def convert(installation: Installation, objects: Sequence[Field] = (), pod_netwo
     adopt_default_pool(to, objects)
     convert_addresses(to, pod_networks)
     convert_redirects(to, objects)
+    convert_encryption(to)
     for key, (target, reader) in _COUNTERPARTS.items():
         if (value := to.read(key, reader, None)) is not None:
             to.write(target, value, key)
@@ -68,7 +70,7 @@ def convert(installation: Installation, objects: Sequence[Field] = (), pod_netwo
         step(to)
     for key in installation.given:
         if key not in to.findings:
-            to.report(key, *explain(key, installation.given, _COUNTERPARTS))
+            to.report(key, *explain(key, installation.given, (*_COUNTERPARTS, SWITCH)))
     return to
 
 

@@ -33,6 +33,7 @@ _HELM_KEYS: Final = {
     "enable-ipv4-masquerade": "enableIPv4Masquerade",
     "enable-ipv6": "ipv6.enabled",
     "enable-ipv6-masquerade": "enableIPv6Masquerade",
+    "encrypt-node": "encryption.nodeEncryption",
     "hubble-drop-events": "hubble.dropEventEmitter.enabled",
     "hubble-export-allowlist": "hubble.export.static.allowList",
     "hubble-export-denylist": "hubble.export.static.denyList",

@@ -36,14 +36,23 @@ def _options(parent: str, names: str) -> Note:
 
 _OPTION: Final = "it is an option of a Cilium component; the finding about that component applies"
 _LACKING: Final = (
-    _lacking("encryption.enabled enable-wireguard enable-ipsec enable-ztunnel", "traffic is NOT encrypted"),
+    _lacking(
+        "encryption.wireguard.userspaceFallback enable-wireguard-userspace-fallback",
+        "nodes need the kernel's WireGuard",
+    ),
+    _lacking(
+        "encryption.wireguard.persistentKeepalive wireguard-persistent-keepalive",
+        "Cilia sends no keepalives, so nodes must reach each other without NAT",
+        "0",
+        "0s",
+    ),
+    _lacking("node-encryption-opt-out-labels", "no node can opt out; encryption.exemptPorts exempts TCP ports"),
     _lacking("hostFirewall.enabled enable-host-firewall", "policies do NOT protect the nodes"),
     _lacking("egressGateway.enabled enable-*egress-gateway", "pods' traffic leaves from their own nodes"),
     _lacking("gatewayAPI.enabled enable-gateway-api", "Gateways serve no traffic; install another controller"),
     _lacking("ingressController.enabled enable-ingress-controller", "Ingresses of the class cilium serve no traffic"),
     _lacking("envoyConfig.enabled enable-envoy-config", "CiliumEnvoyConfigs are ignored"),
     _lacking("loadBalancer.l7.backend loadbalancer-l7", "Services are balanced per connection", "disabled"),
-    _lacking("authentication.mutual.spire.enabled mesh-auth-mutual-enabled", "rules with authentication allow nothing"),
     _lacking("bgp.enabled", "these BGP sessions do not start; write a CiliumBGPClusterConfig"),
     _lacking("l2podAnnouncements.enabled enable-l2-pod-announcements", "pod addresses are not announced by ARP"),
     _lacking("nodeIPAM.enabled enable-node-ipam", "Services of the class io.cilium/node get no address"),
@@ -82,6 +91,15 @@ _LACKING: Final = (
     ),
 )
 _DIFFERENT: Final = (
+    _different(
+        "encryption.strictMode enable-encryption-strict-mode* encryption-strict-*",
+        "encryption is always strict, in both directions and for all pod pools",
+    ),
+    _different(
+        "authentication.mutual.spire.enabled mesh-auth-mutual-enabled",
+        "SPIRE is not used: WireGuard authenticates peers, so rules with authentication need encryption.enabled",
+        "false",
+    ),
     _different("policyEnforcementMode enable-policy", "set it after the installation: 'cilia policy mode'", "default"),
     _different("policyAuditMode policy-audit-mode", "policies are enforced until 'cilia policy audit on'", "false"),
     _different("tunnelProtocol tunnel-protocol", "the tunnel is VXLAN, by default on UDP port 8472", "vxlan"),
@@ -201,7 +219,7 @@ _NOT_NEEDED: Final = (
         "dnsProxy dnsproxy-* tofqdns-* standaloneDnsProxy *standalone-dns-proxy*",
         "it tunes Cilium's DNS proxy; Cilia checks DNS in the kernel",
     ),
-    _options("encryption", "type ipsec wireguard strictMode nodeEncryption"),
+    _options("encryption", "type ipsec"),
     _options("prometheus", "serviceMonitor metrics controllerGroupMetrics"),
     _options(
         "hubble",

@@ -43,7 +43,7 @@ def cilium(apiserver: ApiServer) -> None:
         definitions.append(manifest("CustomResourceDefinition", name, "apiextensions.k8s.io/v1", spec=spec))
     apiserver.apply(*definitions)
     apiserver.kubectl("wait", "--for=condition=Established", "crd", "--all")
-    config = {"ipam": "cluster-pool", "cluster-pool-ipv4-cidr": "10.7.0.0/16", "enable-wireguard": "true"}
+    config = {"ipam": "cluster-pool", "cluster-pool-ipv4-cidr": "10.7.0.0/16", "enable-ipsec": "true"}
     apiserver.apply(
         *(manifest("CiliumFuture", name, "cilium.io/v2alpha1") for name in "abcdef"),
         manifest("CiliumEnvoyConfig", "proxy", "cilium.io/v2"),
@@ -70,7 +70,7 @@ def test_the_check_reads_objects_and_configuration_from_the_cluster(apiserver: A
     assert done.returncode == 1, done.stderr
     report = json.loads(done.stdout)
     failing = {each["subject"] for each in report["findings"] if each["support"] in ("unsupported", "unknown")}
-    assert failing == {"CiliumEnvoyConfig proxy", "value enable-wireguard", *(f"CiliumFuture {at}" for at in "abcdef")}
+    assert failing == {"CiliumEnvoyConfig proxy", "value enable-ipsec", *(f"CiliumFuture {at}" for at in "abcdef")}
     assert "Service default/kubernetes" in done.stdout
     assert report["values"]["default/cilium-config"]["ipam"]["ipv4"] == "10.7.0.0/16/24"
 

@@ -17,6 +17,7 @@ debug: {enabled: true}
 devices: eth+ bond0
 dnsProxy: {dnsRejectResponseCode: nameError, minTtl: 3600, idleConnectionGracePeriod: 1m}
 enableIPv6Masquerade: false
+encryption: {enabled: true, type: wireguard, nodeEncryption: true, strictMode: {cidr: 10.0.0.0/8}}
 endpointHealthChecking: {enabled: false}
 hubble:
   dropEventEmitter: {enabled: true}
@@ -91,12 +92,12 @@ def test_each_key_has_a_finding_whatever_its_value(value: str) -> None:
 @pytest.mark.parametrize(
     ("key", "value", "support", "detail"),
     [
-        ("encryption.enabled", "true", "unsupported", "NOT encrypted"),
+        ("encryption.enabled", "true", "unsupported", "no ipsec"),
         ("encryption.enabled", "'false'", "unchanged", "false"),
         ("encryption.enabled", "${ON}", "unknown", "--var ON="),
         ("encryption.enabeld", "true", "unknown", "did you mean encryption.enabled?"),
         ("extraArgs", "[--enable-wireguard]", "unknown", "does not know"),
-        ("extraConfig.enable-wireguard", "'true'", "unsupported", "NOT encrypted"),
+        ("extraConfig.enable-wireguard", "'true'", "different", "cilium_wg0 holds UDP 51871"),
         ("hubble.export.dynamic.enabled", "true", "unsupported", "one export"),
         ("hubble.metrics.dynamic.enabled", "true", "unsupported", "no filters"),
         ("hubble.future", "1", "unknown", "does not know"),
@@ -109,6 +110,26 @@ def test_a_value_is_explained(key: str, value: str, support: str, detail: str) -
     finding = converted(f"{key}: {value}").findings[key.removeprefix("extraConfig.")]
     assert (finding.support, finding.source) == (support, "values.yaml:1")
     assert detail in finding.detail
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (EVERYTHING, {"enabled": True, "nodeEncryption": True}),
+        ("extraConfig: {enable-wireguard: 'true', encrypt-node: 'true'}", {"enabled": True, "nodeEncryption": True}),
+        ("encryption: {enabled: true, type: ipsec}", {"enabled": True}),
+        ("encryption: {enabled: false, type: wireguard, nodeEncryption: true}", None),
+    ],
+)
+def test_a_cluster_that_encrypts_keeps_encrypting(text: str, expected: object) -> None:
+    assert converted(text).values.get("encryption") == expected
+
+
+def test_wireguard_options_without_a_counterpart_are_reported() -> None:
+    options = "{persistentKeepalive: 25s, userspaceFallback: false, future: 1}"
+    findings = converted(f"encryption: {{enabled: true, type: wireguard, wireguard: {options}}}").findings
+    supports = [each.support for key, each in findings.items() if key.startswith("encryption.wireguard.")]
+    assert supports == ["unsupported", "unchanged", "unknown"]
 
 
 def test_flow_metrics_are_converted_and_each_lost_option_is_named() -> None:
