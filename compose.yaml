@@ -26,6 +26,7 @@ x-service: &service
     CILIA_ETCD_MAX_TXN_OPS: 10000
     CILIA_ETCD_MAX_REQUEST_BYTES: 10485760
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
+    CILIA_ENCRYPTION:  # from your environment: off, pods or nodes (docs/encryption.md)
     CILIA_NAMES_ENABLED: "true"
     CILIA_NAMES_UPSTREAMS:  # from your environment; by default, the machine's DNS servers
     CILIA_HUBBLE_EXPORT_FILE_PATH:  # from your environment, like the next three (docs/export.md)

@@ -27,7 +27,10 @@ class AlreadyInstalled(Failure):
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    examples = "  cilia install --wait\n  cilia install --control-plane node1,node2 --set ipam.mode=kubernetes\n"
+    examples = (
+        "  cilia install --wait\n  cilia install --control-plane node1,node2 --set ipam.mode=kubernetes\n"
+        "  cilia install --set encryption.enabled=true\n"
+    )
     parser = sole_command(nouns, "install", install, examples)
     parser.add_argument(
         "--control-plane",

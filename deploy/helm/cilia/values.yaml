@@ -51,6 +51,21 @@ ports:
   # On the loopback address only.
   etcdMetrics: 4381
 
+# WireGuard between nodes (docs/encryption.md). Cilium's strictMode.* and wireguard.* are accepted if
+# they describe what Cilia does, and refused otherwise (docs/kubernetes/chart.md).
+encryption:
+  # true or false. With null, the cluster keeps its state, and `cilia encrypt` changes it.
+  enabled: null
+  # Only wireguard is supported.
+  type: wireguard
+  # Also encrypt the traffic between the nodes' own addresses.
+  nodeEncryption: false
+  # Nodes use this UDP port and the next one.
+  port: 51871
+  # Further TCP ports that nodeEncryption leaves in clear text. Those of NATS, etcd, the issuer, the
+  # mesh, BGP and the API servers are always exempt.
+  exemptPorts: []
+
 # Keep pods from the ports of NATS, etcd and the issuer, by a CiliumClusterwideNetworkPolicy. It is installed
 # once its kind is known: by `cilia install`, or by the first `helm upgrade`.
 networkPolicy: true

@@ -4,6 +4,7 @@
 {{- if not (or .Values.ipam.ipv4 .Values.ipam.ipv6) }}
   {{- fail "ipam.ipv4 and ipam.ipv6 are both empty: pods need an address" }}
 {{- end }}
+{{- include "cilia.checkEncryption" (.Values.encryption | default dict) }}
 {{- /* New members join through the old ones, so a majority must stay, unless `cilia restore` has prepared them. */}}
 {{- with and (not .Values.cleanup) (lookup "apps/v1" "DaemonSet" .Release.Namespace "cilia-etcd") }}
   {{- $cluster := dig "metadata" "annotations" "cilia.io/cluster" $.Values.cluster . }}

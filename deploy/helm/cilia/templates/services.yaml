@@ -10,11 +10,12 @@
   "etcd.max_txn_ops" 10000
   "etcd.max_request_bytes" 10485760
 }}
+{{- $wireguard := (.Values.encryption).port | default 51871 | int }}
 {{- /* The setting's own ports, and ours. */}}
-{{- $reserved := concat (list 22 2379 2380 4240 6443 8472 10250) (values .Values.ports) | sortAlpha }}
+{{- $reserved := concat (list 22 2379 2380 4240 6443 8472 10250 $wireguard (add1 $wireguard)) (values .Values.ports) | sortAlpha }}
 {{- /* Hubble's API listens on all addresses, because a port-forward connects to localhost. */}}
 {{- $special := dict
-  "ipam" (dict "pools" $pools)
+  "ipam" (set (include "cilia.encryptionSettings" . | fromJson) "pools" $pools)
   "kubernetes" (dict "api.servers" .Values.apiServers)
   "loadbalancer" (dict "kubernetes_networks" .Values.serviceNetworks "reserved_ports" $reserved)
   "mesh" (dict "listen" (printf "$(NODE_ADDRESS):%d" (int .Values.ports.mesh)))
