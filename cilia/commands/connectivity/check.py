@@ -38,6 +38,7 @@ TRIES: Final = 3
 """Attempts where neither an answer nor a report came: a packet can get lost."""
 REALISATION_SECONDS: Final = 15.0
 REPORTS: Final = 10_000
+_NOT_TRIED: Final = Attempted(False)
 
 
 class NotInForce(Failure):
@@ -60,6 +61,7 @@ class Result:
     """It should pass."""
     problem: str = ""
     explained: Explained | None = None
+    outcome: Attempted = _NOT_TRIED
 
 
 class Check:
@@ -90,9 +92,9 @@ class Check:
             await self._enforce(step)
             self._drops.clear()
             attempts = [self._attempt(step, way) for way in self.ways]
-            outcomes = await asyncio.gather(*attempts)
-            self._reached = {result.way for result, reached in outcomes if reached}
-            yield step, [result for result, _ in outcomes]
+            results = await asyncio.gather(*attempts)
+            self._reached = {result.way for result in results if result.outcome.reached}
+            yield step, results
 
     async def _enforce(self, step: Step) -> None:
         if not step.policy:
@@ -103,7 +105,7 @@ class Check:
         if not realised.complete:
             raise NotInForce(step.name, realised.stragglers)
 
-    async def _attempt(self, step: Step, way: Way) -> tuple[Result, bool]:
+    async def _attempt(self, step: Step, way: Way) -> Result:
         passes = step.passes(way)
         async with self._turns[way.source.node]:
             for _ in range(TRIES):
@@ -113,7 +115,7 @@ class Check:
                     break
         problem = find_problem(passes=passes, passed_before=way in self._reached, outcome=outcome, drop=drop)
         explained = await self._explain(way) if problem else None
-        return Result(step.name, way, passes, problem, explained), outcome.reached
+        return Result(step.name, way, passes, problem, explained, outcome)
 
     async def _try(self, way: Way, seconds: float) -> Attempted:
         request = Attempt(

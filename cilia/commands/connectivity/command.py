@@ -12,9 +12,10 @@ from typing import Final, TypedDict
 
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
 from cilia.commands.connectivity.check import Result, destination_name, open_check, remove_remains, source_name
+from cilia.commands.connectivity.encryption import watch_encryption
 from cilia.commands.connectivity.steps import Step
 from cilia.commands.connectivity.ways import Party, Role
-from cilia.commands.output import note, note_if_slow, say
+from cilia.commands.output import count, note, note_if_slow, say
 from cilia.commands.policy.explain import describe_explanation
 from cilia.commands.session import Session, with_session
 from cilia.contracts.tables import Node
@@ -118,12 +119,20 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
     await remove_remains(session)
     nodes = await _choose(arguments, session)
     results: list[Result] = []
-    async with open_check(session, nodes, arguments.world, keep=arguments.keep) as check:
+    async with (
+        open_check(session, nodes, arguments.world, keep=arguments.keep) as check,
+        watch_encryption(session, check.namespace, nodes) as encryption,
+    ):
         note(f"{len(check.ways)} paths between {', '.join(node.name for node in nodes)}, in {check.namespace}")
         async for step, found in check.run():
             results += found
+            lines = [*describe_step(step, found)]
+            if encryption and not step.policy:  # all paths are open in this step
+                judged = await encryption.judge(found)
+                results += judged
+                lines += describe_encryption(judged)
             if not arguments.output.is_data:
-                say("\n".join(describe_step(step, found)))
+                say("\n".join(lines))
     failures = sum(bool(result.problem) for result in results)
     if arguments.output.is_data:
         arguments.output.data([as_row(result) for result in results])
@@ -156,6 +165,18 @@ def describe_step(step: Step, results: Sequence[Result]) -> Iterator[str]:
     yield f"{step.name}: {passing} to pass, {len(results) - passing} to be denied: {state}"
     for result in failed[:SHOWN]:
         yield from describe_failure(result)
+    if len(failed) > SHOWN:
+        yield f"  and {len(failed) - SHOWN} more; -o json shows all"
+
+
+def describe_encryption(results: Sequence[Result]) -> Iterator[str]:
+    """Yield the outcome of the encryption check, and its first failures."""
+    failed = [result for result in results if result.problem]
+    state = f"{len(failed)} FAILED" if failed else "ok" if results else "not tested"
+    yield f"encryption: {count(len(results), 'path')} between pods of different nodes: {state}"
+    for result in failed[:SHOWN]:
+        yield f"  {result.way}"
+        yield f"    {result.problem}"
     if len(failed) > SHOWN:
         yield f"  and {len(failed) - SHOWN} more; -o json shows all"
 

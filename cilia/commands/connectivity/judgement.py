@@ -17,18 +17,21 @@ POLICY_DENIED: Final = "policy-denied"
 
 def find_drop(way: Way, outcome: Attempted, drops: Iterable[Flow]) -> Flow | None:
     """Return the report that an attempt's packet was dropped, if there is one."""
+    return next((flow for flow in drops if is_flow_of(way, outcome, flow)), None)
+
+
+def is_flow_of(way: Way, outcome: Attempted, flow: Flow) -> bool:
+    """Return True if a flow event is about a packet that an attempt's client sent."""
     is_icmp = way.protocol is ProbeProtocol.ICMP
+    if not is_icmp and flow.source_port != outcome.source_port:
+        return False
     backends = way.destination.addresses if way.via else ()
     destinations = {(way.address, way.port), *((address, WEB[1]) for address in backends)}
-    for flow in drops:
-        if (
-            flow.protocol.startswith(way.protocol)
-            and (not way.source.pod or flow.source in way.source.addresses)
-            and (is_icmp or flow.source_port == outcome.source_port)
-            and (flow.destination, 0 if is_icmp else flow.destination_port) in destinations
-        ):
-            return flow
-    return None
+    return (
+        flow.protocol.startswith(way.protocol)
+        and (not way.source.pod or flow.source in way.source.addresses)
+        and (flow.destination, 0 if is_icmp else flow.destination_port) in destinations
+    )
 
 
 def find_problem(*, passes: bool, passed_before: bool, outcome: Attempted, drop: Flow | None) -> str:

@@ -46,4 +46,5 @@ def _requires_authentication(row: PolicyObject) -> bool:
     if '"authentication"' not in row.document:  # avoids parsing thousands of policies
         return False
     policy = load_policy(row).policy
-    return not policy.shadow and '"required"' in row.document
+    rules = (rule for spec in policy.specs for rule in spec.enforced.rules)
+    return not policy.shadow and any(rule.requires_authentication for rule in rules)

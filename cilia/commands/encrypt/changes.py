@@ -8,6 +8,7 @@ from cilia.commands.encrypt.words import describe_plan
 from cilia.commands.output import name_some, say, warn
 from cilia.commands.session import Session, with_session
 from cilia.contracts.encryption import ChangeEncryption, Phase, Plan
+from cilia.errors import Refused
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -40,9 +41,9 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def enable(arguments: argparse.Namespace, session: Session) -> None:
     """Encrypt pod traffic, and with ``--nodes`` also node-to-node traffic."""
-    before = await fetch_status(session)
+    before = await _current_target(session)
     plan = await _store(session, ChangeEncryption(Phase.NODES_STRICT if arguments.nodes else Phase.STRICT))
-    if before.plan.target.phase is Phase.NODES_STRICT and not arguments.nodes:
+    if before is Phase.NODES_STRICT and not arguments.nodes:
         warn("this turns node-to-node encryption off; 'cilia encrypt enable --nodes' turns it on again")
     await _finish(arguments, session, plan)
 
@@ -51,23 +52,31 @@ async def disable(arguments: argparse.Namespace, session: Session) -> None:
     """Turn encryption off, unless policies depend on it."""
     from cilia.commands.encrypt.authentication import check_policies  # imports the policy language
 
-    if (await fetch_status(session)).plan.target.phase is not Phase.OFF:
+    if await _current_target(session) is not Phase.OFF:
         await check_policies(session, force=arguments.force)
     await _finish(arguments, session, await _store(session, ChangeEncryption(Phase.OFF)))
 
 
 async def rotate(arguments: argparse.Namespace, session: Session) -> None:
     """Replace all keys."""
-    await fetch_status(session)
+    await _current_target(session)
     await _finish(arguments, session, await _store(session, ChangeEncryption(rotate=True)), "keys rotated; ")
 
 
 async def skip(arguments: argparse.Namespace, session: Session) -> None:
     """Stop waiting for some nodes or remote clusters."""
-    await fetch_status(session)
+    await _current_target(session)
     plan = await _store(session, ChangeEncryption(skip=tuple(arguments.names)))
     warn(f"skipping {name_some(arguments.names)}: skipped nodes lose connectivity until they catch up")
     await _finish(arguments, session, plan)
+
+
+async def _current_target(session: Session) -> Phase | None:
+    """Check that ipam's leader supports encryption, and return its target; None if unknown."""
+    try:
+        return (await fetch_status(session)).plan.target.phase
+    except Refused:  # the stored plan may be unreadable, and a new target repairs that
+        return None
 
 
 async def _store(session: Session, change: ChangeEncryption) -> Plan:

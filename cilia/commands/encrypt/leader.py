@@ -36,6 +36,8 @@ class Superseded(Failure):
 class Unfinished(Failure):
     """The change did not finish within the timeout."""
 
+    exit_code = 3
+
     def __init__(self, status: EncryptionStatus, seconds: float) -> None:
         lines = [f"the change did not finish within {seconds:g} s; {describe_plan(status.plan)}", *status.warnings]
         if status.stragglers:
@@ -45,6 +47,15 @@ class Unfinished(Failure):
                 "A skipped node loses connectivity until it catches up.",
             )
         super().__init__("\n".join((*lines, "The change continues; 'cilia encrypt status' shows its progress.")))
+
+
+async def find_status(session: Session) -> EncryptionStatus | None:
+    """Request the status once; return None if ipam is old or down, or the call is not permitted."""
+    try:
+        answer = await _poll(session)
+    except Refused:
+        return None
+    return None if isinstance(answer, Failure) else answer
 
 
 async def fetch_status(session: Session) -> EncryptionStatus:
@@ -81,20 +92,20 @@ async def wait_for(session: Session, target: Step, seconds: float) -> Encryption
     """
     disable_slow_notes()
     clock = asyncio.get_running_loop().time
-    started = confirmed = reported = clock()
+    started = reported = clock()
     shown_step = shown_stragglers = ""
     while True:
         answer = await _poll(session)
         if isinstance(answer, Failure):
-            confirmed, step, stragglers = clock(), "waiting for ipam's leader", ""
-        elif _includes(answer.plan.target, target):
-            if answer.plan.is_settled:
-                return answer
-            confirmed, step, stragglers = clock(), describe_plan(answer.plan), name_stragglers(answer)
-        elif clock() - confirmed > ELECTION_SECONDS:
+            step, stragglers = "waiting for ipam's leader", ""
+        elif not _includes(answer.plan.target, target):
             raise Superseded(answer.plan)
-        else:  # any replica stores a change, so the leader may not have seen it yet
-            step, stragglers = shown_step, ""
+        elif answer.plan.is_settled:
+            return answer
+        elif shown_step and answer.plan.step == answer.plan.previous and not answer.stragglers:
+            step, stragglers = shown_step, ""  # the next step is about to begin
+        else:
+            step, stragglers = describe_plan(answer.plan), name_stragglers(answer)
         if step != shown_step:
             note(step)
             shown_step, shown_stragglers, reported = step, "", clock()

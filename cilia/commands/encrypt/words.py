@@ -50,6 +50,8 @@ def describe_plan(plan: Plan) -> str:
         return f"disabling: {_RETURNING[step.phase]}"
     if step != previous:
         return f"rotating keys: {_ROTATING[step.rotation]}"
+    if step == plan.target:
+        return f"{_STATES.get(step.phase, step.phase)}: nodes apply changed settings"
     if step.phase is plan.target.phase:
         return "rotating keys: waiting for the next step"
     change = "enabling" if plan.target.phase.includes(step.phase) else "disabling"

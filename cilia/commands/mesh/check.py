@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.contexts import NoContext, open_other
+from cilia.commands.encrypt.leader import find_status
+from cilia.commands.mesh.encryption import compare_encryption, is_enabled
 from cilia.commands.mesh.findings import compare_clusters, compare_services
 from cilia.commands.remotes import staying, survey
 from cilia.commands.session import Session, with_session
@@ -15,6 +17,7 @@ from cilia.commands.sharing.causes import ClusterView
 from cilia.commands.sharing.queries import read_sharing
 from cilia.commands.status.mesh import check_cluster
 from cilia.commands.status.report import Check, Level
+from cilia.contracts.encryption import EncryptionStatus
 from cilia.contracts.mesh_service import MeshReport
 from cilia.errors import Failure
 from cilia.localcluster.discovery import cluster_names
@@ -25,6 +28,7 @@ class _Answer(NamedTuple):
 
     report: MeshReport
     view: ClusterView | Check
+    encryption: EncryptionStatus | None
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -52,7 +56,10 @@ async def check(arguments: argparse.Namespace, session: Session) -> int:
     checks = [found for report in reports.values() for found in check_cluster(report, now_ns)]
     checks += [*compare_clusters(reports), *(each for each in answers if isinstance(each, Check))]
     checks += (each.view for each in reached.values() if isinstance(each.view, Check))
-    checks += compare_services({name: view for name, (_, view) in reached.items() if isinstance(view, ClusterView)})
+    checks += compare_services({name: view for name, (_, view, _) in reached.items() if isinstance(view, ClusterView)})
+    checks += compare_encryption({name: is_enabled(each.encryption) for name, each in reached.items()})
+    if ours.encryption:  # ipam also knows about the remote clusters that the user cannot reach
+        checks += (Check(session.cluster, Level.WARNING, text) for text in ours.encryption.warnings)
     checks.sort(key=lambda each: -list(Level).index(each.level))
     if arguments.output.is_data:
         arguments.output.data(checks)
@@ -65,14 +72,14 @@ async def check(arguments: argparse.Namespace, session: Session) -> int:
 
 
 async def _read(session: Session) -> _Answer:
-    report = await survey(session)
+    report, encryption = await survey(session), await find_status(session)
     try:
         if (services := await read_sharing(session)) is not None:
-            return _Answer(report, ClusterView(services, report))
+            return _Answer(report, ClusterView(services, report), encryption)
         reason = "the loadbalancer component is too old"
     except Failure as failure:
         reason = str(failure)
-    return _Answer(report, Check(session.cluster, Level.OK, f"Services not checked: {reason}"))
+    return _Answer(report, Check(session.cluster, Level.OK, f"Services not checked: {reason}"), encryption)
 
 
 async def _ask(name: str, named: Container[str]) -> _Answer | Check:

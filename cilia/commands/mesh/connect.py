@@ -9,7 +9,9 @@ from msgspec.structs import replace
 
 from cilia.commands.arguments import Nouns, add_dry_run, add_seconds, command, parse_seconds
 from cilia.commands.contexts import arguments_for, open_other
+from cilia.commands.encrypt.leader import find_status
 from cilia.commands.mesh.credentials import add_directory, hand_over
+from cilia.commands.mesh.encryption import compare_encryption, is_enabled
 from cilia.commands.mesh.invitations import Invitation, check_invitation, fit_report, read_invitation
 from cilia.commands.mesh.words import describe_claims, describe_difference
 from cilia.commands.output import note, note_if_slow, say, warn
@@ -105,6 +107,8 @@ async def _establish(
 ) -> None:
     """Try all ways, then make them; ``hosts`` issue the credentials of each, unless it has some."""
     requests = [_request(arguments, way) for way in ways]
+    if not arguments.keeps_claims:
+        await _warn_about_encryption(ways)
     for way, request in zip(ways, requests, strict=True):
         await call_mesh(way.session, "connect", replace(request, dry_run=True), Empty)
     if arguments.dry_run != "none":
@@ -129,6 +133,13 @@ async def _establish(
         since = asyncio.get_running_loop().time()
         for way in ways:
             await _await_ready(way, since, arguments.timeout)
+
+
+async def _warn_about_encryption(ways: list[_Way]) -> None:
+    states = {way.invitation.membership.name: way.invitation.encrypts for way in ways}
+    states |= {way.session.cluster: is_enabled(await find_status(way.session)) for way in ways}
+    for finding in compare_encryption(states):
+        warn(finding.detail)
 
 
 def _request(arguments: argparse.Namespace, way: _Way) -> Connect:

@@ -11,7 +11,9 @@ import msgspec
 from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, command
+from cilia.commands.encrypt.leader import find_status
 from cilia.commands.mesh.credentials import add_directory, hand_over
+from cilia.commands.mesh.encryption import is_enabled
 from cilia.commands.output import note
 from cilia.commands.remotes import remotes_of, survey
 from cilia.commands.session import Session, with_session
@@ -28,6 +30,8 @@ class Invitation(Struct, frozen=True):
     membership: Membership
     endpoints: tuple[str, ...]
     credentials: PeerCredentials | None
+    encrypts: bool | None = None
+    """Whether the writer had encryption enabled; None if unknown."""
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -40,9 +44,9 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def invite(arguments: argparse.Namespace, session: Session) -> None:
     """Print an invitation."""
-    report = await fit_report(session)
+    report, encrypts = await fit_report(session), is_enabled(await find_status(session))
     with hand_over(arguments, session, arguments.other) as credentials:
-        invitation = Invitation(arguments.other, report.membership, report.endpoints, credentials)
+        invitation = Invitation(arguments.other, report.membership, report.endpoints, credentials, encrypts)
         print(msgspec.json.format(msgspec.json.encode(invitation)).decode(), flush=True)
     note(
         f"use this with 'cilia mesh connect --from FILE' in {arguments.other}; send it securely, "

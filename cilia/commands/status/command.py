@@ -18,6 +18,7 @@ from cilia.commands.session import open_session
 from cilia.commands.status.agents import check_agents
 from cilia.commands.status.checks import check_control_plane
 from cilia.commands.status.connectivity import check_connectivity, draw_matrix, find_faults
+from cilia.commands.status.encryption import check_encryption
 from cilia.commands.status.mesh import check_mesh
 from cilia.commands.status.report import Check, Level, StatusReport, Verdict, conclude
 from cilia.commands.status.survey import Survey, take_survey
@@ -87,6 +88,7 @@ def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> Stat
         *check_control_plane(survey),
         *check_mesh(survey, time.time_ns()),
         *check_agents(survey, time.time_ns()),
+        *check_encryption(survey.encryption, agents, time.time_ns()),
         *check_connectivity(agents),
         *local,
     ]

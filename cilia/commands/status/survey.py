@@ -5,8 +5,10 @@ from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from cilia.commands.encrypt.leader import find_status
 from cilia.commands.session import Session
 from cilia.contracts.agent import AgentStatus
+from cilia.contracts.encryption import EncryptionStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.inspection import PolicySummary
 from cilia.contracts.mesh_service import MeshReport
@@ -31,6 +33,7 @@ class Survey:
     stale: Mapping[NodeName, Staleness]
     findings: Mapping[str, Finding] | None
     mesh: MeshReport | None = None
+    encryption: EncryptionStatus | None = None
 
 
 async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) -> Survey:
@@ -44,6 +47,7 @@ async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) ->
         policies = ask(session.request("policy", "summary", Empty(), PolicySummary, timeout=ANSWER_SECONDS))
         stale, findings = ask(session.read(STALE_NODES, ANSWER_SECONDS)), ask(session.read(FINDINGS, ANSWER_SECONDS))
         mesh = ask(session.request("mesh", "survey", Empty(), MeshReport, timeout=ANSWER_SECONDS))
+        encryption = ask(find_status(session))
         nodes = await _answer(session.read(NODES, ANSWER_SECONDS))
         names = set(local_nodes if nodes is None else nodes)
         if nodes is None and (summary := await policies):
@@ -57,6 +61,7 @@ async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) ->
         stale=stale.result() or {},
         findings=findings.result(),
         mesh=mesh.result(),
+        encryption=encryption.result(),
     )
 
 

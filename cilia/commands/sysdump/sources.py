@@ -6,6 +6,7 @@ fields that Cilia reads, and logs are redacted.
 
 import asyncio
 import shutil
+import socket
 from collections.abc import Awaitable
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from cilia.commands.session import Session
 from cilia.commands.sysdump.collection import Collection
 from cilia.contracts import services
 from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapList, MapQuery
+from cilia.contracts.encryption import EncryptionStatus
 from cilia.contracts.fqdn import FqdnPage, ListFqdns
 from cilia.contracts.history import HistoryQuery, PolicyHistory
 from cilia.contracts.ids import NodeName
@@ -25,7 +27,7 @@ from cilia.contracts.messages import Empty, Message
 from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.reports import Report
 from cilia.contracts.tables import ENDPOINTS, FINDINGS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, STALE_NODES, Table
-from cilia.errors import Refused, Unavailable
+from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.localcluster.discovery import cluster_names, state_directory
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
@@ -41,6 +43,8 @@ HISTORY: Final = 100
 """Revisions that are listed, without documents."""
 LOG_BYTES: Final = 2 << 20
 """End of a log that is taken."""
+_JOURNAL: Final = ("journalctl", "--unit=cilia-*", "--lines=20000", "--no-pager", "--output=short-iso")
+_ROUTING: Final = {"rules": ("rule", "show"), "routes": ("route", "show", "table", "all")}
 
 
 async def collect_cluster(session: Session, collection: Collection) -> None:
@@ -49,6 +53,7 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
     parts.append(collection.add("tables/policies.json", _policies(session)))
     parts.append(collection.add("policy-history.json", _history(session)))
+    parts.append(collection.add("encryption.json", _encryption(session)))
     parts.append(_collect_mesh(session, collection))
     parts += [_collect_optional(session, collection, service) for service in OPTIONAL]
     await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in SERVICES))
@@ -74,6 +79,13 @@ async def _policies(session: Session) -> list[dict[str, Any]]:
 
 async def _history(session: Session) -> PolicyHistory:
     return await session.request("policy", "history", HistoryQuery(limit=HISTORY, brief=True), PolicyHistory)
+
+
+async def _encryption(session: Session) -> EncryptionStatus | None:
+    try:
+        return await session.request("ipam", "encryption-status", Empty(), EncryptionStatus)
+    except NoResponders:  # an older ipam lacks the call
+        return None
 
 
 async def _collect_service(session: Session, collection: Collection, service: str) -> None:
@@ -129,12 +141,17 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
 
 
 async def collect_machine(cluster: str, collection: Collection) -> None:
-    """Add logs that are on this machine: of processes that live no more, too."""
+    """Add this machine's logs, also of ended processes, and on a node its rules and routes."""
     if cluster in cluster_names():
         for log in sorted((state_directory(cluster) / "logs").glob("*.log")):
             await collection.add(f"machine/{log.name}", asyncio.to_thread(_end_of, log))
-    elif shutil.which("journalctl"):
-        await collection.add("machine/journal.txt", _journal())
+        return
+    if shutil.which("journalctl"):
+        await collection.add("machine/journal.txt", _run(*_JOURNAL))
+    if shutil.which("ip") and any(name == "cilia_host" for _, name in socket.if_nameindex()):
+        for name, words in _ROUTING.items():
+            for family in ("4", "6"):
+                await collection.add(f"machine/{name}-ipv{family}.txt", _run("ip", f"-{family}", *words))
 
 
 def _end_of(log: Path) -> str:
@@ -143,8 +160,7 @@ def _end_of(log: Path) -> str:
         return opened.read().decode(errors="replace")
 
 
-async def _journal() -> str:
-    command = ("journalctl", "--unit=cilia-*", "--lines=20000", "--no-pager", "--output=short-iso")
+async def _run(*command: str) -> str:
     process = await asyncio.create_subprocess_exec(
         *command, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )

@@ -20,9 +20,10 @@ from cilia.contracts.encryption import (
 )
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.contracts.tables import PolicyObject
+from cilia.contracts.tables import PolicyObject, WireguardKey
 from cilia.errors import Refused
-from tests.unit.commands.fake_cluster import UNAVAILABLE
+from cilia.policy.language.enforcement import AUDIT
+from tests.unit.commands.fake_cluster import REFUSED, UNAVAILABLE
 from tests.unit.commands.samples import NODE1, NODES, status
 
 STATUS, CHANGE = "request.ipam.encryption-status", "request.ipam.encryption-change"
@@ -87,10 +88,10 @@ def test_every_transition_has_a_description():
     assert len({describe_plan(Plan(1, new, old, steps[-1])) for old, new in pairwise(steps)}) == 5
 
 
-def test_wait_shows_each_step_and_survives_a_lagging_or_new_leader(encrypted):
+def test_wait_shows_each_step_and_survives_a_new_leader(encrypted):
     peers = EncryptionStatus(Plan(3, Step(Phase.PEERS), Step(Phase.KEYS), STRICT))
     busy = Refused(Problem(ProblemCode.UNAVAILABLE, "etcd"))
-    encrypted.answers[STATUS] = [None, OFF, OFF, *[STUCK] * 200, *[None] * 200, UNAVAILABLE, busy, peers, ON]
+    encrypted.answers[STATUS] = [None, OFF, *[STUCK] * 200, *[None] * 200, UNAVAILABLE, busy, peers, ON]
     run = encrypted.run("encrypt", "enable")
     assert (run.code, run.out) == (0, "encryption is on for pod traffic\n")
     assert run.err.splitlines() == [
@@ -102,17 +103,17 @@ def test_wait_shows_each_step_and_survives_a_lagging_or_new_leader(encrypted):
     assert encrypted.messages(CHANGE) == [ChangeEncryption(Phase.STRICT)]
 
 
-def test_rotation_does_not_end_at_the_settled_plan_before_it(encrypted):
+def test_rotation_also_ends_after_a_further_rotation(encrypted):
     target = Step(Phase.STRICT, 5)
-    encrypted.answers |= {STATUS: [ON, ON, ON, settled(target)], CHANGE: replace(ON.plan, target=target)}
-    assert encrypted.run("encrypt", "rotate", "-o", "json").json["step"]["key_step"] == 5
+    encrypted.answers |= {STATUS: [ON, settled(Step(Phase.STRICT, 10))], CHANGE: replace(ON.plan, target=target)}
+    assert encrypted.run("encrypt", "rotate", "-o", "json").json["step"]["key_step"] == 10
     assert encrypted.messages(CHANGE) == [ChangeEncryption(rotate=True)]
 
 
 @pytest.mark.parametrize(
     ("later", "code", "texts"),
     [
-        (replace(STUCK, waiting=7), 1, ("within 20 s", "node2 (no WireGuard) and 6 more.", "cilia encrypt skip")),
+        (replace(STUCK, waiting=7), 3, ("within 20 s", "node2 (no WireGuard) and 6 more.", "cilia encrypt skip")),
         (None, 3, ("the change is stored",)),
         (OFF, 1, ("replaced this change",)),
     ],
@@ -128,6 +129,11 @@ def test_enable_warns_if_it_turns_node_encryption_off(encrypted):
     assert encrypted.run("encrypt", "enable", "--nodes", "--no-wait").err == ""
     assert "turns node-to-node encryption off" in encrypted.run("encrypt", "enable", "--no-wait").err
     assert [each.phase for each in encrypted.messages(CHANGE)] == [Phase.NODES_STRICT, Phase.STRICT]
+
+
+def test_enable_works_if_the_stored_plan_is_unreadable(encrypted):
+    encrypted.answers[STATUS] = [REFUSED, ON]
+    assert encrypted.run("encrypt", "enable").out == "encryption is on for pod traffic\n"
 
 
 def test_skip_warns_about_connectivity(encrypted):
@@ -161,3 +167,14 @@ def test_disable_needs_force_if_policies_may_require_authentication(encrypted, p
     assert (run.code, text in run.err, "--force" in run.err, encrypted.messages(CHANGE)) == (code, True, True, [])
     run = encrypted.run("encrypt", "disable", "--force")
     assert (run.code, run.out, text in run.err) == (0, "encryption is off\n", True)
+
+
+def test_disable_ignores_policies_that_enforce_no_authentication(encrypted):
+    audited = policy("db", "required", annotations={AUDIT: "true"})
+    encrypted.tables["policies"], encrypted.answers[CHANGE] = audited | policy("required", "disabled"), OFF.plan
+    assert encrypted.run("encrypt", "disable").code == 0
+
+
+def test_a_node_shows_its_public_keys_with_field_names(cluster):
+    cluster.tables["nodes"] = {NODE1: replace(NODES[NODE1], wireguard=(WireguardKey(0, KEY, 51871),))}
+    assert cluster.run("node", "get", "node1", "-o", "json").json["wireguard"][0]["public_key"] == KEY

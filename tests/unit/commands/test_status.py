@@ -18,6 +18,7 @@ from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
 from cilia.contracts.tables import Finding, Staleness
 from tests.unit.commands.fake_cluster import REFUSED, UNAVAILABLE, FakeCluster
 from tests.unit.commands.samples import NODE1, NODE2, NODES, status
+from tests.unit.commands.test_encrypt import NODE, OFF, ON, STATUS, STUCK
 
 MEMBER = KvstoreMember("a:2379", has_leader=True, size_bytes=10**6, quota_bytes=10**9)
 AWAY = KvstoreMember("b:2379", "no answer")
@@ -162,3 +163,30 @@ def test_values_that_a_replica_cannot_read_are_an_error_that_names_them() -> Non
     (check,) = check_stored_values([LEADER, replace(LEADER, unreadable=("cilia/v1/a/nodes/n1",))])
     assert (check.level, "cilia/v1/a/nodes/n1" in check.detail) == ("error", True)
     assert not [*check_stored_values([LEADER])]
+
+
+@pytest.mark.parametrize(
+    ("answer", "node", "verdict", "said"),
+    [
+        (OFF, None, "OK", "off"),
+        (ON, replace(NODE, implementation="wireguard-go"), "OK", "on for pod traffic; wireguard-go on node1, node2"),
+        (ON, None, "DEGRADED", "step strict: node1 at off"),
+        (ON, replace(NODE, waiting="port in use"), "WARNING", "node1 (port in use)"),
+        (replace(ON, warnings=("west does not encrypt",)), NODE, "WARNING", "west does not encrypt"),
+        (STUCK, None, "WARNING", "waiting for node2 (no WireGuard)"),
+        (replace(STUCK, plan=replace(STUCK.plan, changed_ns=1)), None, "DEGRADED", "waiting for node2"),
+        (REFUSED, NODE, "OK", "nodes report strict"),
+    ],
+)
+def test_encryption_is_checked(well: FakeCluster, answer: Any, node: Any, verdict: str, said: str) -> None:
+    well.answers |= {STATUS: answer, **{f"node.{name}.status": status(name, encryption=node) for name in NODES}}
+    run = well.run("status")
+    assert run.out.startswith(verdict)
+    assert any(said in row[2] for row in run.table if row[:1] == ["encryption"])
+
+
+@pytest.mark.parametrize("answer", [None, REFUSED])
+def test_an_old_ipam_or_old_permissions_cause_no_retry_or_warning(well: FakeCluster, answer: Any) -> None:
+    well.answers[STATUS] = answer
+    run = well.run("status", "--strict")
+    assert (run.code, run.err, len(well.messages(STATUS))) == (0, "", 1)

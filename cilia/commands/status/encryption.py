@@ -1,0 +1,48 @@
+"""Status checks of encryption. No I/O."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from cilia.commands.encrypt.words import describe_plan, name_step, name_stragglers
+from cilia.commands.output import name_some
+from cilia.commands.status.report import Check, Level
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase, Step
+
+PART: Final = "encryption"
+STUCK_NS: Final = 120 * 10**9
+"""Duration of a step after which it is an error."""
+
+
+def check_encryption(status: EncryptionStatus | None, agents: Sequence[AgentStatus], now_ns: int) -> Iterator[Check]:
+    """Yield the state of the plan, and the nodes that deviate from it.
+
+    ``status`` is None if ipam is down or old, or if the user's permissions predate the call.
+    """
+    nodes = {each.node: each.encryption or NodeEncryption() for each in agents}
+    in_user_space = [name for name, each in nodes.items() if each.implementation == "wireguard-go"]
+    remark = f"; wireguard-go on {name_some(in_user_space)}, which is not for production" if in_user_space else ""
+    if status is None:
+        if any(each.step.phase is not Phase.OFF for each in nodes.values()):
+            steps = sorted({name_step(each.step) for each in nodes.values()})
+            level = Level.WARNING if len(steps) > 1 else Level.OK
+            yield Check(PART, level, f"nodes report {name_some(steps)}; failed to get the plan from ipam{remark}")
+    elif status.plan.is_settled:
+        yield Check(PART, Level.OK, describe_plan(status.plan) + remark)
+        step = status.plan.step
+        if apart := [f"{name} at {name_step(each.step)}" for name, each in nodes.items() if _differ(each.step, step)]:
+            text = f"nodes differ from the cluster's step {name_step(step)}: {name_some(apart)}"
+            yield Check(PART, Level.ERROR, f"{text}; their pods may be unreachable")
+    else:
+        is_stuck = status.stragglers and 0 < status.plan.changed_ns < now_ns - STUCK_NS
+        waiting = f"; waiting for {name_stragglers(status)}" if status.stragglers else ""
+        yield Check(PART, Level.ERROR if is_stuck else Level.WARNING, describe_plan(status.plan) + waiting + remark)
+    failing = [f"{name} ({each.waiting})" for name, each in nodes.items() if each.waiting]
+    if failing and (status is None or not status.stragglers):
+        yield Check(PART, Level.WARNING, f"not applied on {name_some(failing)}")
+    for text in status.warnings if status else ():
+        yield Check(PART, Level.WARNING, text)
+
+
+def _differ(one: Step, other: Step) -> bool:
+    return one != other and not one.phase is other.phase is Phase.OFF
