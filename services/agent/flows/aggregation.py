@@ -34,6 +34,7 @@ VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
     (EventKind.VERDICT, True): PolicyVerdict.AUDITED,
     (EventKind.DROP, DropReason.POLICY_DENIED): PolicyVerdict.DENIED,
     (EventKind.DROP, DropReason.DENIED_BY_RULE): PolicyVerdict.DENIED,
+    (EventKind.DROP, DropReason.AUTH_REQUIRED): PolicyVerdict.DENIED,
 }
 """Kind, and the reason or whether it is audited -> verdict; other drops are not policy's."""
 LAST_POD: Final = (1 << 24) - 1
