@@ -1,0 +1,16 @@
+"""``migrate check`` reports how each authentication mode differs from Cilium's."""
+
+import pytest
+
+from cilia.contracts.migration import Support
+from cilia.migration.objects import check_objects
+from cilia.policy.language.texts import read_documents
+from tests.unit.policy.mesh import app, document, rule
+
+
+@pytest.mark.parametrize(("mode", "text"), [("required", "needs WireGuard"), ("disabled", "does not exempt")])
+def test_a_mode_is_reported_as_different(mode, text):
+    policy = document(ingress=[rule(app("web")) | {"authentication": {"mode": mode}}])
+    (finding,) = check_objects(read_documents(policy, "db.json"))
+    assert finding.support is Support.DIFFERENT
+    assert text in finding.detail
