@@ -6,7 +6,7 @@ Nodes may be in either step of their cluster's plan, and clusters see each other
 from itertools import permutations, product
 from random import Random
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from cilia.contracts.encryption import Phase, Plan, Progress, Rotation, Step
@@ -93,6 +93,7 @@ def test_any_commands_lose_no_packet_and_end_at_the_common_target(
     assert (step.phase, step.rotation) == (last, Rotation.IDLE)
 
 
+@example(rotations=[-1, -1, 1], is_chain=True, seed=7)
 @given(rotations=st.lists(st.integers(-1, 6), min_size=2, max_size=4), is_chain=st.booleans(), seed=st.integers())
 def test_connected_clusters_converge_without_loss_between_those_that_were_in_step(
     rotations: list[int], is_chain: bool, seed: int

@@ -3,16 +3,27 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
+import msgspec
 import pytest
 
+from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.encryption import ChangeEncryption, EncryptionStatus, Phase, Plan, Step
+from cilia.contracts.identities import Numbering
+from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import REMOTE_NODES, Remote, remote_node
+from cilia.contracts.mesh_service import Connect, MeshReport
 from cilia.contracts.messages import Empty
+from cilia.contracts.tables import NODES, ONE_SHARD
 from cilia.errors import Refused
+from cilia.table.subscriber import TableSubscriber
 from laboratory.services import Stage
+from laboratory.wait import wait_until
 from tests.fakes.clock import end
 from tests.fakes.encrypting_agent import EncryptingAgent
 from tests.services.ask import ask, register
+from tests.unit.agent.loops import running
 
 
 @asynccontextmanager
@@ -69,3 +80,49 @@ async def test_the_setting_makes_the_first_node_strict_and_overrules_the_cli(sta
         assert set(plan.exempt_ports) == {22, *own}
         with pytest.raises(Refused, match="setting encryption is 'pods'"):
             await change(stage, Phase.OFF)
+
+
+@asynccontextmanager
+async def cluster_of_mesh(servers: Stage, number: int) -> AsyncIterator[tuple[Stage, EncryptingAgent]]:
+    name = f"{servers.cluster}-{number}"
+    await servers.kvstore.put(Keys(name).numbering, msgspec.json.encode(Numbering(number)))
+    async with connect_bus(BusConfig(urls=(servers.nats.url,)), cluster=name, name="test") as bus:
+        stage = replace(servers, cluster=name, bus=bus)
+        async with (
+            stage.inside("ipam", pools=f"default=10.{number}.0.0/16/24"),
+            agent_of(stage, "n1", f"192.0.2.{number}") as agent,
+            stage.inside("mesh", pulse_seconds="0.1"),
+        ):
+            yield stage, agent
+
+
+async def test_two_clusters_enable_rotate_and_disable_together(stage: Stage) -> None:
+    async with cluster_of_mesh(stage, 1) as (east, own), cluster_of_mesh(stage, 2) as (west, remote):
+        for here, there in ((east, west), (west, east)):
+            claims = (await ask(there.bus, "mesh", "survey", Empty(), MeshReport)).membership
+            await ask(here.bus, "mesh", "connect", Connect(Remote(claims, (stage.etcd.address,))), Empty)
+        await change(east, Phase.STRICT)
+        reason = f"enable encryption in cluster {west.cluster}"
+        status = await until(east, lambda status: [each.reason for each in status.stragglers] == [reason])
+        assert status.plan.step == Step(Phase.KEYS)
+        await change(west, Phase.STRICT)
+        await settled(east, Step(Phase.STRICT))
+
+        nodes = TableSubscriber(east.bus, NODES, [ONE_SHARD])
+        others = TableSubscriber(east.bus, REMOTE_NODES, [west.cluster])
+        async with running(nodes.run, others.run):
+            await change(west, rotate=True)
+            await asyncio.gather(*(settled(each, Step(Phase.STRICT, 5)) for each in (east, west)))
+            revisions = next(dict(plan.revisions) for plan in own.plans if plan.step.key_step == 2)
+            await wait_until(lambda: nodes.sequence(ONE_SHARD) >= revisions[""])
+            await wait_until(lambda: others.sequence(west.cluster) >= revisions[west.cluster])
+            row = others.rows(west.cluster)[remote_node(west.cluster, "n1")]
+            assert row.wireguard[-1].public_key == remote.keys[1].public_key
+
+        await asyncio.gather(*(change(each, Phase.OFF) for each in (east, west)))
+        await asyncio.gather(*(settled(each, Step()) for each in (east, west)))
+
+        async def is_withdrawn() -> bool:
+            return not (await stage.kvstore.range(Keys(east.cluster).remote_encryption))[0]
+
+        await wait_until(is_withdrawn)

@@ -59,10 +59,11 @@ def _allows(remote: Progress, step: Step, following: Step) -> bool:
     if following.phase is step.phase:
         is_rotating = step.phase.includes(Phase.STRICT) and following.key_step == step.key_step + 1
         return not is_rotating or remote.highest is Phase.OFF or remote.key_step >= step.key_step
-    if step.phase is Phase.OFF or step.phase.includes(Phase.STRICT):
+    if following.phase is Phase.KEYS or step.phase.includes(Phase.STRICT):
         return True
     if following.phase.includes(step.phase):
-        will_change_keys = remote.lowest is Phase.KEYS and remote.key_step < step.key_step
+        max_lag = 0 if remote.lowest is Phase.KEYS else 1
+        will_change_keys = step.key_step - remote.key_step > max_lag and not remote.lowest.includes(Phase.SENDING)
         return remote.is_enabled and remote.lowest.includes(step.phase) and not will_change_keys
     if step.phase is Phase.SENDING:  # a cluster that is still going up could become strict at the same moment
         return not remote.highest.includes(Phase.PEERS if remote.is_enabled else Phase.STRICT)

@@ -56,14 +56,8 @@ def next_step(plan: Plan, remote_key_step: int = 0) -> Step:
         remote_key_step: The highest key step that a remote cluster has acknowledged.
     """
     step, target = plan.step, plan.target
-    if Phase.OFF not in (step.phase, target.phase):
-        lead = remote_key_step - step.key_step
-        if lead > 0 and step.phase is Phase.KEYS:
-            return Step(step.phase, remote_key_step)
-        if lead + 1 >= CYCLE:  # one more, because this cluster may have led by a step before the remote one jumped
-            return Step(step.phase, step.key_step + (lead + 1) // CYCLE * CYCLE)
-        if step.phase.includes(Phase.STRICT) and step.key_step < target.key_step:
-            return Step(step.phase, step.key_step + 1)
+    if Phase.OFF not in (step.phase, target.phase) and (following := _next_for_keys(step, target, remote_key_step)):
+        return following
     if step.phase is target.phase:
         return step
     if target.phase.includes(step.phase):
@@ -71,6 +65,21 @@ def next_step(plan: Plan, remote_key_step: int = 0) -> Step:
     if step.phase.includes(Phase.STRICT):
         return Step(list(Phase)[step.phase.rank - 1], step.key_step)
     return Step(Phase.PEERS, step.key_step) if step.phase is Phase.SENDING else Step()
+
+
+def _next_for_keys(step: Step, target: Step, remote_key_step: int) -> Step | None:
+    """Return the step towards the wanted keys; None if the phase changes next."""
+    lead = remote_key_step - step.key_step
+    if lead > 0 and step.phase is Phase.KEYS:
+        return Step(step.phase, remote_key_step)
+    # One is added because this cluster may have led by a step before the remote cluster jumped.
+    if lead + 1 >= CYCLE:
+        return Step(step.phase, step.key_step + (lead + 1) // CYCLE * CYCLE)
+    if lead > 1 and not step.phase.includes(Phase.SENDING):
+        return Step(Phase.KEYS, step.key_step)
+    if step.phase.includes(Phase.STRICT) and step.key_step < target.key_step:
+        return Step(step.phase, step.key_step + 1)
+    return None
 
 
 def begin(plan: Plan, step: Step, stamp: Stamp) -> Plan:
@@ -92,8 +101,8 @@ def reverse_if_unwanted(plan: Plan, stamp: Stamp) -> Plan:
         is_unwanted = target.phase is Phase.OFF and step.key_step > previous.key_step
     elif step.phase.includes(previous.phase):
         is_unwanted = previous.phase.includes(target.phase)
-    else:
-        is_unwanted = target.phase.includes(previous.phase)
+    else:  # a cluster returns to KEYS on purpose, to adopt the key step of a remote cluster
+        is_unwanted = target.phase.includes(previous.phase) and step.phase is not Phase.KEYS
     if not is_unwanted or not set(previous.slots) <= set(step.slots):
         return plan
     return new_version(replace(plan, step=previous, previous=step, changed_ns=stamp.now_ns), stamp)

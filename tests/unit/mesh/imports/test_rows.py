@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from cilia.contracts.identities import Numbering
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.mesh import SharedBackend
-from cilia.contracts.tables import Endpoint, Node
+from cilia.contracts.tables import Endpoint, Node, WireguardKey
 from cilia.spans import Span
 from services.mesh.imports.bounds import Bounds
 from services.mesh.imports.networks import Networks, canonical_number_of
@@ -72,6 +72,9 @@ FORGED: dict[str, tuple[Row, str]] = {
     "another's name": (node(name="n2"), "does not match its key"),
     "a third cluster's node": (("nodes/c/n1", node(name="c/n1")[1]), "name 'c/n1' is invalid"),
     "our pod as a node": (node(ipv4="10.1.0.5"), "ipv4 '10.1.0.5' is outside of its node networks; if this"),
+    "a short key": (node(wireguard=(WireguardKey(0, "AAAA", 51871),)), "public_key 'AAAA' must be the base64"),
+    "a negative key step": (("encryption/progress", b'{"step":{"key_step":-1}}'), "key_step '-1' must be"),
+    "a second progress": (("encryption/more", b"{}"), "must be 'progress'"),
     "no address": (node(ipv4="", ipv6="fd99::1"), "is missing"),
     "the wrong family": (node(ipv6="192.168.2.1"), "wrong address family"),
     "a zone": (node(ipv6="fd99::1%eth0"), "is not an IP address"),
