@@ -48,6 +48,20 @@ cilia-cluster:
         unit: percentunit
         queries:
           "{{map_name}}": max by (map_name) (cilium_bpf_map_pressure{AGENT})
+    Encryption:
+      - title: Encryption phase
+        description: 0 is off, 5 encrypts pod traffic, and 8 also encrypts node-to-node traffic.
+        queries:
+          lowest: min(cilia_encryption_phase{AGENT})
+          highest: max(cilia_encryption_phase{AGENT})
+      - title: Nodes with encryption problems
+        queries:
+          holding up a change: max(cilia_encryption_stragglers)
+          failing: sum(cilia_encryption_failing{AGENT})
+      - title: Age of the keys
+        unit: s
+        queries:
+          age: max(cilia_encryption_key_age_seconds)
     Health:
       - title: Pairs of nodes
         queries:

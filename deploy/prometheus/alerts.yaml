@@ -236,3 +236,26 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no proxy for DNS over TCP."
           description: Lookups with large answers fail under DNS rules. Check that cilia-dns runs on the node.
+  - name: cilia-encryption
+    rules:
+      - alert: CiliaEncryptionChangeStuck
+        expr: max(cilia_encryption_step_seconds) > 300
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A step of an encryption change has lasted {{ $value | humanizeDuration }}."
+          description: Run 'cilia encrypt status', which names the nodes that the change waits for.
+      - alert: CiliaEncryptionFailing
+        expr: cilia_encryption_failing > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} fails to configure encryption."
+          description: Its pods may not reach other nodes. 'cilia encrypt status NODE' shows the reason.
+      - alert: CiliaUnencryptedDrops
+        expr: sum by (instance) (rate(cilium_drop_count_total{reason="Traffic is unencrypted"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops unencrypted packets."
+          description: Find the sender with 'cilia monitor --verdict dropped', and check 'cilia encrypt status'.

@@ -79,3 +79,10 @@ CiliaDnsCacheFull:
   'cilia_dns_messages_total{outcome="denied"}': ["0+9x30", "0+9x30"]
 CiliaDnsProxyMissing:
   'cilia_dns_messages_total{outcome="no_proxy"}': ["0+0x27 9+0x2", "0+9x30"]
+CiliaEncryptionChangeStuck:
+  cilia_encryption_step_seconds: ["0+0x27 0+60x2", "0+60x30"]
+CiliaEncryptionFailing:
+  cilia_encryption_failing: ["0+0x28 1 1", "1+0x30"]
+CiliaUnencryptedDrops:
+  'cilium_drop_count_total{reason="Traffic is unencrypted"}': ["0+0x27 9+0x2", "0+9x30"]
+  'cilium_drop_count_total{reason="Policy denied"}': ["0+9x30", "0+9x30"]
