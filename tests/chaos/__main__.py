@@ -3,6 +3,7 @@
 ::
 
     python -m tests.chaos [--minutes 30] [--seed N] [--faults kill,slow-disk] [--first ROUND]
+                          [--encrypt]
 
 The seed decides which faults and changes come when, round by round, so a run is played again by its
 seed, and one round of it by ``--first``; the processes keep their own timing. Exit code 1 if
@@ -37,11 +38,12 @@ def main() -> int:
         metavar="KIND,...",
         help=f"of {', '.join(Kind)}; by default all",
     )
+    parser.add_argument("--encrypt", action="store_true", help="encrypt, rotate keys, and look for clear text")
     options = parser.parse_args()
     journal = Journal()
     journal.note(f"seed {options.seed}, from round {options.first}; faults: {', '.join(sorted(options.faults))}")
     with running_cluster(f"chaos-{os.getpid()}", journal) as (cluster, disks):
-        driver = Driver(cluster, disks, journal)
+        driver = Driver(cluster, disks, journal, encrypts=options.encrypt)
         running = driver.run(seed=options.seed, first=options.first, seconds=options.minutes * 60, kinds=options.faults)
         try:
             rounds = asyncio.run(running)

@@ -15,7 +15,9 @@ from cilia.localcluster.processes import SERVICES
 from cilia.localcluster.traffic import Tally, steady_udp
 from laboratory.disks import Disk
 from laboratory.echo_servers import echoing
+from laboratory.encryption import encrypt
 from tests.chaos.changes import NAMESPACE, Changes, Pursuit
+from tests.chaos.encryption import checking_encryption, request_rotations
 from tests.chaos.faults import Faults
 from tests.chaos.journal import Journal, Violation
 from tests.chaos.keeper import Keeper
@@ -68,7 +70,11 @@ def running_cluster(name: str, journal: Journal) -> Iterator[tuple[LocalCluster,
 class Driver:
     """Driver of one run."""
 
-    def __init__(self, cluster: LocalCluster, disks: dict[str, Disk], journal: Journal) -> None:
+    def __init__(
+        self, cluster: LocalCluster, disks: dict[str, Disk], journal: Journal, *, encrypts: bool = False
+    ) -> None:
+        if encrypts:
+            encrypt(cluster, "enable")
         servers = {
             group: cluster.pod(SHAPE.nodes[group], NAMESPACE, f"server-{group}", {"server": f"group-{group}"})
             for group in range(SHAPE.groups)
@@ -78,6 +84,8 @@ class Driver:
             for group in range(SHAPE.groups)
             for slot in range(len(STEADY) if group == STEADY_GROUP else SHAPE.slots)
         )
+        self.cluster = cluster
+        self.encrypts = encrypts
         self.journal = journal
         self.world = World(servers, clients)
         self.traffic = Traffic(self.world)
@@ -137,8 +145,12 @@ class Driver:
                     for address in server.addresses:
                         stream = steady_udp(client.pod, address, PORT, per_second=PER_SECOND)
                         tallies[f"{client.name} to {address}"] = await stack.enter_async_context(stream)
+            if self.encrypts:
+                await stack.enter_async_context(checking_encryption(self.cluster, self.journal))
             started = self.journal.seconds
             async with asyncio.TaskGroup() as faults:
+                if self.encrypts:
+                    faults.create_task(request_rotations(self.cluster, self.journal))
                 for act in acts:
                     await asyncio.sleep(started + act.at - self.journal.seconds)
                     self.journal.note(act.what)

@@ -16,6 +16,7 @@ from cilia.localcluster.pod import Pod
 from cilia.netns import NoNetworkNamespace
 from cilia.reach.patience import patience
 from laboratory.attempts import reaches_tcp
+from laboratory.capture import MARKER
 from tests.chaos.journal import Violation
 from tests.chaos.world import Client, World
 
@@ -94,7 +95,7 @@ async def _connects(pod: Pod, address: str, seconds: float) -> bool:
 
 async def _is_echoed(opened: socket.socket, number: int, seconds: float) -> bool:
     """Send a number and wait for it; answers to those before may still be under way."""
-    loop, message = asyncio.get_running_loop(), number.to_bytes(8, "big")
+    loop, message = asyncio.get_running_loop(), number.to_bytes(8, "big") + MARKER
     try:
         async with patience(seconds):
             await loop.sock_sendall(opened, message)

@@ -77,16 +77,16 @@ class Watched:
         ]
 
 
-def count_drops(cluster: LocalCluster) -> dict[str, int]:
-    """Return how many packets each node's programs have dropped, by reason."""
+def count_drops(cluster: LocalCluster, *nodes: str) -> Counter[str]:
+    """Return how many packets the programs of some nodes, or of all, have dropped, by reason."""
     drops: Counter[str] = Counter()
     reasons = {reason.value: reason.name for reason in DropReason}
-    for node in cluster.state.nodes:
-        counters = cluster.agent_call(node.name, "map-get", MapQuery("cilia_metrics", 10_000), MapContents)
+    for node in nodes or [each.name for each in cluster.state.nodes]:
+        counters = cluster.agent_call(node, "map-get", MapQuery("cilia_metrics", 10_000), MapContents)
         for key, value in counters.entries:
             outcome = int(key["value"]) // Hook.HOOKS
             if outcome in reasons:
-                drops[f"{node.name} {reasons[outcome]}"] += int(value["packets"])
+                drops[f"{node} {reasons[outcome]}"] += int(value["packets"])
     return drops
 
 

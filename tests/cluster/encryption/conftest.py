@@ -3,6 +3,7 @@
 import pytest
 
 from laboratory.encryption import encrypt
+from tests.cluster.encryption.nodes import print_logs
 
 
 @pytest.fixture
@@ -15,3 +16,9 @@ def encrypted(cluster):
 def unencrypted(cluster):
     encrypt(cluster, "disable")
     return cluster
+
+
+@pytest.fixture
+def cluster(cluster):
+    yield cluster
+    print_logs(cluster)

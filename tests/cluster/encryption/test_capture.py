@@ -8,7 +8,7 @@ from laboratory.capture import capture
 from laboratory.echo_servers import echoing
 from laboratory.pool import in_both_modes
 from tests.cluster.encryption import CLUSTER_CONFIG
-from tests.cluster.encryption.traffic import PORT, Datagrams, marked_traffic, pods_on
+from tests.cluster.encryption.traffic import PORT, lossy_traffic, marked_traffic, pods_on
 
 pytestmark = pytest.mark.cluster
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
@@ -36,7 +36,7 @@ async def test_the_capture_finds_fragments_of_both_families(unencrypted):
 
 def test_datagrams_count_as_lost_while_a_node_is_unplugged(unencrypted):
     hub = f"-n {unencrypted.layout.hub}"
-    with marked_traffic(pods_on(unencrypted, "node1", "node2"), kinds=[Datagrams], is_answered=False) as traffic:
+    with lossy_traffic(pods_on(unencrypted, "node1", "node2")) as traffic:
         traffic.wait_for_echoes()
         ip(hub, ["link set to-node2 nomaster"])
         traffic.wait_for_attempts(10)

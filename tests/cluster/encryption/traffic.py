@@ -17,7 +17,7 @@ from threading import Event
 
 from cilia.localcluster.machine import Machine
 from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
-from laboratory.capture import MARKER
+from laboratory.capture import MARKER, capture
 from laboratory.echo_servers import echoing
 from laboratory.encryption import through_wireguard
 from laboratory.wait import NotInTime, block_until, wait_until
@@ -110,6 +110,13 @@ class Traffic:
         goals = [(each, each.sent + count) for each in self.streams if isinstance(each, Datagrams)]
         block_until(lambda: all(stream.sent >= goal for stream, goal in goals))
 
+    def assert_blocked(self):
+        """Assert that new datagrams get no echo."""
+        firsts = [(each, each.sent) for each in self.streams]
+        self.wait_for_attempts()
+        answered = [each.address for each, first in firsts if each.echoed & set(range(first, each.sent))]
+        assert not answered, f"echoes from {answered}"
+
     def assert_encrypted(self, cluster, *nodes):
         """Assert that all streams work now, and that the nodes' WireGuard devices count packets."""
         with through_wireguard(cluster, *nodes, packets=10):
@@ -153,3 +160,26 @@ def marked_traffic(*pairs, targets=(), servers=(), kinds=(Datagrams, Connection)
 def pods_on(cluster, *nodes, app="echo"):
     """Create one pod on each node."""
     return [cluster.pod(node, "shop", f"{app}-{node}", {"app": app}) for node in nodes]
+
+
+@contextmanager
+def no_clear_text(*clusters):
+    """Assert that the underlay carries WireGuard in the block, and no clear text or fragment."""
+    with capture(*clusters) as wire:
+        yield
+    assert not wire.problems(), wire.problems()
+    assert wire.wireguard_packets, "the capture saw no WireGuard packet"
+
+
+@contextmanager
+def lossless_traffic(cluster, *pods):
+    """Send from the first pod to the others. Nothing may be lost, and it must end up encrypted."""
+    with marked_traffic(*((pods[0], server) for server in pods[1:])) as traffic:
+        yield traffic
+        traffic.assert_encrypted(cluster, *{pod.node for pod in pods})
+    assert not traffic.losses(), traffic.losses()
+
+
+def lossy_traffic(*pairs):
+    """Send datagrams during a block in which their path is broken."""
+    return marked_traffic(*pairs, kinds=[Datagrams], is_answered=False)

@@ -1,0 +1,40 @@
+"""Key rotations and a capture of the underlay, for a chaos run on an encrypted cluster."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+from cilia.localcluster.cluster import LocalCluster
+from laboratory.capture import capture
+from laboratory.encryption import run_encrypt, through_wireguard
+from laboratory.wait import block_until
+from tests.chaos.journal import Journal, Violation
+from tests.chaos.schedule import FAULTS_SECONDS
+from tests.cluster.encryption.nodes import are_peers, wait_until_settled
+
+ROTATIONS: Final = 4
+
+
+async def request_rotations(cluster: LocalCluster, journal: Journal) -> None:
+    """Request rotations during a round's faults. A request may fail because of them."""
+    for _ in range(ROTATIONS):
+        await asyncio.sleep(FAULTS_SECONDS / ROTATIONS)
+        run = await asyncio.to_thread(run_encrypt, cluster, "rotate", "--no-wait")
+        journal.note(f"encrypt rotate: {(run.stdout + run.stderr).strip()}")
+
+
+@asynccontextmanager
+async def checking_encryption(cluster: LocalCluster, journal: Journal) -> AsyncIterator[None]:
+    """Capture the underlay during a round, and check afterwards that the nodes agree on the keys.
+
+    Raises:
+        Violation, AssertionError: Clear text was sent, or WireGuard does not work.
+    """
+    with capture(cluster) as wire, through_wireguard(cluster, "node1", "node2"):
+        yield
+        await asyncio.to_thread(wait_until_settled, cluster)
+        await asyncio.to_thread(block_until, lambda: are_peers(cluster))
+    if problems := wire.problems():
+        raise Violation("; ".join(problems))
+    journal.note(f"the underlay carried {wire.wireguard_packets} WireGuard packets and no clear text")

@@ -1,0 +1,78 @@
+"""Encryption on hosts with a closed port, without WireGuard, or with a strict rp_filter."""
+
+import pytest
+
+from cilia.contracts.encryption import DEFAULT_PORT
+from cilia.localcluster.namespaces import set_sysctls
+from cilia.netlink.generic import kernel_has_wireguard
+from laboratory.encryption import encrypt, run_encrypt
+from laboratory.partitions import partition
+from laboratory.pool import in_both_modes
+from laboratory.wait import block_until
+from tests.cluster.encryption import CLUSTER_CONFIG
+from tests.cluster.encryption.nodes import (
+    NODES,
+    devices_of,
+    mtu_of,
+    reconfigured,
+    status_of,
+    stragglers_of,
+    wait_until_settled,
+)
+from tests.cluster.encryption.traffic import lossless_traffic, marked_traffic, no_clear_text, pods_on
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
+
+
+def test_enabling_waits_with_a_reason_while_the_udp_port_is_blocked(unencrypted):
+    with lossless_traffic(unencrypted, *pods_on(unencrypted, *NODES)) as traffic:
+        with partition(unencrypted, "node1", "node2", only=f"udp dport {DEFAULT_PORT}"):
+            encrypt(unencrypted, "enable", "--no-wait")
+            block_until(lambda: str(DEFAULT_PORT) in stragglers_of(unencrypted).get("node1", ""))
+            run = run_encrypt(unencrypted, "enable", "--timeout", "2")
+            assert (run.returncode, "node2" in run.stderr, "handshake" in run.stderr) == (1, True, True), run.stderr
+            traffic.wait_for_echoes()
+            assert status_of(unencrypted)["plan"]["step"]["phase"] == "handshakes"
+        wait_until_settled(unencrypted)
+
+
+def test_a_node_without_wireguard_stops_the_change_and_disabling_undoes_it(unencrypted):
+    """If this kernel has WireGuard, a missing wireguard-go takes the place of a missing module."""
+    program, reason = ("/missing", "not an executable") if kernel_has_wireguard() else ("", "kernel has no WireGuard")
+    pods = pods_on(unencrypted, "node1", "node3")
+    mtus = [*map(mtu_of, pods)]
+    with lossless_traffic(unencrypted, *pods):
+        with reconfigured(unencrypted, "node3", {"wireguard-go": program}):
+            encrypt(unencrypted, "enable", "--no-wait")
+            block_until(lambda: reason in stragglers_of(unencrypted).get("node3", ""))
+            run = run_encrypt(unencrypted, "enable", "--timeout", "1")
+            assert (run.returncode, reason in run.stderr) == (1, True), run.stderr
+            encrypt(unencrypted, "disable")
+            assert not any(devices_of(unencrypted, node) for node in NODES)
+            assert [*map(mtu_of, pods)] == mtus
+        encrypt(unencrypted, "enable")
+
+
+@pytest.fixture
+def strict_rp_filter(unencrypted):
+    def set_mode(mode):
+        for node in NODES:
+            values = {f"ipv4/conf/{device}/rp_filter": mode for device in ("all", "default", "eth0")}
+            set_sysctls(unencrypted.layout.namespace(node), values)
+
+    set_mode("1")
+    yield
+    set_mode("0")
+
+
+@pytest.mark.usefixtures("strict_rp_filter")
+def test_a_strict_rp_filter_loses_no_packet_in_any_change(cluster):
+    pods = pods_on(cluster, "node1", "node2")
+    with marked_traffic(pods, (cluster.host("node1"), pods[1])) as traffic:
+        for change in ("enable", "rotate"):
+            encrypt(cluster, change)
+            with no_clear_text(cluster):
+                traffic.assert_encrypted(cluster, "node1", "node2")
+        encrypt(cluster, "disable")
+    assert traffic.losses() == []

@@ -1,0 +1,88 @@
+"""The clusters of a mesh switch and rotate together."""
+
+import os
+
+import pytest
+
+from cilia.localcluster.mesh import connect, disconnect
+from laboratory.encryption import encrypt
+from laboratory.mesh import LocalMesh
+from laboratory.wait import block_until
+from tests.cluster.encryption.nodes import are_peers, print_logs, public_keys, stragglers_of, wait_until_settled
+from tests.cluster.encryption.traffic import lossy_traffic, marked_traffic, no_clear_text, pods_on
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(params=["overlay", "native"])
+def clusters(request):
+    """Two clusters with TLS and permissions that are not connected yet."""
+    names = [f"{name}-{os.getpid()}" for name in ("east", "west")]
+    mesh = LocalMesh.up(names, agent_settings={"routing": request.param}, connected=False)
+    yield mesh.clusters
+    print_logs(*mesh.clusters)
+    mesh.down()
+
+
+def pairs_of(east, west):
+    """Return a pair of pods within each cluster, and a pair that spans the two."""
+    eastern, western = (pods_on(cluster, "node1", "node2") for cluster in (east, west))
+    return eastern, western, (eastern[0], western[0])
+
+
+def assert_encrypted(traffic, clusters):
+    with no_clear_text(*clusters):
+        for cluster in clusters:
+            traffic.assert_encrypted(cluster, "node1", "node2")
+
+
+def rotate(cluster, clusters):
+    old = public_keys(*clusters)
+    encrypt(cluster, "rotate")
+    wait_until_settled(*clusters)
+    assert not old & public_keys(*clusters)
+    assert are_peers(*clusters)
+
+
+def test_a_mesh_enables_rotates_and_disables_without_loss(clusters):
+    east, west = clusters
+    connect(east, west)
+    pairs = pairs_of(east, west)
+    with lossy_traffic(*pairs) as first:
+        first.wait_for_echoes()
+    with marked_traffic(*pairs) as traffic:
+        encrypt(east, "enable", "--no-wait")
+        block_until(lambda: stragglers_of(east).keys() == {f"{west.layout.name}/"})
+        traffic.wait_for_echoes()
+        encrypt(west, "enable")
+        wait_until_settled(east)
+        with no_clear_text(*clusters):
+            for cluster in clusters:
+                rotate(cluster, clusters)
+                assert_encrypted(traffic, clusters)
+        encrypt(east, "disable", "--no-wait")
+        block_until(lambda: stragglers_of(east).keys() == {f"{west.layout.name}/"})
+        traffic.wait_for_echoes()
+        encrypt(west, "disable")
+        wait_until_settled(east)
+    assert traffic.losses() == []
+
+
+def test_clusters_with_different_numbers_of_rotations_connect_and_disconnect(clusters):
+    east, west = clusters
+    for change in ("enable", "rotate", "rotate", "rotate"):
+        encrypt(east, change)
+    encrypt(west, "enable")
+    *local, across = pairs_of(east, west)
+    with no_clear_text(*clusters), marked_traffic(*local) as traffic:
+        connect(east, west)
+        with lossy_traffic(across) as first:
+            block_until(lambda: are_peers(*clusters), seconds=120)
+            wait_until_settled(*clusters)
+            first.wait_for_echoes()
+        with marked_traffic(across) as remote:
+            rotate(west, clusters)
+            assert_encrypted(remote, clusters)
+        disconnect(east, west)
+        block_until(lambda: are_peers(east) and are_peers(west))
+    assert traffic.losses() + remote.losses() == []
