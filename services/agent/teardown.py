@@ -16,6 +16,7 @@ from pyroute2.iproute.linux import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
 
 from cilia.bus import connect_bus
+from cilia.contracts import encryption
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
@@ -28,11 +29,13 @@ from cilia.netlink.tc import TrafficControl
 from services.agent.bgp.speaker import remove_bgp
 from services.agent.cni.installation import uninstall
 from services.agent.config import Config
+from services.agent.encryption.routing import remove_routing
 from services.agent.endpoint.records import PodRecords
 from services.agent.endpoint.stages import host_interface
 from services.agent.health.link import HEALTH_DEVICE
 from services.agent.loader.attachments import drop_all_links, drop_filters
 from services.agent.loader.devices import HOST, VXLAN
+from services.agent.loader.encryption import PLAN_FILE
 from services.agent.loader.socket_hooks import OWN_MAPS
 from services.agent.lock import lock_node
 from services.agent.netlink.worker import open_worker
@@ -41,6 +44,7 @@ from services.agent.node.releases import RELEASES_FILE
 from services.agent.pin_format import FORMAT_LINK
 from services.agent.routes.table import RouteTable
 from services.agent.state_owner import owner_file, read_owner
+from services.agent.wireguard.kernel import KernelDriver
 from services.agent.workloads.machine import MACHINE_FILE
 
 log = logging.getLogger(__name__)
@@ -93,17 +97,28 @@ def _tear_down(config: Config) -> None:
     links = [*(pod.host_interface for pod in records.load()), *map(host_interface, records.lost)]
     remove_bgp(config.state_directory)
     shutil.rmtree(dns_directory(config.state_directory), ignore_errors=True)  # cilia-dns then exits
+    _remove_devices(*links)  # first, because pods would send in clear text without the programs
     drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:
         drop_filters(control)
     _remove_routes()
-    _remove_devices(*links, HEALTH_DEVICE, *DEVICES)
+    _remove_devices(HEALTH_DEVICE, *DEVICES)
+    remove_encryption(Path(config.state_directory))
     _remove_pins(Path(config.pin_directory))
     with suppress(NetlinkError):  # cilia-dns may be deleting the link too
         _remove_devices(PROXY_DEVICE)
     shutil.rmtree(endpoints, ignore_errors=True)
     endpoints.with_name(RELEASES_FILE).unlink(missing_ok=True)
     log.info("removed Cilia from the node", extra={"pods": len(links)})
+
+
+def remove_encryption(state: Path) -> None:
+    """Remove WireGuard's rules, routes, devices and files."""
+    remove_routing()
+    for device in encryption.DEVICES:
+        KernelDriver().delete(device)  # wireguard-go exits when its link is deleted
+    shutil.rmtree(state / "wireguard", ignore_errors=True)
+    (state / PLAN_FILE).unlink(missing_ok=True)
 
 
 def _remove_pins(directory: Path) -> None:

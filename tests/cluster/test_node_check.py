@@ -102,6 +102,31 @@ def test_each_fault_is_named_and_nothing_else(expected):
     assert found.startswith(expected)
 
 
+@pytest.mark.parametrize(
+    ("setup", "program", "expected"),
+    [
+        ("ip link add vx up type vxlan id 1 dstport 51872", "/bin/true", "problem encryption: UDP port 51872 is in"),
+        (FIREWALLD % "4240, 8472, 51871", "/bin/true", "no rule names UDP port 51872"),
+        ("", "/missing", "problem encryption: wireguard_go = '/missing'"),
+    ],
+)
+def test_an_obstacle_to_encryption_is_a_complaint_only_if_the_node_encrypts(setup, program, expected, tmp_path):
+    settings = {"CILIA_STATE_DIRECTORY": str(tmp_path), "CILIA_WIREGUARD_GO": program}
+    run = on_host(setup, "-ojson", settings=settings)
+    assert complaints(run) == []
+    assert "only for encryption" in run.stdout
+    (tmp_path / "encryption.json").write_text('{"step": {"phase": "strict"}}')
+    (found,) = complaints(on_host(setup, "-ojson", settings=settings))
+    assert expected in found
+
+
+def test_the_port_and_routes_of_cilias_wireguard_device_are_not_foreign():
+    setup = "ip link add cilia_wg0 up type vxlan id 1 dstport 51871; ip route add 10.244.1.1 dev cilia_wg0 table 9"
+    run = on_host(setup, "--network=10.244.0.0/16", "-ojson", settings={"CILIA_WIREGUARD_GO": "/bin/true"})
+    assert complaints(run) == []
+    assert "UDP ports 51871 and 51872 are usable" in run.stdout
+
+
 def test_people_see_what_to_change():
     run = on_host("ip link add vx up type vxlan id 1 dstport 8472")
     assert run.returncode == 1

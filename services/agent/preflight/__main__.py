@@ -19,6 +19,7 @@ from cilia.contracts.host_checks import HostFinding
 from cilia.errors import BadConfig, Failure
 from services.agent.config import Config, NativeFallback
 from services.agent.preflight.bus import check_bus
+from services.agent.preflight.encryption import check_encryption
 from services.agent.preflight.firewall import check_firewall
 from services.agent.preflight.kernel import check_cgroups, check_kernel, check_sysctls
 from services.agent.preflight.network import check_devices, check_networks, check_ports, default_address
@@ -48,7 +49,8 @@ def load_settings(flags: Sequence[str]) -> Config:
 
 def check_host(config: Config, networks: Sequence[Network]) -> Iterator[HostFinding]:
     """Yield the findings of all checks. One that fails to run does not stop the others."""
-    bus, pod_networks = asyncio.run(check_bus(config))
+    bus, nodes = asyncio.run(check_bus(config))
+    pod_networks = [ip_network(block) for row in nodes for block in row.pod_cidrs]
     is_routed = config.native_fallback is NativeFallback.ROUTES
     checks: dict[str, Callable[[], Iterable[HostFinding]]] = {
         "kernel": partial(check_kernel, config),
@@ -59,6 +61,7 @@ def check_host(config: Config, networks: Sequence[Network]) -> Iterator[HostFind
         "routing": partial(check_routing, config),
         "ports": partial(check_ports, config),
         "firewall": partial(check_firewall, config),
+        "encryption": partial(check_encryption, config, nodes),
         "networkd": check_networkd,
         "runtime": check_runtimes,
         "cni": partial(check_cni, config),

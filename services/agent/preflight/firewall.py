@@ -39,15 +39,22 @@ class Table:
 
 def check_firewall(config: Config) -> Iterator[HostFinding]:
     """Check the IPv4 rules for the nodes' ports, and the forward chain if pods depend on it."""
+    if (tables := read_tables()) is None:
+        yield HostFinding.skipped("firewall", "neither nft nor iptables is installed", "run this on the host itself")
+    else:
+        yield from [*judge(config, tables)] or [HostFinding.ok("firewall", "no rule was found that blocks Cilia")]
+
+
+def read_tables() -> list[Table] | None:
+    """Return the host's IPv4 tables, or None if no program is installed that lists them."""
     listed = output_of("nft", "--json", "list", "ruleset")
     saved = {program: text for program in _IPTABLES if (text := output_of(program)) is not None}
     if listed is None and not saved:
-        yield HostFinding.skipped("firewall", "neither nft nor iptables is installed", "run this on the host itself")
-        return
+        return None
     tables = [read_iptables(program.removesuffix("-save"), text) for program, text in saved.items()]
     covered = {"ip filter"} if "*filter" in saved.get(_IPTABLES[0], "") else set()
     tables += [table for table in read_nftables(listed or "{}") if table.name.removeprefix("table ") not in covered]
-    yield from [*judge(config, tables)] or [HostFinding.ok("firewall", "no rule was found that blocks Cilia")]
+    return tables
 
 
 def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:

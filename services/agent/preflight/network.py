@@ -6,6 +6,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final
 
 from cilia.abi.enums import DeviceRole
+from cilia.contracts.encryption import DEVICES
 from cilia.contracts.host_checks import HostFinding
 from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.config import Config
@@ -99,7 +100,7 @@ def _name(links: Mapping[int, Link], index: int) -> str:
 
 def _is_ours(device: str) -> bool:
     """Return true for Cilia's devices, and for kube-proxy's device with the ClusterIPs."""
-    return device in (HOST, VXLAN, "kube-ipvs0") or bool(POD_DEVICE.fullmatch(device))
+    return device in (HOST, VXLAN, *DEVICES, "kube-ipvs0") or bool(POD_DEVICE.fullmatch(device))
 
 
 def check_ports(config: Config) -> Iterator[HostFinding]:

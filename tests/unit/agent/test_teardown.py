@@ -82,6 +82,7 @@ class Node:
         monkeypatch.setattr(module, "RouteTable", lambda: self.routes)
         monkeypatch.setattr(module, "TrafficControl", lambda: self.netlink)
         monkeypatch.setattr(module, "drop_all_links", lambda pins: self.dropped.append(f"links of {pins.name}"))
+        monkeypatch.setattr(module, "remove_encryption", lambda _: self.dropped.append("encryption"))
         monkeypatch.setattr(module, "drop_filters", lambda _: self.dropped.append("filters"))
 
     def fill(self) -> None:
@@ -102,7 +103,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 def test_all_that_an_agent_made_goes_and_what_others_have_stays(node: Node) -> None:
     node.fill()
     tear_down(node.config)
-    assert node.dropped == ["links of pins", "filters"]
+    assert node.dropped == ["links of pins", "filters", "encryption"]
     assert node.netlink.devices == {"eth0": 5}
     assert (node.routes.routes, node.routes.closed) == ({}, True)
     assert not node.pins.exists()
