@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from cilia.netlink.generic import NETLINK_GENERIC, find_family
@@ -34,7 +35,15 @@ class KernelDriver:
             netlink.call(*new_wireguard(device))
 
     def delete(self, device: str) -> None:
-        """Delete a device, if it exists."""
+        """Delete a device, if it exists.
+
+        The peers are removed first. Otherwise the kernel waits one RCU grace period for each peer
+        when it frees the device, which takes over a minute for 5,000 peers. A removal runs under
+        RTNL, where the kernel expedites that wait.
+        """
+        with suppress(OSError):  # a link of another kind has no peers
+            if state := self.read(device):
+                self.write_peers(device, dict.fromkeys(state.peers))
         with explain_failure("delete", device):
             delete_link(device)
 

@@ -44,12 +44,12 @@ class Wired(NamedTuple):
 
 
 @contextmanager
-def wired(ipv4: str, gateway: str, *pods: Pod) -> Iterator[Wired]:
+def wired(ipv4: str, gateway: str, *pods: Pod, variables: dict[str, int] | None = None) -> Iterator[Wired]:
     """Give each pod a namespace with an address and a route by the gateway, and put the programs in
     their places.
     """
     with ExitStack() as stack:
-        here = stack.enter_context(node(ipv4=ipv4, gateway=gateway, pods=pods))
+        here = stack.enter_context(node(ipv4=ipv4, gateway=gateway, pods=pods, variables=variables))
         namespaces = []
         for pod in pods:
             inside = stack.enter_context(Namespace())

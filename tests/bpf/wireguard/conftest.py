@@ -8,10 +8,15 @@ from cilia.netlink.generic import kernel_has_wireguard
 from tests.bpf.wireguard.hosts import linked_hosts
 
 
-@pytest.fixture(params=["kernel", "userspace"])
-def hosts(request, tmp_path):
+@pytest.fixture(scope="module", params=["kernel", "userspace"])
+def program(request):
+    """The path of wireguard-go, or an empty string for the kernel."""
     if request.param == "kernel" and not kernel_has_wireguard():
         pytest.skip("this kernel has no WireGuard; `make kernels` runs the test")
-    program = "" if request.param == "kernel" else shutil.which("wireguard-go") or "wireguard-go"
+    return "" if request.param == "kernel" else shutil.which("wireguard-go") or "wireguard-go"
+
+
+@pytest.fixture
+def hosts(program, tmp_path):
     with linked_hosts(program, tmp_path / ("long" * 30)) as pair:
         yield pair

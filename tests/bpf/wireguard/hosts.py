@@ -8,12 +8,26 @@ from pathlib import Path
 
 from cilia.contracts.encryption import DEVICES
 from cilia.netns import inside, new_netns
+from services.agent.wireguard.driver import Driver
 from services.agent.wireguard.kernel import KernelDriver
 from services.agent.wireguard.userspace import UserspaceDriver
 
 
-class Namespace:
-    def __init__(self) -> None:
+def make_driver(program: str, directory: Path) -> Driver:
+    """Return the driver for wireguard-go, or the kernel's if ``program`` is empty."""
+    return UserspaceDriver(program, directory) if program else KernelDriver()
+
+
+def count_packets(device: str) -> tuple[int, int]:
+    """Return the packets that a device of the current namespace has received and sent."""
+    fields = Path("/proc/thread-self/net/dev").read_text().partition(f"{device}:")[2].split()
+    return int(fields[1]), int(fields[9])
+
+
+class Host:
+    def __init__(self, number: int, program: str, directory: Path) -> None:
+        self.number, self.address, self.directory = number, f"192.0.2.{number}", directory / str(number)
+        self.driver = make_driver(program, self.directory)
         self.descriptor = new_netns()
         self.path = f"/proc/{os.getpid()}/fd/{self.descriptor}"
 
@@ -23,19 +37,6 @@ class Namespace:
     def ip(self, *commands: str) -> None:
         with self.entered():
             subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
-
-    def count_packets(self, device: str) -> tuple[int, int]:
-        """Return the numbers of packets that a device has received and sent."""
-        with self.entered():
-            fields = Path("/proc/thread-self/net/dev").read_text().partition(f"{device}:")[2].split()
-        return int(fields[1]), int(fields[9])
-
-
-class Host(Namespace):
-    def __init__(self, number: int, program: str, directory: Path) -> None:
-        super().__init__()
-        self.number, self.address, self.directory = number, f"192.0.2.{number}", directory / str(number)
-        self.driver = UserspaceDriver(program, self.directory) if program else KernelDriver()
 
 
 @contextmanager

@@ -18,9 +18,10 @@ from laboratory.wait import block_until
 from services.agent.wireguard import kernel
 from services.agent.wireguard.driver import Peer
 from services.agent.wireguard.userspace import UserspaceDriver
+from tests.bpf.wireguard.hosts import count_packets
 
 DEVICE, PORT = "cilia_wg0", 51871
-only_userspace = pytest.mark.parametrize("hosts", ["userspace"], indirect=True)
+only_userspace = pytest.mark.parametrize("program", ["userspace"], indirect=True)
 
 
 def random_key():
@@ -104,7 +105,7 @@ def test_a_handshake_starts_right_after_link_up_and_traffic_passes(hosts):
     assert [*read(one).peers] == [*read(one).handshakes] == [keys[two]]
     with one.entered():
         subprocess.run(["ping", "-qA", "-c20", "-w30", "10.0.0.2"], check=True)
-    assert min(two.count_packets(DEVICE)) >= 20
+        assert min(count_packets(DEVICE)) >= 20
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
@@ -122,10 +123,10 @@ def test_a_kernel_without_wireguard_is_refused(monkeypatch):
 
 
 @only_userspace
-@pytest.mark.parametrize(("program", "reason"), [("/missing", "wireguard_go = '/missing'"), ("/bin/false", "start")])
-def test_a_program_that_does_not_start_is_reported(hosts, program, reason):
+@pytest.mark.parametrize(("path", "reason"), [("/missing", "wireguard_go = '/missing'"), ("/bin/false", "start")])
+def test_a_program_that_does_not_start_is_reported(hosts, path, reason):
     with hosts[0].entered(), pytest.raises(OSError, match=reason):
-        UserspaceDriver(program, hosts[0].directory).create(DEVICE)
+        UserspaceDriver(path, hosts[0].directory).create(DEVICE)
 
 
 @only_userspace
