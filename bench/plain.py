@@ -40,6 +40,7 @@ class PlainNode:
 
     layout: Layout
     name: str
+    mtu_bytes: int = MTU_BYTES
 
     @property
     def namespace(self) -> str:
@@ -52,8 +53,8 @@ class PlainNode:
         create_namespace(pod)
         ip(
             self.namespace,
-            f"link add {device} mtu {MTU_BYTES} address {GATEWAY_MAC} type veth "
-            f"peer name eth0 mtu {MTU_BYTES} address {mac(number)} netns {pod}",
+            f"link add {device} mtu {self.mtu_bytes} address {GATEWAY_MAC} type veth "
+            f"peer name eth0 mtu {self.mtu_bytes} address {mac(number)} netns {pod}",
             f"link set {device} up",
             f"route add {address(number)}/32 dev {device} scope link",
             f"neigh add {address(number)} lladdr {mac(number)} dev {device} nud permanent",
@@ -70,7 +71,7 @@ class PlainNode:
         """Lead to a pod of another node by VXLAN; without a UDP checksum, as the agent's."""
         ip(
             self.namespace,
-            f"link add vxlan mtu {MTU_BYTES} address {mac(number)} type vxlan id {VNI} dstport {VXLAN_PORT} "
+            f"link add vxlan mtu {self.mtu_bytes} address {mac(number)} type vxlan id {VNI} dstport {VXLAN_PORT} "
             f"local {underlay} remote {peer_underlay} nolearning noudpcsum",
             "link set vxlan up",
             f"neigh add {address(peer)} lladdr {mac(peer)} dev vxlan nud permanent",

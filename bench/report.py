@@ -13,7 +13,7 @@ WIDTH: Final = 56
 """Columns of a name."""
 
 
-class Figure(Struct, frozen=True, kw_only=True):
+class Figure(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One measured figure.
 
     The unit also stands last in the name, as in ``table.delta.500_agents.ms``.
@@ -28,6 +28,8 @@ class Figure(Struct, frozen=True, kw_only=True):
     """Spread of the samples: least and greatest."""
     n: int
     """Number of samples."""
+    note: str = ""
+    """A condition of the measurement that the name does not show."""
 
 
 def summarize(name: str, unit: str, samples: Sequence[float]) -> Figure:
@@ -42,7 +44,8 @@ def report(figures: Iterable[Figure], *, as_json: bool = "--json" in sys.argv) -
             print(msgspec.json.encode(each).decode(), flush=True)
             continue
         spread = f"{each.low:,.2f} .. {each.high:,.2f}"
-        print(f"{each.name:<{WIDTH}}  {each.value:>14,.2f} {each.unit:<10} {spread:<28} n={each.n}", flush=True)
+        line = f"{each.name:<{WIDTH}}  {each.value:>14,.2f} {each.unit:<10} {spread:<28} n={each.n}"
+        print(f"{line}  {each.note}".rstrip(), flush=True)
 
 
 def report_until_interrupted(figures: Iterable[Figure], *, as_json: bool) -> int:
