@@ -57,12 +57,20 @@ def read_plan(state_directory: str) -> Plan:
     """Return the saved plan, or LOST_PLAN if there should be one and it cannot be read."""
     path = Path(state_directory) / PLAN_FILE
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Plan)
+        return _decode_plan(path.read_bytes())
     except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
         if isinstance(error, FileNotFoundError) and not any(map(ifindex, DEVICES)):
             return Plan()
         log.error("failed to read %s, so clear text is dropped until ipam responds: %s", path, error)
         return LOST_PLAN
+
+
+def _decode_plan(data: bytes) -> Plan:
+    """Decode a plan. A missing phase must not fall back to its default, which is off."""
+    plan = msgspec.json.decode(data, type=Plan)
+    if "phase" not in msgspec.json.decode(data).get("step", ()):
+        raise ValueError("step.phase is missing")
+    return plan
 
 
 def write_plan(state_directory: str, plan: Plan) -> None:

@@ -135,6 +135,8 @@ class EncryptionLeader:
     async def _decide(self, stored: Plan, lagging: Mapping[NodeName, str]) -> tuple[Plan, list[Straggler]]:
         stamp = self.store.stamp()
         plan = lockstep.follow(self.settings.apply(stored, stamp), self._remotes, stamp)
+        if stored == Plan() and self.settings.phase and self.cache.encryption.holders:
+            return steps.replacement(plan, stamp), []
         plan = steps.reverse_if_unwanted(plan, stamp)
         if plan != stored:
             return plan, []

@@ -96,16 +96,19 @@ class EncryptionRequests:
         except UnreadablePlan as error:
             if request.phase is None:
                 raise
-            # The nodes' step is unknown, and going through the phases would send clear text.
-            plan = self.settings.apply(_changed(Plan(), request, stamp), stamp)
-            plan = steps.new_version(steps.at_target(plan, stamp), stamp)
-            return plan if await self.store.write(plan, error.revision) else None
+            return await self._replace_lost(request, stamp, error.revision)
+        if not revision and request.phase and self.grants.cache.encryption.holders:
+            return await self._replace_lost(request, stamp, revision)
         plan = _changed(stored, request, stamp)
         if plan == stored:
             return plan
         is_direct = plan.target.phase is not stored.target.phase and not self.grants.cache.nodes
         if is_direct and (settled := await self.store.settle_if_empty(self.settings.apply(plan, stamp), revision)):
             return settled
+        return plan if await self.store.write(plan, revision) else None
+
+    async def _replace_lost(self, request: ChangeEncryption, stamp: steps.Stamp, revision: int) -> Plan | None:
+        plan = steps.replacement(self.settings.apply(_changed(Plan(), request, stamp), stamp), stamp)
         return plan if await self.store.write(plan, revision) else None
 
 

@@ -113,6 +113,14 @@ def at_target(plan: Plan, stamp: Stamp) -> Plan:
     return acknowledged(begin(plan, plan.target, stamp))
 
 
+def replacement(plan: Plan, stamp: Stamp) -> Plan:
+    """Return the plan that replaces a lost one, and sends the nodes straight to the target.
+
+    The nodes may be strict, so going through the phases would make them send clear text.
+    """
+    return new_version(at_target(plan, stamp), stamp)
+
+
 def needs_keys(step: Step, following: Step) -> bool:
     """Return True if every node must have published its newest key before ``following``."""
     is_rotating = step.rotation is Rotation.KEYS and following.rotation is Rotation.PEERS
