@@ -5,14 +5,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from laboratory.encryption import encrypt, through_wireguard
-from tests.cluster.encryption.traffic import PORT, Datagrams, marked_traffic, pods_on
 
 from laboratory.attempts import reaches_udp
 from laboratory.echo_servers import echoing
+from laboratory.encryption import encrypt, through_wireguard
 from laboratory.pool import in_both_modes
 from laboratory.wait import block_until
 from tests.cluster.encryption import CLUSTER_CONFIG
+from tests.cluster.encryption.traffic import PORT, Datagrams, marked_traffic, pods_on
 
 pytestmark = pytest.mark.cluster
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)

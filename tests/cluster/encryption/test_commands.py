@@ -1,7 +1,9 @@
 """What the commands report about a real cluster's encryption."""
 
 import json
+import re
 import tarfile
+from pathlib import Path
 
 import pytest
 
@@ -45,6 +47,14 @@ def test_both_status_commands_follow_the_switch(unencrypted):
     devices = [device for agent in report(unencrypted)["agents"] for device in agent["devices"]]
     assert {each["public_key"] for each in devices} == public_keys(unencrypted)
     assert [each["peers"] for each in devices] == [len(NODES) - 1] * len(NODES)
+
+
+def test_the_commands_of_the_manual_succeed(unencrypted):
+    page = (Path(__file__).parents[3] / "docs" / "encryption.md").read_text()
+    for line in re.findall(r"^cilia (.*)", page, re.MULTILINE):
+        done = run(unencrypted, *line.split())
+        assert done.returncode == 0, done.stdout + done.stderr
+    assert checks(unencrypted) == [("ok", "on for pod traffic")]
 
 
 def test_the_connectivity_test_checks_flows_and_counters(encrypted):

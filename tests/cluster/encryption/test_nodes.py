@@ -1,5 +1,7 @@
 """Node-to-node encryption."""
 
+import socket
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -7,14 +9,13 @@ import pytest
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import ip
 from cilia.netns import inside
-from laboratory.attempts import reaches_tcp
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import endpoint_slices, service
 from laboratory.bulk_transfer import transfer
 from laboratory.capture import capture
-from laboratory.echo_servers import echoing
 from laboratory.encryption import encrypt, through_wireguard
 from laboratory.pool import Configuration
+from laboratory.wait import PATIENCE_SECONDS
 from tests.cluster.encryption.nodes import devices_of, frozen
 from tests.cluster.encryption.traffic import lossy_traffic, marked_traffic, no_clear_text, pods_on
 from tests.cluster.routing.peers import ALL, answering, make_peers, reached_by
@@ -68,15 +69,15 @@ def test_a_node_port_relays_encrypted_to_a_backend_on_another_host(cluster, host
     assert [*wire.problems(), *traffic.losses()] == []
 
 
-async def test_without_the_device_only_exempt_ports_work(cluster, hosts):
+def test_without_the_device_only_exempt_ports_work(cluster, hosts):
     (pod,), (one, other) = pods_on(cluster, "node1"), hosts
     with no_clear_text(cluster), lossy_traffic((one, other), (pod, other)) as traffic:
         traffic.assert_encrypted(cluster, "node1", "node2")
         with frozen(cluster, "agent/node1"):
             ip(f"-n {one.network}", [f"link del {name}" for name in devices_of(cluster, "node1")])
             traffic.assert_blocked()
-            async with echoing([other], tcp=[6443]):
-                assert all(
-                    [await reaches_tcp(each, at, 6443, seconds=3) for each in (one, pod) for at in other.addresses]
-                )
+            other.listen(6443)
+            for client, address in product((one, pod), other.addresses):
+                with inside(netns_path(client.network)):
+                    socket.create_connection((address, 6443), PATIENCE_SECONDS).close()
         traffic.assert_encrypted(cluster, "node1", "node2")
