@@ -94,7 +94,7 @@ class EncryptionSubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Show the phase, the peers and failures."""
         devices = self._reconciler.devices
-        text = "phase of encryption, from 0 (off) over 5 (strict) to 8 (strict between nodes too)"
+        text = "phase of encryption: 0 is off, 5 is strict for pods, 8 is strict for nodes too"
         metrics.gauge("encryption_phase", text, lambda: self._reconciler.enforced.rank)
         text = "WireGuard peers of this node"
         metrics.gauge(
