@@ -29,6 +29,7 @@ from cilia.netlink.tc import TrafficControl
 from services.agent.bgp.speaker import remove_bgp
 from services.agent.cni.installation import uninstall
 from services.agent.config import Config
+from services.agent.encryption.reverse_path import restore_filters
 from services.agent.encryption.routing import remove_routing
 from services.agent.endpoint.records import PodRecords
 from services.agent.endpoint.stages import host_interface
@@ -115,6 +116,7 @@ def _tear_down(config: Config) -> None:
 def remove_encryption(state: Path) -> None:
     """Remove WireGuard's rules, routes, devices and files."""
     remove_routing()
+    restore_filters(state)
     for device in encryption.DEVICES:
         KernelDriver().delete(device)  # wireguard-go exits when its link is deleted
     shutil.rmtree(state / "wireguard", ignore_errors=True)

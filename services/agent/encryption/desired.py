@@ -1,10 +1,12 @@
 """Computes a node's WireGuard peers and encrypted prefixes from the cluster's tables. No I/O."""
 
+import math
 from collections.abc import Iterable, Mapping, Sequence, Set
 from ipaddress import ip_address
 from typing import NamedTuple
 
 from cilia.abi.enums import EncryptedKind
+from cilia.contracts.encryption import DEVICES, Plan, Rotation
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node, Pool
@@ -59,6 +61,13 @@ def peer_changes(found: Mapping[str, Peer], wanted: Mapping[str, NodePeer], kept
     return changes | {
         key: peer for key, (_, peer) in wanted.items() if key not in found or found[key].allowed != peer.allowed
     }
+
+
+def has_missed_a_key(old: Plan, new: Plan) -> bool:
+    """Return True if rotations that skipped this node have returned to a device with an old key."""
+    finished = old.step.key_step // len(Rotation)
+    begun = math.ceil(new.step.key_step / len(Rotation))
+    return old.keys_ns not in (0, new.keys_ns) and begun - finished >= len(DEVICES)
 
 
 def addresses_of(row: Node) -> tuple[str, ...]:

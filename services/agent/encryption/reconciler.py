@@ -12,13 +12,15 @@ from typing import Final
 from cilia.abi.enums import EncryptedKind
 from cilia.contracts.encryption import DEVICES, Phase, Plan
 from services.agent.address import Prefix, number
-from services.agent.config import Config
+from services.agent.config import Config, RoutingMode
 from services.agent.encryption.datapath import Datapath
 from services.agent.encryption.desired import Members, local_addresses
 from services.agent.encryption.devices import WireguardDevices
+from services.agent.encryption.reverse_path import is_asymmetric, loosen_filters, restore_filters
 from services.agent.encryption.routing import node_routing, remove_routing, tunnel_routing, write_routing
 from services.agent.encryption.sources import Sources
 from services.agent.kernel import Kernel
+from services.agent.loader.devices import VXLAN
 from services.agent.loader.encryption import DatapathEncryption, wireguard_mtu
 from services.agent.netlink.queries import ifindex
 from services.agent.wireguard.kernel import KernelDriver
@@ -58,15 +60,7 @@ class EncryptionReconciler:
         if failure and step.sending_slot is None and not self._kernel.devices.encryption.port:
             raise failure
         await run(self._write_prefixes, step.phase, prefixes, members)
-        try:
-            if step.sending_slot is not None:
-                row = self._sources.own_row
-                await run(self._write_routing, plan, members, row.addresses if row else ())
-        finally:
-            await self._datapath.apply(DatapathEncryption.of(plan), set(ready.values()))
-            self.enforced = step.phase if prefixes is not None else self.enforced
-        if step.sending_slot is None:
-            await run(remove_routing)
+        await self._move_traffic(plan, members, set(ready.values()), has_prefixes=prefixes is not None)
         for slot in set(range(len(DEVICES))) - set(step.slots):
             await run(self.devices.remove, slot)
         silent = [
@@ -84,6 +78,26 @@ class EncryptionReconciler:
                 f"no WireGuard handshake with {', '.join(silent[:MAX_NAMED])}{more}; check that UDP port {port} is open"
             )
         return lagging
+
+    async def _move_traffic(
+        self, plan: Plan, members: Members | None, wireguard: set[int], *, has_prefixes: bool
+    ) -> None:
+        """Write the routing and load the programs. They enforce the step even if routing fails."""
+        step, run, directory = plan.step, self._kernel.links.run, Path(self._config.state_directory)
+        is_loose = is_asymmetric(step.phase, is_native=self._config.routing is RoutingMode.NATIVE)
+        try:
+            if is_loose:
+                await run(loosen_filters, directory, {VXLAN, *self._kernel.devices.hooked_names} - {*DEVICES})
+            if step.sending_slot is not None:
+                row = self._sources.own_row
+                await run(self._write_routing, plan, members, row.addresses if row else ())
+        finally:
+            await self._datapath.apply(DatapathEncryption.of(plan), wireguard)
+            self.enforced = step.phase if has_prefixes else self.enforced
+        if step.sending_slot is None:
+            await run(remove_routing)
+        if not is_loose:
+            await run(restore_filters, directory)
 
     async def _ensure_devices(self, plan: Plan) -> tuple[dict[int, int], OSError | None]:
         """Return the indexes of the working devices by slot, and the error of any other."""

@@ -21,6 +21,7 @@ from cilia.netlink.rtnetlink import HEADER
 from cilia.notify import Broadcast, Wakeup
 from services.agent.config import Config
 from services.agent.encryption.datapath import Datapath
+from services.agent.encryption.desired import has_missed_a_key
 from services.agent.encryption.reconciler import EncryptionReconciler
 from services.agent.encryption.sources import Sources
 from services.agent.kernel import Kernel
@@ -149,6 +150,7 @@ class EncryptionSubsystem(Subsystem):
         is_lost = not plan.version and self._plan.step.phase.includes(Phase.SENDING)
         self._disagreement = NO_PLAN if is_lost else ""
         if not is_lost:
+            self._reconciler.revokes |= has_missed_a_key(self._plan, plan)
             self._plan = plan
             self._is_active |= plan.step.phase is not Phase.OFF
 

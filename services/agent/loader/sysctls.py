@@ -32,10 +32,22 @@ def enable_forwarding(devices: Iterable[str], *, ipv6: bool) -> list[str]:
     return changed
 
 
+def strict_rp_filter(device: str) -> str:
+    """Return a device's own rp_filter if its filter is strict, and an empty text otherwise."""
+    value = _read(f"ipv4/conf/{device}/rp_filter")
+    return value if max(value, _read("ipv4/conf/all/rp_filter")) == "1" else ""
+
+
 def loosen_rp_filter(device: str) -> None:
-    """Make a device's reverse path filter loose if it is strict. The higher value takes effect."""
-    if max(_read(f"ipv4/conf/{each}/rp_filter") for each in ("all", device)) == "1":
+    """Make a device's reverse path filter loose if it is strict."""
+    if strict_rp_filter(device):
         _write(f"ipv4/conf/{device}/rp_filter", "2")
+
+
+def restore_rp_filter(device: str, value: str) -> None:
+    """Set a device's rp_filter if it is still loose."""
+    if _read(f"ipv4/conf/{device}/rp_filter") == "2":
+        _write(f"ipv4/conf/{device}/rp_filter", value)
 
 
 def enable_ipv6(device: str) -> None:

@@ -24,7 +24,8 @@ WEB = "fromEndpoints: [{matchLabels: {app: web}}]"
 
 def shop(cluster):
     """Return the database, a client on its node, and a client on another node."""
-    return *pods_on(cluster, "node1", app="db"), *pods_on(cluster, "node1", "node2", app="web")
+    db, near = (cluster.pod("node1", "shop", app, {"app": app}) for app in ("db", "web"))
+    return db, near, *pods_on(cluster, "node2", app="web")
 
 
 def wait_for_drop(policies, source):
@@ -78,7 +79,7 @@ def test_only_flows_that_need_authentication_stop_while_encryption_is_off(unencr
             wait_for_drop(policies, "web-node2")
 
         for _ in range(2):
-            encrypt(unencrypted, "disable")
+            encrypt(unencrypted, "disable", "--force")
             assert_dropped()
             encrypt(unencrypted, "enable")
             counts = [(each, each.sent) for each in traffic.streams if each not in guarded]

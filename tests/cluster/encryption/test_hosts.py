@@ -1,10 +1,14 @@
 """Encryption on hosts with a closed port, without WireGuard, or with a strict rp_filter."""
 
+from pathlib import Path
+
 import pytest
 
 from cilia.contracts.encryption import DEFAULT_PORT
+from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import set_sysctls
 from cilia.netlink.generic import kernel_has_wireguard
+from cilia.netns import inside
 from laboratory.encryption import encrypt, run_encrypt
 from laboratory.partitions import partition
 from laboratory.pool import in_both_modes
@@ -31,7 +35,7 @@ def test_enabling_waits_with_a_reason_while_the_udp_port_is_blocked(unencrypted)
             encrypt(unencrypted, "enable", "--no-wait")
             block_until(lambda: str(DEFAULT_PORT) in stragglers_of(unencrypted).get("node1", ""))
             run = run_encrypt(unencrypted, "enable", "--timeout", "2")
-            assert (run.returncode, "node2" in run.stderr, "handshake" in run.stderr) == (1, True, True), run.stderr
+            assert (run.returncode, "node2" in run.stderr, "handshake" in run.stderr) == (3, True, True), run.stderr
             traffic.wait_for_echoes()
             assert status_of(unencrypted)["plan"]["step"]["phase"] == "handshakes"
         wait_until_settled(unencrypted)
@@ -47,7 +51,7 @@ def test_a_node_without_wireguard_stops_the_change_and_disabling_undoes_it(unenc
             encrypt(unencrypted, "enable", "--no-wait")
             block_until(lambda: reason in stragglers_of(unencrypted).get("node3", ""))
             run = run_encrypt(unencrypted, "enable", "--timeout", "1")
-            assert (run.returncode, reason in run.stderr) == (1, True), run.stderr
+            assert (run.returncode, reason in run.stderr) == (3, True), run.stderr
             encrypt(unencrypted, "disable")
             assert not any(devices_of(unencrypted, node) for node in NODES)
             assert [*map(mtu_of, pods)] == mtus
@@ -66,13 +70,20 @@ def strict_rp_filter(unencrypted):
     set_mode("0")
 
 
+def rp_filter_of(host):
+    with inside(netns_path(host.network)):
+        return Path("/proc/sys/net/ipv4/conf/eth0/rp_filter").read_text().strip()
+
+
 @pytest.mark.usefixtures("strict_rp_filter")
 def test_a_strict_rp_filter_loses_no_packet_in_any_change(cluster):
     pods = pods_on(cluster, "node1", "node2")
-    with marked_traffic(pods, (cluster.host("node1"), pods[1])) as traffic:
-        for change in ("enable", "rotate"):
-            encrypt(cluster, change)
+    host, other = cluster.host("node1"), cluster.host("node2")
+    with marked_traffic(pods, (host, pods[1]), (host, other)) as traffic:
+        for change in ("enable --nodes", "rotate"):
+            encrypt(cluster, *change.split())
+            assert rp_filter_of(host) == "1"
             with no_clear_text(cluster):
                 traffic.assert_encrypted(cluster, "node1", "node2")
         encrypt(cluster, "disable")
-    assert traffic.losses() == []
+    assert (traffic.losses(), rp_filter_of(host)) == ([], "1")

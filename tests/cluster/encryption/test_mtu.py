@@ -9,7 +9,7 @@ from laboratory.capture import MARKER
 from laboratory.pool import in_both_modes
 from laboratory.wait import PATIENCE_SECONDS, block_until
 from tests.cluster.encryption import CLUSTER_CONFIG
-from tests.cluster.encryption.nodes import NODES, mtu_of
+from tests.cluster.encryption.nodes import NODES, devices_of, mtu_of, show
 from tests.cluster.encryption.traffic import PORT, lossless_traffic, no_clear_text, pods_on
 from tests.cluster.routing.peers import unfragmented
 
@@ -25,12 +25,18 @@ def set_underlay_mtu(cluster, mtu):
         ip(f"-n {cluster.layout.namespace(node)}", [f"link set eth0 mtu {mtu}"])
 
 
+def wait_for_devices(cluster, pod_mtu):
+    devices = [(cluster.host(node), name) for node in NODES for name in devices_of(cluster, node)]
+    block_until(lambda: all(show(host, "link", "show", name)[0]["mtu"] == pod_mtu + 50 for host, name in devices))
+
+
 @pytest.fixture
-def pods(encrypted):
-    made = pods_on(encrypted, *NODES)
-    yield made
+def pods(encrypted, underlay, mtu):
+    set_underlay_mtu(encrypted, underlay)
+    wait_for_devices(encrypted, mtu)
+    yield pods_on(encrypted, "node1", "node2")
     set_underlay_mtu(encrypted, 1500)
-    block_until(lambda: {*map(mtu_of, made)} == {1390})
+    wait_for_devices(encrypted, 1390)
 
 
 def payload(address, packet_bytes):
@@ -39,9 +45,8 @@ def payload(address, packet_bytes):
 
 @pytest.mark.parametrize(("underlay", "mtu"), [(1500, 1390), (1480, 1358), (9000, 8878)])
 def test_the_largest_packets_pass_whole_and_one_byte_more_is_too_big(encrypted, pods, underlay, mtu):
-    client, server, _ = pods
-    set_underlay_mtu(encrypted, underlay)
-    block_until(lambda: {*map(mtu_of, pods)} == {mtu})
+    client, server = pods
+    assert {*map(mtu_of, pods)} == {mtu}
     with no_clear_text(encrypted), lossless_traffic(encrypted, client, server):
         for address in server.addresses:
             with unfragmented(client, address, PORT) as opened:

@@ -53,7 +53,7 @@ def test_a_rotation_waits_for_an_agent_that_freezes_midway_and_survives_ipam(enc
                 stack.enter_context(frozen(encrypted, "agent/node3"))
             block_until(lambda: stragglers_of(encrypted).keys() == {"node3"})
             run = run_encrypt(encrypted, "rotate", "--timeout", "1")
-            assert (run.returncode, "node3" in run.stderr) == (1, True), run.stderr
+            assert (run.returncode, "node3" in run.stderr) == (3, True), run.stderr
             encrypted.restart("service/ipam-1")
             traffic.assert_encrypted(encrypted, *NODES)
             assert [len(devices_of(encrypted, node)) for node in NODES] == [2, 2, 2]

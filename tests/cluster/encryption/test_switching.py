@@ -52,6 +52,8 @@ def host_state(cluster):
 def test_no_open_flow_loses_a_packet_while_encryption_is_switched_on_and_off(cluster):
     (client,), (server,) = pods_on(cluster, "node1"), pods_on(cluster, "node2", app="web")
     targets, pairs = expose(cluster, client), [(client, server), (cluster.host("node1"), server)]
+    with marked_traffic(*pairs, targets=targets, is_answered=False) as first:
+        first.wait_for_echoes()  # a new cluster may still be resolving its neighbours
     outside, mtu, before = cluster.external_host().addresses, mtu_of(client), host_state(cluster)
     with marked_traffic(*pairs, targets=targets) as old:
         encrypt(cluster, "enable")

@@ -4,8 +4,9 @@ from itertools import permutations
 
 import pytest
 
+from cilia.contracts.encryption import Phase, Plan, Step
 from cilia.contracts.tables import Node, WireguardKey
-from services.agent.encryption.desired import desired_peers, local_addresses, peer_changes
+from services.agent.encryption.desired import desired_peers, has_missed_a_key, local_addresses, peer_changes
 from services.agent.wireguard.driver import Peer
 
 ONE, TWO = "192.0.2.1", "192.0.2.2"
@@ -48,3 +49,13 @@ def test_a_peer_without_a_row_stays_only_while_its_cluster_is_awaited():
 
 def test_node_encryption_covers_local_nodes_even_without_a_key():
     assert local_addresses([Node("a", ONE), row("west/b", TWO, "k")]) == {ONE}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "keys_ns", "expected"),
+    [(0, 1, 2, False), (0, 5, 2, False), (4, 6, 2, True), (0, 10, 2, True), (0, 10, 1, False)],
+    ids=["next step", "one rotation", "missed the deletion", "two rotations", "jump to a mesh's step"],
+)
+def test_a_key_is_replaced_if_its_slot_was_reused_meanwhile(old, new, keys_ns, expected):
+    plans = Plan(step=Step(Phase.STRICT, old), keys_ns=1), Plan(step=Step(Phase.STRICT, new), keys_ns=keys_ns)
+    assert has_missed_a_key(*plans) == expected

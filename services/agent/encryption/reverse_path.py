@@ -1,0 +1,42 @@
+"""Loosens a strict rp_filter while the nodes move their routes, and restores it afterwards.
+
+The nodes do not move at the same moment. Meanwhile, packets arrive on another device than the one
+that leads back to their sender. Files keep the former values, because the agent may restart.
+"""
+
+import logging
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from cilia.contracts.encryption import Phase
+from services.agent.loader.sysctls import loosen_rp_filter, restore_rp_filter, strict_rp_filter
+
+log = logging.getLogger(__name__)
+
+DIRECTORY: Final = "rp_filter"
+"""In the state directory. It has one file per loosened device."""
+
+
+def is_asymmetric(phase: Phase, *, is_native: bool) -> bool:
+    """Return True if a node in an adjacent phase may route differently."""
+    return phase is Phase.NODES_SENDING or (is_native and phase in (Phase.PEERS, Phase.HANDSHAKES, Phase.SENDING))
+
+
+def loosen_filters(state_directory: Path, devices: Iterable[str]) -> None:
+    """Make the strict filters of these devices loose."""
+    for device in devices:
+        if value := strict_rp_filter(device):
+            (state_directory / DIRECTORY).mkdir(exist_ok=True)
+            (state_directory / DIRECTORY / device).write_text(value)
+            loosen_rp_filter(device)
+            log.info("rp_filter of %s is loose until all nodes have moved their routes", device)
+
+
+def restore_filters(state_directory: Path) -> None:
+    """Undo :func:`loosen_filters`. A damaged file makes its device strict."""
+    if (directory := state_directory / DIRECTORY).is_dir():
+        for file in directory.iterdir():
+            restore_rp_filter(file.name, "0" if file.read_bytes() == b"0" else "1")
+            file.unlink()
+        directory.rmdir()
