@@ -28,6 +28,9 @@ SLACK: Final = 16
 """Growth that is no fault: some processors need a few bytes more per program than others."""
 VARIABLES: Final = {
     "masquerades": 1,
+    "wireguard_port": 51871,
+    "encrypts": 1,
+    "is_strict": 1,
     "node_ipv4": 0xC0000201,
     "overlay_ifindex": 7,
     "reads_offload": reads_kernel_context(),

@@ -111,8 +111,7 @@ class LocalCluster:
             bars_hub: Have the data plane keep pods from etcd, NATS and the services.
             external_host: Have a host beyond the nodes, behind a router without routes to pods.
             world: The old name of ``external_host``.
-            agent_settings: Flag without its dashes -> value, for every agent
-                (services/agent/config.py).
+            agent_settings: Flag without its dashes -> value, for every agent.
             service_settings: Component -> the flags of its replicas, in the same form.
             hubble: The flags of hubble. With None, the cluster runs without it.
             can_mesh: Have a cluster id, one more than the seat, and a mesh service on demand.
@@ -132,21 +131,26 @@ class LocalCluster:
         layout, members = cluster.layout, cluster.state.nodes
         agent_settings = families.pools | (_barred(layout) if bars_hub else {}) | dict(agent_settings)
         service_settings = _complete(layout, service_settings, hubble, bars_hub=bars_hub, can_mesh=can_mesh)
-        _claim(layout)
-        try:
-            cluster.state.save()
+        with cluster._starting():
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
             cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host or world)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
             cluster._start(commands, progress, timeout_seconds)
             if encrypt:
-                enable_encryption(name, timeout_seconds)
-                progress("encryption")
-        except BaseException:
-            cluster.down()
-            raise
+                enable_encryption(name, timeout_seconds, progress)
         return cluster
+
+    @contextmanager
+    def _starting(self) -> Iterator[None]:
+        """Claim the cluster's name, and remove the cluster if the block fails."""
+        _claim(self.layout)
+        try:
+            self.state.save()
+            yield
+        except BaseException:
+            self.down()
+            raise
 
     @classmethod
     def open(cls, name: str) -> "LocalCluster":

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 
 from cilia.contracts.agent import AgentStatus
@@ -37,7 +38,7 @@ def require_wireguard(cluster: str) -> None:
         raise CannotEncrypt(cluster, f"the kernel has no WireGuard, and wireguard-go is not installed. {advice}")
 
 
-def enable_encryption(cluster: str, timeout_seconds: float) -> None:
+def enable_encryption(cluster: str, timeout_seconds: float, progress: Callable[[str], None]) -> None:
     """Enable encryption, and wait until all nodes are strict.
 
     Raises:
@@ -48,6 +49,7 @@ def enable_encryption(cluster: str, timeout_seconds: float) -> None:
     run = subprocess.run(command, input="", capture_output=True, text=True, check=False, env=local_environment())
     if run.returncode:
         raise CannotEncrypt(cluster, run.stderr.rpartition("cilia: ")[2].strip())
+    progress("encryption")
 
 
 def is_encrypted(state: ClusterState) -> bool:

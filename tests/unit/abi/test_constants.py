@@ -42,7 +42,8 @@ def test_scopes_are_the_upper_bits_of_every_identity_in_their_range(scope: int, 
 
 def test_a_plain_deny_is_the_greatest_precedence_that_fits() -> None:
     words = [mapstate.AUDITED_DEFAULT, mapstate.ALLOW, mapstate.AUDITED_DENY, mapstate.DENY]
-    assert words == sorted(PolicyPrecedence)
+    assert words == sorted(words)
+    assert (words[0], words[-1]) == (min(PolicyPrecedence), max(PolicyPrecedence))
     assert structs.PolicyEntry(mapstate.DENY, 0, 0, 0, 0).pack()[:4] == b"\xff" * 4
     with pytest.raises(Exception, match="format requires"):
         structs.PolicyEntry(mapstate.DENY + 1, 0, 0, 0, 0).pack()

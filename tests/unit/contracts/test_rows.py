@@ -44,6 +44,7 @@ from cilia.contracts.tables import (
     PrefixRow,
     Staleness,
     SubjectKey,
+    WireguardKey,
 )
 from cilia.contracts.workloads import Machine, Workload, WorkloadKey
 from tests.unit.contracts.drawing import ROWS, fields_where, is_required, sample_of, structs_of, values_of
@@ -51,7 +52,19 @@ from tests.unit.contracts.drawing import ROWS, fields_where, is_required, sample
 every_row = pytest.mark.parametrize("kind", ROWS, ids=lambda kind: kind.__name__)
 
 LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
-    Node: ("name", "ipv4", "ipv6", "labels", "pod_cidrs", "addresses", "draining", "in_kubernetes"),
+    Node: (
+        "name",
+        "ipv4",
+        "ipv6",
+        "labels",
+        "pod_cidrs",
+        "addresses",
+        "draining",
+        "in_kubernetes",
+        "routing",
+        "wireguard",
+    ),
+    WireguardKey: ("slot", "public_key", "port", "since_ns"),
     Machine: ("labels", "pod_cidrs", "name"),
     WorkloadKey: ("node", "namespace", "name"),
     Workload: ("uid", "labels", "namespace_labels", "service_account", "named_ports", "pools", "is_ready", "owner"),
