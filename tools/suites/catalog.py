@@ -178,7 +178,7 @@ SUITES: Final = (
         "encryption",
         "WireGuard under a capture of the underlay: switching, rotations, faults, a mesh, chaos",
         f"pytest -n 2 {_BY_CLUSTER} tests/cluster/encryption",
-        minutes=9,
+        minutes=16,
         tests=("tests/cluster/encryption",),
     ),
     Suite(

@@ -16,7 +16,7 @@ from services.agent.config import Config, RoutingMode
 from services.agent.encryption.datapath import Datapath
 from services.agent.encryption.desired import Members, local_addresses
 from services.agent.encryption.devices import WireguardDevices
-from services.agent.encryption.reverse_path import is_asymmetric, loosen_filters, restore_filters
+from services.agent.encryption.reverse_path import address_tunnel, is_asymmetric, loosen_filters, restore_filters
 from services.agent.encryption.routing import node_routing, remove_routing, tunnel_routing, write_routing
 from services.agent.encryption.sources import Sources
 from services.agent.kernel import Kernel
@@ -86,7 +86,8 @@ class EncryptionReconciler:
         step, run, directory = plan.step, self._kernel.links.run, Path(self._config.state_directory)
         is_loose = is_asymmetric(step.phase, is_native=self._config.routing is RoutingMode.NATIVE)
         try:
-            if is_loose:
+            if is_loose and (vxlan := self._kernel.devices.vxlan):
+                await run(address_tunnel, vxlan)
                 await run(loosen_filters, directory, {VXLAN, *self._kernel.devices.hooked_names} - {*DEVICES})
             if step.sending_slot is not None:
                 row = self._sources.own_row

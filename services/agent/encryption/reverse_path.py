@@ -6,21 +6,34 @@ that leads back to their sender. Files keep the former values, because the agent
 
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from cilia.contracts.encryption import Phase
+from cilia.netlink.requests import add_address
+from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.loader.sysctls import loosen_rp_filter, restore_rp_filter, strict_rp_filter
 
 log = logging.getLogger(__name__)
 
 DIRECTORY: Final = "rp_filter"
 """In the state directory. It has one file per loosened device."""
+TUNNEL_ADDRESS: Final = "127.193.26.3"
 
 
 def is_asymmetric(phase: Phase, *, is_native: bool) -> bool:
     """Return True if a node in an adjacent phase may route differently."""
     return phase is Phase.NODES_SENDING or (is_native and phase in (Phase.PEERS, Phase.HANDSHAKES, Phase.SENDING))
+
+
+def address_tunnel(vxlan: int) -> None:
+    """Give the VXLAN device an unused address. Without one, even a loose filter is strict.
+
+    The address stays, because a device loses its routes with its last address.
+    """
+    with RtNetlink() as netlink, suppress(FileExistsError):
+        netlink.call(*add_address(vxlan, TUNNEL_ADDRESS))
 
 
 def loosen_filters(state_directory: Path, devices: Iterable[str]) -> None:

@@ -17,9 +17,10 @@ import socket
 import struct
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from cilia.netlink.requests import FR_ACT_TO_TBL, FRA_IIFNAME, RTM_NEWRULE
+from cilia.netlink.requests import FR_ACT_TO_TBL, FRA_IIFNAME, RTM_NEWRULE, add_address, delete_address
 from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from services.agent.routes.table import (
     FAMILIES,
@@ -38,17 +39,10 @@ from services.agent.routes.table import (
 TUNNEL_TABLE, NODE_TABLE = 0xC11A, 0xC11B
 TUNNEL_PRIORITY, EXEMPT_PRIORITY, NODE_PRIORITY, END_PRIORITY = 5, 6, 7, 8
 DEVICE_METRIC, UNREACHABLE_METRIC = 1, 2
+SCRATCH_ADDRESS: Final = "fe80::c11a"
 RTM_DELRULE, RTM_GETRULE = 33, 34
-FRA_SRC, FRA_GOTO, FRA_PRIORITY, FRA_TABLE, FRA_PROTOCOL, FRA_IP_PROTO, FRA_SPORT, FRA_DPORT = (
-    2,
-    4,
-    6,
-    15,
-    21,
-    22,
-    23,
-    24,
-)
+FRA_SRC, FRA_GOTO, FRA_PRIORITY, FRA_TABLE = 2, 4, 6, 15
+FRA_PROTOCOL, FRA_IP_PROTO, FRA_SPORT, FRA_DPORT = 21, 22, 23, 24
 FR_ACT_GOTO, FR_ACT_NOP = 2, 3
 RTA_PRIORITY, RTA_TABLE = 6, 15
 RTN_UNREACHABLE: Final = 7
@@ -153,6 +147,8 @@ def write_routing(*parts: Routing, prunes: bool = True) -> None:
         for error in netlink.call_many(requests):
             if error not in (0, errno.ESRCH, errno.ENOENT):
                 raise OSError(error, f"failed to write a route or rule for WireGuard: {os.strerror(error)}")
+        if requests:
+            _flush_ipv6_sockets(netlink, routes)
 
 
 def remove_routing() -> None:
@@ -188,6 +184,18 @@ def _dump(netlink: RtNetlink, kind: int, selector: bytes = b"") -> Iterator[tupl
                 raise
         else:
             yield from ((each, attributes(each[RTMSG.size :])) for each in payloads if each[0] == family)
+
+
+def _flush_ipv6_sockets(netlink: RtNetlink, routes: Mapping[RouteKey, NextHop]) -> None:
+    """Make connected IPv6 sockets look their routes up again.
+
+    A socket notices changes only in the table that its route came from. Deleting any address
+    invalidates the routes of all sockets.
+    """
+    for device in {hop.device for key, hop in routes.items() if _family(key.destination) == socket.AF_INET6}:
+        with suppress(FileExistsError):
+            netlink.call(*add_address(device, SCRATCH_ADDRESS))
+        netlink.call(*delete_address(device, SCRATCH_ADDRESS))
 
 
 def _is_lookup(rule: Rule) -> bool:

@@ -6,7 +6,7 @@
         |        veth pair
     cilia_net    keeps the pods' shared tc blocks alive, which are freed with their last device;
                  packets routed to it are dropped and reported, without neighbour resolution
-    cilia_vxlan  VXLAN with the remote end set per packet (collect metadata); no address, learning
+    cilia_vxlan  VXLAN with the remote end set per packet (collect metadata); no learning
                  or neighbour resolution. Exists only if a setting or encryption needs the tunnel.
 
 Existing devices are reused after a restart. Calls block on RTNL and must run in the worker thread.

@@ -9,6 +9,7 @@ from laboratory.balancing.manifests import PORT, PUBLIC_NETWORKS, address_pool, 
 from laboratory.capture import capture
 from laboratory.encryption import encrypt
 from laboratory.pool import Configuration
+from services.agent.encryption.reverse_path import TUNNEL_ADDRESS
 from tests.cluster.encryption.nodes import devices_of, mtu_of, show
 from tests.cluster.encryption.traffic import marked_traffic, pods_on
 
@@ -44,7 +45,9 @@ def expose(cluster, client):
 def host_state(cluster):
     """Return node1's rules, routes and devices."""
     host = cluster.host("node1")
-    routes = sorted(str(each) for each in show(host, "-4", "route", "show", "table", "all"))
+    routes = sorted(
+        str(each) for each in show(host, "-4", "route", "show", "table", "all") if each["dst"] != TUNNEL_ADDRESS
+    )
     links = {each["ifname"]: each["mtu"] for each in show(host, "link")}
     return show(host, "rule"), show(host, "-6", "rule"), routes, links
 
