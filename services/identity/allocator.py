@@ -22,6 +22,7 @@ from random import Random
 from typing import Final
 
 from cilia.backoff import Backoff
+from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
 from cilia.deadline import TooLate
@@ -156,11 +157,13 @@ class Allocator:
     ) -> Txn:
         master, value = self.keys.identity(number), self.keys.identity_value(canonical)
         unmark = delete(self.keys.identity_unused(number))
-        begin_use = (unmark,) if use is None else (use(number), unmark)
+        begin_use: tuple[Op, ...] = (unmark,) if use is None else (use(number), unmark)
         conditions = () if member is None else member.conditions
         reads = (get(value),) if member is None else (get(value), member.read)
         as_known = absent(value) if known is None else value_is(value, str(known).encode())
         if number == known:
+            if number >= PREFIX_SCOPE and not self.cache.is_required(canonical):
+                begin_use = (put(master, canonical.encode()), *begin_use)  # delays its mark (gc_plan.py)
             return Txn((as_known, *conditions), begin_use, reads)
         in_range = unchanged(self.keys.numbering, self.cache.numbering_revision)
         make = (put(master, canonical.encode()), put(value, str(number).encode()))

@@ -145,6 +145,10 @@ class IdentityCache:
         """Count the endpoints and references that use an identity."""
         return self._users[identity]
 
+    def is_required(self, canonical: str) -> bool:
+        """Return True if a policy, a Service or a node needs an identity for these labels."""
+        return canonical in self._required
+
     def unused(self) -> dict[Identity, Revision]:
         """Return the identities that nobody uses, and the revision of each one's master key."""
         return {

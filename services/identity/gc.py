@@ -12,7 +12,7 @@ from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Txn, TxnResult, absent, absent_prefix, delete, get, put, unchanged, value_is
 from cilia.metrics import counter
 from services.identity.cache import IdentityCache
-from services.identity.gc_plan import Delete, Mark, Step, Unmark, plan_round
+from services.identity.gc_plan import Delete, Mark, Step, Unmark, plan_round, recent_prefixes
 
 log = logging.getLogger(__name__)
 
@@ -45,20 +45,28 @@ class IdentityGC:
         Two replicas at once do no harm: what a round removes depends on the mark that it has seen.
         """
         marks: Mapping[Identity, Revision] = dict(self.cache.marks)
+        unused = self.cache.unused()
         while True:
             await asyncio.sleep(self.round_seconds)
-            marks = await self.collect(marks) if self.elected() else {}
+            before, unused = unused, self.cache.unused()
+            marks = await self.collect(marks, spared=recent_prefixes(unused, before)) if self.elected() else {}
 
     async def collect(
-        self, marks_before: Mapping[Identity, Revision], *, among: Container[Identity] | None = None
+        self,
+        marks_before: Mapping[Identity, Revision],
+        *,
+        among: Container[Identity] | None = None,
+        spared: Container[Identity] = (),
     ) -> Mapping[Identity, Revision]:
         """Do one round; return the marks that it saw, for the next.
 
         Args:
             among: Identities that it is confined to; None: all.
+            spared: Identities that it leaves alone.
         """
         marks, unused = dict(self.cache.marks), self.cache.unused()
         steps = plan_round(unused=unused, marks=marks, marks_before=marks_before, known=self.cache.identities)
+        steps = [step for step in steps if step.identity not in spared]
         try:
             await self._carry_out([step for step in steps if among is None or step.identity in among])
         except Unavailable as error:  # the next round sees what is left

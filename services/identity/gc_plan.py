@@ -10,11 +10,16 @@ Deleting an unused identity takes three rounds, so that a concurrent new use is 
 A use that committed before the mark reaches the cache before the mark does. A use that commits
 later removes the mark, so the delete transaction fails. Use and deletion therefore exclude each
 other without per-endpoint references or a write to the master key.
+
+A mark also removes a prefix from the nodes' ipcaches, so it must not hit a prefix that a policy is
+about to name. Reserving an unused prefix therefore rewrites its master key, and a prefix is marked
+only after that key has stayed the same for a whole round.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
 
 
@@ -44,6 +49,11 @@ class Unmark:
 
 
 Step = Mark | Delete | Unmark
+
+
+def recent_prefixes(unused: Mapping[Identity, Revision], before: Mapping[Identity, Revision]) -> set[Identity]:
+    """Return the unused prefix identities that were used or reserved since the previous round."""
+    return {each for each, master in unused.items() if each >= PREFIX_SCOPE and before.get(each) != master}
 
 
 def plan_round(

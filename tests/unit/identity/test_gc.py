@@ -16,6 +16,8 @@ from cilia.errors import Unavailable
 from cilia.kvstore import Op, put, replicate
 from cilia.owner.informer import fold
 from cilia.owner.unreadable import Unreadable
+from laboratory.wait import wait_until
+from services.identity.address_labels import prefix_labels
 from services.identity.allocator import Allocator
 from services.identity.backfill import ROUND_SECONDS, Backfill
 from services.identity.cache import IdentityCache
@@ -247,7 +249,7 @@ async def test_prefixes_of_policies_and_labelled_nodes_get_identities_that_they_
         await asyncio.sleep(5 * ROUND)
         assert len(identities(etcd)) == 2
         etcd.remove(KEYS.policy("NetworkPolicy/shop/p"))
-        await asyncio.sleep(3 * ROUND)
+        await asyncio.sleep(5 * ROUND)
         assert [int(key.rpartition("/")[2]) in node_range() for key in identities(etcd)] == [True]
 
 
@@ -264,3 +266,28 @@ async def test_backfill_goes_on_after_etcd_was_away_and_only_while_elected() -> 
         etcd.failures = [Unavailable("etcd", "gone")]
         await asyncio.sleep(2 * ROUND_SECONDS + 0.1)
         assert len(identities(etcd)) == 2
+
+
+@in_fake_time
+async def test_a_prefix_that_is_reserved_just_before_a_round_is_not_marked() -> None:
+    etcd, labels = FakeEtcd(), prefix_labels("192.0.2.0/24")
+    async with running(etcd) as replica:
+        for _ in range(3):
+            await asyncio.sleep(ROUND - 1)
+            number, _ = await replica.backfill.prefixes.reserve(labels)
+            await asyncio.sleep(1.1)
+            assert etcd.keys(KEYS.identities_unused) == []
+        await asyncio.sleep(ROUND)
+        assert etcd.keys(KEYS.identities_unused) == [KEYS.identity_unused(number)]
+
+
+@in_fake_time
+async def test_a_prefix_that_is_reserved_during_a_round_is_not_marked() -> None:
+    etcd, labels = FakeEtcd(), [prefix_labels(f"192.0.2.{each}/32") for each in range(100)]
+    async with running(etcd) as replica:
+        numbers = [(await replica.backfill.prefixes.reserve(each))[0] for each in labels]
+        await wait_until(lambda: replica.counters.marked, seconds=3 * ROUND)
+        assert numbers[-1] not in replica.cache.marks
+        await replica.backfill.prefixes.reserve(labels[-1])
+        await asyncio.sleep(2)
+        assert set(replica.cache.marks) == set(numbers[:-1])
