@@ -161,7 +161,8 @@ class EncryptionSubsystem(Subsystem):
             await self._pass()
             self._passed.notify()
             devices = self._reconciler.devices
-            await asyncio.sleep(REST_SECONDS_PER_PEER * sum(each.peers for each in devices.states.values()))
+            if self._reconciler.has_peers:  # a starting agent applies its tables as soon as they arrive
+                await asyncio.sleep(REST_SECONDS_PER_PEER * sum(each.peers for each in devices.states.values()))
             is_unfinished = self._waiting or self._failure or self._needs_plan
             if version != self._plan.version or not is_unfinished:
                 backoff.reset()
