@@ -43,8 +43,8 @@ enum drop_reason {
 	DROP_FRAGMENT_UNKNOWN = 175, /* the first fragment was not seen */
 	DROP_SOURCE_RANGE = 177,     /* the service's source ranges exclude the client */
 	DROP_DENIED_BY_RULE = 181,   /* a deny rule matches */
-	DROP_AUTH_REQUIRED = 189,     /* policy requires authentication, and the peer has none */
-	DROP_UNENCRYPTED = 195,       /* encryption is strict, and the packet is in clear text */
+	DROP_AUTH_REQUIRED = 189,    /* policy requires authentication, and the peer has none */
+	DROP_UNENCRYPTED = 195,      /* encryption is strict, and the packet is in clear text */
 	DROP_TTL_EXCEEDED = 196,     /* the TTL is too low to relay the packet to a backend */
 	DROP_POLICY_NOT_READY = 203, /* a local endpoint's policy is not enforced yet */
 
