@@ -28,6 +28,7 @@
 #include "lib/pipeline/proxy.h"
 #include "lib/pipeline/service.h"
 #include "lib/pipeline/stage.h"
+#include "maps/http_proxy.h"
 #include "maps/socket.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";

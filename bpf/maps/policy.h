@@ -90,7 +90,8 @@ struct policy_version {
 	 * PEER_SET_EVERY_POD. */
 	__u32 every_pod : 2;
 	__u32 has_names : 1; /* there are entries about names (maps/dns_pattern.h) */
-	__u32 unused : 7;
+	__u32 proxied : 2;   /* bit d: direction d has HTTP or TLS rules (maps/http_proxy.h) */
+	__u32 unused : 5;
 	__u32 shapes : 18; /* bit s: entries of shape s exist; extra bits are harmless */
 };
 

@@ -352,7 +352,9 @@ class NextHopKind(IntEnum):
     POD = 2
     TUNNEL = 3
     ROUTE = 4
-    KINDS = 5
+    PROXY = 5
+    RESET = 6
+    KINDS = 7
 
 
 class Outcome(IntEnum):
@@ -407,6 +409,21 @@ class PolicyShape(IntEnum):
     PROTOCOL = 1
     PORT = 17
     SHAPES = 18
+
+
+class ProxyLink(IntEnum):
+    """``enum proxy_link``."""
+
+    TO_POD_MARK = 1
+    TO_POD_MAC = 198
+
+
+class ProxyRule(IntEnum):
+    """``enum proxy_rule``."""
+
+    PROTOCOL = 60
+    LISTENER = 2147483648
+    AUDITED = 1
 
 
 class SocketConstant(IntEnum):

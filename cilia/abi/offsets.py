@@ -337,6 +337,15 @@ class FrontendKeyOffset(IntEnum):
     IS_EXTERNAL = 19
 
 
+class HandshakeKeyOffset(IntEnum):
+    """Members of ``struct handshake_key``."""
+
+    CLIENT = 0
+    SERVER = 16
+    CLIENT_PORT = 32
+    SERVER_PORT = 34
+
+
 class HopOffset(IntEnum):
     """Members of ``struct hop``."""
 
@@ -351,6 +360,14 @@ class HostAddressKeyOffset(IntEnum):
     """Members of ``struct host_address_key``."""
 
     ADDRESS = 0
+
+
+class HttpProxyOffset(IntEnum):
+    """Members of ``struct http_proxy``."""
+
+    IFINDEX = 0
+    NETNS_ID = 4
+    MAC = 8
 
 
 class IpcacheEntryOffset(IntEnum):

@@ -1782,6 +1782,39 @@ class FrontendKey(NamedTuple):
 FRONTEND_KEY: Final = Codec("struct frontend_key", 20, FrontendKey.pack, FrontendKey.unpack)
 
 
+HANDSHAKE_KEY_FORMAT = Struct("=16s16sHH")
+
+
+class HandshakeKey(NamedTuple):
+    """``struct handshake_key``, 36 bytes."""
+
+    client: bytes  # struct address
+    server: bytes  # struct address
+    client_port: int  # __be16
+    server_port: int  # __be16
+
+    def pack(self) -> bytes:
+        return HANDSHAKE_KEY_FORMAT.pack(
+            exact(self.client, 16), exact(self.server, 16), htons(self.client_port), htons(self.server_port)
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), ntohs(v[3])])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(HANDSHAKE_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, HANDSHAKE_KEY_FORMAT.iter_unpack(data))
+
+
+HANDSHAKE_KEY: Final = Codec("struct handshake_key", 36, HandshakeKey.pack, HandshakeKey.unpack)
+
+
 HOST_ADDRESS_KEY_FORMAT = Struct("=16s")
 
 
@@ -1808,6 +1841,36 @@ class HostAddressKey(NamedTuple):
 
 
 HOST_ADDRESS_KEY: Final = Codec("struct host_address_key", 16, HostAddressKey.pack, HostAddressKey.unpack)
+
+
+HTTP_PROXY_FORMAT = Struct("=II6s2x")
+
+
+class HttpProxy(NamedTuple):
+    """``struct http_proxy``, 16 bytes."""
+
+    ifindex: int  # __u32
+    netns_id: int  # __u32
+    mac: bytes  # __u8[6]
+
+    def pack(self) -> bytes:
+        return HTTP_PROXY_FORMAT.pack(self.ifindex, self.netns_id, exact(self.mac, 6))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(HTTP_PROXY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, HTTP_PROXY_FORMAT.iter_unpack(data))
+
+
+HTTP_PROXY: Final = Codec("struct http_proxy", 16, HttpProxy.pack, HttpProxy.unpack)
 
 
 IPCACHE_ENTRY_FORMAT = Struct("=IIHH")
@@ -2270,6 +2333,7 @@ class PolicyVersion(NamedTuple):
     every_pod: int  # __u32 : 2
     shapes: int  # __u32 : 18
     has_names: int = 0  # __u32 : 1
+    proxied: int = 0  # __u32 : 2
 
     def pack(self) -> bytes:
         return POLICY_VERSION_FORMAT.pack(
@@ -2279,6 +2343,7 @@ class PolicyVersion(NamedTuple):
             | fit(self.named_only, 2) << 2
             | fit(self.every_pod, 2) << 4
             | fit(self.has_names, 1) << 6
+            | fit(self.proxied, 2) << 7
             | fit(self.shapes, 18) << 14,
         )
 
@@ -2295,6 +2360,7 @@ class PolicyVersion(NamedTuple):
                 v[1] >> 4 & 0x3,
                 v[1] >> 14 & 0x3FFFF,
                 v[1] >> 6 & 0x1,
+                v[1] >> 7 & 0x3,
             ],
         )
 
@@ -2329,6 +2395,7 @@ class PolicySlot(NamedTuple):
             | fit(self.current.named_only, 2) << 2
             | fit(self.current.every_pod, 2) << 4
             | fit(self.current.has_names, 1) << 6
+            | fit(self.current.proxied, 2) << 7
             | fit(self.current.shapes, 18) << 14,
             self.next.revision,
             fit(self.next.set, 1)
@@ -2336,6 +2403,7 @@ class PolicySlot(NamedTuple):
             | fit(self.next.named_only, 2) << 2
             | fit(self.next.every_pod, 2) << 4
             | fit(self.next.has_names, 1) << 6
+            | fit(self.next.proxied, 2) << 7
             | fit(self.next.shapes, 18) << 14,
             self.epoch,
             self.identity,
@@ -2357,6 +2425,7 @@ class PolicySlot(NamedTuple):
                         v[1] >> 4 & 0x3,
                         v[1] >> 14 & 0x3FFFF,
                         v[1] >> 6 & 0x1,
+                        v[1] >> 7 & 0x3,
                     ],
                 ),
                 tuple.__new__(
@@ -2369,6 +2438,7 @@ class PolicySlot(NamedTuple):
                         v[3] >> 4 & 0x3,
                         v[3] >> 14 & 0x3FFFF,
                         v[3] >> 6 & 0x1,
+                        v[3] >> 7 & 0x3,
                     ],
                 ),
                 v[4],

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from cilia.aliases import keep_old_names
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
+from cilia.contracts.layer7 import Layer7
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -235,6 +236,8 @@ BY_NAME: Final = Identity(253)
 """Pseudo-identity of the egress entries of ``toFQDNs``; see ``PolicyEntry.names``."""
 DNS_PROTOCOLS: Final = {17: 43, 6: 44}
 """Pseudo-protocols of the entries of DNS rules, for UDP and TCP; see ``PolicyEntry.names``."""
+PROXY_PROTOCOL: Final = 60
+"""Pseudo-protocol of the entries of HTTP and TLS rules; see ``PolicyEntry.layer7``."""
 
 
 REMOTE_POD: Final = 1
@@ -266,6 +269,11 @@ class PolicyKey(Row, frozen=True, cache_hash=True):
     def is_about_names(self) -> bool:
         """Whether the entry belongs to ``toFQDNs`` or to a DNS rule."""
         return self.identity == BY_NAME or self.protocol in DNS_PROTOCOLS.values()
+
+    @property
+    def is_proxied(self) -> bool:
+        """Whether the entry belongs to HTTP or TLS rules."""
+        return self.protocol == PROXY_PROTOCOL
 
 
 NamePatterns = tuple[tuple[str, int], ...]
@@ -301,6 +309,15 @@ class PolicyEntry(Row, frozen=True):
     - Under one of DNS_PROTOCOLS and a single port, it allows flows to the peer, and queries for
       these names. The peer's entry and that for any peer both count. The pod learns from the
       answers. If an ordinary entry allows the flow too, all names may be asked.
+    """
+    layer7: Layer7 | None = None
+    """Rules under which Envoy forwards TCP connections. The key has PROXY_PROTOCOL, so an agent
+    that ignores this field allows nothing more.
+
+    The entry applies only if no rule among the other entries allows or denies the flow. The peer's
+    longest match counts, or else that for any peer, so an entry contains all rules that overlap it.
+    ``deny`` requires authentication, and ``audit`` makes that an audit. ``audit`` alone means that
+    an audited deny rule matches.
     """
 
 

@@ -23,6 +23,7 @@ from cilia.errors import BadConfig
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
+from services.agent.proxy.config import ProxyConfig
 
 LARGEST_MAP = 1 << 26
 """Entries; the kernel counts the bytes of a map in 32 bits."""
@@ -624,6 +625,7 @@ class Config(Struct, frozen=True, kw_only=True):
     balancer: BalancerConfig = BalancerConfig()
     cni: CniConfig = CniConfig()
     dns: DnsConfig = DnsConfig()
+    proxy: ProxyConfig = ProxyConfig()
     names: NamesConfig = NamesConfig()
     kubernetes: KubernetesConfig = KubernetesConfig()
     health: HealthConfig = HealthConfig()

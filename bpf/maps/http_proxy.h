@@ -1,0 +1,73 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Interface to Envoy, which enforces HTTP and TLS rules (services/proxy).
+ *
+ * Envoy has a network namespace of its own, behind a veth pair whose host end is bound to the pods'
+ * ingress block only. A connection under such a rule is delivered there with its addresses
+ * unchanged, after DNAT. Envoy connects to the server from the client's address and another port.
+ * It knows no identities, because the policy entry names the listener that has the rules.
+ *
+ * Envoy's namespace cannot use ARP or NDP. Its frames may have any destination MAC address, except
+ * that the first byte is PROXY_TO_POD_MAC if and only if the socket has PROXY_TO_POD_MARK. Those
+ * sockets are the upstream connections under ingress rules. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <bpf/bpf_helpers.h>
+
+#include "maps/address.h"
+
+enum proxy_link {
+	PROXY_TO_POD_MARK = 1,
+	PROXY_TO_POD_MAC = 0xc6,
+};
+
+/* HTTP and TLS rules are entries of cilia_policy with the protocol PROXY_RULE_PROTOCOL. No packet
+ * has it, so programs that do not know such entries allow nothing more. The peer's longest match
+ * counts, or else the wildcard's.
+ *
+ * `precedence` is a listener ID. `deny` requires authentication, and `audit` makes that an audit.
+ * `audit` alone means that an audited deny rule matches.
+ *
+ * If the listener depends on toFQDNs, `precedence` lacks PROXY_RULE_LISTENER, and the entry refers
+ * to an automaton (maps/dns_pattern.h) whose result has a bit for each rule that matches a name.
+ * cilia_dns_patterns then maps such bits to a listener ID, and each listener ID to its cookie. */
+enum proxy_rule {
+	PROXY_RULE_PROTOCOL = 60, /* an IPv6 extension header, which the parser never reports */
+	PROXY_RULE_LISTENER = 0x80000000, /* set in every listener ID */
+	/* Added to the ID for an endpoint in audit mode. The ID without it serves until that
+	 * listener exists. */
+	PROXY_RULE_AUDITED = 1,
+};
+
+struct http_proxy {
+	__u32 ifindex;  /* host end of the veth pair; 0: there is no proxy */
+	__u32 netns_id; /* ID of Envoy's network namespace in the node's (IFLA_LINK_NETNSID) */
+	__u8 mac[6];    /* MAC address of the other end */
+	__u8 pad[2];
+};
+
+/* Writer: the process that creates the link. Lifetime: pinned. */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct http_proxy);
+} cilia_http_proxy SEC(".maps");
+
+struct handshake_key {
+	struct address client;
+	struct address server;
+	__be16 client_port;
+	__be16 server_port;
+};
+
+/* The listener ID of each recent SYN that was sent to Envoy.
+ *
+ * Writer: the forward stage. Reader: the sk_lookup program in Envoy's namespace. Lifetime: pinned.
+ */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 8192);
+	__type(key, struct handshake_key);
+	__type(value, __u32);
+} cilia_handshakes SEC(".maps");

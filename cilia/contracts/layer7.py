@@ -1,0 +1,108 @@
+"""HTTP and TLS rules as the policy component resolves them, in ``PolicyEntry.layer7``.
+
+They are parts of table rows, so fields are only ever appended, with a default. They name secrets
+and never contain them.
+"""
+
+from enum import StrEnum
+from typing import Final
+
+from msgspec import Struct
+
+MAX_NAMED_PEERS: Final = 31
+"""Distinct ``toFQDNs`` lists among the rules of one entry. The data plane has a bit for each."""
+
+
+class _Part(Struct, frozen=True, array_like=True, gc=False, cache_hash=True):
+    """A part of a row."""
+
+
+class SecretRef(_Part, frozen=True):
+    """The name of a secret."""
+
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        """Return ``namespace/name``."""
+        return f"{self.namespace}/{self.name}"
+
+
+class HeaderMismatch(StrEnum):
+    """What happens to a request whose header differs. All but FAIL let the rule match."""
+
+    FAIL = ""
+    LOG = "LOG"
+    ADD = "ADD"
+    DELETE = "DELETE"
+    REPLACE = "REPLACE"
+
+
+class HeaderMatch(_Part, frozen=True):
+    """An element of ``headers`` or ``headerMatches``."""
+
+    name: str
+    value: str = ""
+    """The exact value, or the substitute for a missing secret. With neither, any value matches."""
+    secret: SecretRef | None = None
+    mismatch: HeaderMismatch = HeaderMismatch.FAIL
+
+
+class HttpRule(_Part, frozen=True):
+    """Conditions that a request must all meet. An expression is RE2 for a whole value."""
+
+    method: str = ""
+    path: str = ""
+    """Matches the normalised path with its query."""
+    host: str = ""
+    headers: tuple[HeaderMatch, ...] = ()
+
+
+class TlsContext(_Part, frozen=True):
+    """A secret and the names of its items. Empty means ``tls.crt``, ``tls.key`` and ``ca.crt``."""
+
+    secret: SecretRef
+    certificate: str = ""
+    private_key: str = ""
+    trusted_ca: str = ""
+
+
+class Layer7Rule(_Part, frozen=True):
+    """What one element of ``toPorts`` allows beyond its ports."""
+
+    cookie: int = 0
+    """Cookie of its policy."""
+    peers: int = 0
+    """A 63-bit hash of its peer selectors, ``fqdns`` and port names. A node resets a proxied
+    connection only if the set of these hashes changes, so no other edit may alter it.
+    """
+    http: tuple[HttpRule, ...] = ()
+    """A request must match one of these. If there are none, the rule allows any content."""
+    server_names: tuple[str, ...] = ()
+    """Normalised patterns (:mod:`cilia.dns.patterns`), one of which the server name must match."""
+    terminating: TlsContext | None = None
+    originating: TlsContext | None = None
+    fqdns: tuple[str, ...] = ()
+    """If any, the rule applies only to external addresses that the pod learnt for these names."""
+
+    @property
+    def secrets(self) -> set[SecretRef]:
+        """The secrets that it needs."""
+        in_headers = {header.secret for rule in self.http for header in rule.headers if header.secret}
+        return in_headers | {context.secret for context in (self.terminating, self.originating) if context}
+
+
+class Unmatched(StrEnum):
+    """What happens to a request or a TLS connection that no rule allows."""
+
+    DENY = "deny"
+    AUDIT = "audit"
+    ALLOW = "allow"
+    """The direction has no default deny."""
+
+
+class Layer7(_Part, frozen=True):
+    """All HTTP and TLS rules for some peers and ports, in a stable order. They are ORed."""
+
+    rules: tuple[Layer7Rule, ...]
+    unmatched: Unmatched = Unmatched.DENY

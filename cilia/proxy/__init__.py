@@ -1,0 +1,1 @@
+"""What the agent and ``cilia-proxy``, the supervisor of Envoy, have in common."""

@@ -1,0 +1,92 @@
+"""The directory through which the agent instructs ``cilia-proxy``.
+
+The agent replaces STATE_FILE atomically, and Envoy runs while that file exists. The agent then
+connects to CONTROL_SOCKET. For each client, the supervisor reads the file if it has changed, waits
+up to SYNC_SECONDS until Envoy enforces it, writes a :class:`ProxyStatus` as JSON, and closes.
+"""
+
+from pathlib import Path
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from cilia.contracts.layer7 import Layer7
+
+STATE_FILE: Final = "state.json"
+"""A :class:`ProxyState`. It contains secrets, so only root may read it."""
+CONTROL_SOCKET: Final = "control.sock"
+ACCESS_LOG: Final = "access.fifo"
+"""A named pipe from Envoy to the agent."""
+SYNC_SECONDS: Final = 2.0
+PROXY_DEVICE: Final = "lxc000"
+"""Host end of Envoy's link. No pod has this name, but host firewalls, network managers and the
+agents of all releases treat it as a pod's link.
+"""
+TO_POD_MARK: Final = 1
+"""Socket mark of Envoy's upstream connections under ingress rules (bpf/maps/http_proxy.h)."""
+
+Secrets = dict[str, dict[str, bytes]]
+"""The items of each secret, by ``namespace/name``."""
+
+
+class LogSettings(Struct, frozen=True, kw_only=True):
+    """What Envoy reports about requests."""
+
+    enabled: bool = True
+    query: bool = False
+    headers: tuple[str, ...] = ()
+
+
+class ProxySettings(Struct, frozen=True, kw_only=True):
+    """Settings of Envoy and its link."""
+
+    envoy: str
+    """Path of the program, or its name in PATH."""
+    workers: Annotated[int, Meta(ge=1, le=256)]
+    versions: tuple[Annotated[int, Meta(ge=4, le=6, multiple_of=2)], ...]
+    """IP versions of the pods."""
+    pin_directory: str
+    ingress_block: Annotated[int, Meta(ge=1, lt=1 << 32)]
+    mtu_bytes: Annotated[int, Meta(ge=68, le=65535)]
+    log: LogSettings = LogSettings()
+
+
+class Listener(Struct, frozen=True, kw_only=True):
+    """The rules for the connections that the data plane sends to one listener ID.
+
+    All the rules apply, because the data plane has already checked peers and ``fqdns``. An ID keeps
+    its direction and its rules' TLS fields. Its HTTP rules, ``unmatched`` and secrets may change.
+    """
+
+    id: Annotated[int, Meta(ge=1, lt=1 << 32)]
+    egress: bool
+    subject: int
+    """Identity of the local pods."""
+    policy: Layer7
+
+
+class ProxyState(Struct, frozen=True, kw_only=True):
+    """Everything that Envoy must enforce."""
+
+    generation: int
+    """Differs with each write."""
+    settings: ProxySettings
+    listeners: tuple[Listener, ...] = ()
+    secrets: Secrets = {}
+
+
+class ProxyStatus(Struct, frozen=True, kw_only=True):
+    """The supervisor's answer."""
+
+    generation: int = 0
+    """State that every running Envoy enforces, with open listeners; 0 if Envoy does not serve."""
+    problems: tuple[str, ...] = ()
+    """Sentences for ``cilia status``."""
+    envoy_version: str = ""
+    updates: int = 0
+    """Number of configuration messages that this supervisor has sent to Envoy."""
+
+
+def proxy_directory(state_directory: str | Path) -> Path:
+    """Return the directory, which is a part of the agent's state directory."""
+    return Path(state_directory, "proxy")
