@@ -26,6 +26,9 @@ cannot fill a message that also carries other flows.
 """
 DNS: Final = "dns"
 """Value of ``FlowFilter.headers`` that matches DNS flows."""
+HTTP: Final = "http"
+TLS: Final = "tls"
+"""Values of ``FlowFilter.headers`` that match the flows of Envoy (:attr:`HttpDetails.layer`)."""
 _ALWAYS_KEPT: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
 
 
@@ -95,6 +98,42 @@ class DnsDetails(Message, frozen=True, omit_defaults=True, gc=False):
     """Time from the query to this answer."""
     is_partial: bool = False
     """The answer has more records than the event had room for."""
+
+
+class HttpDetails(Message, frozen=True, omit_defaults=True, gc=False):
+    """An HTTP request, or its response if the flow is a reply. All text is printable ASCII."""
+
+    scheme: str = "http"
+    """``https`` if Envoy terminated TLS. ``tls`` is a connection that Envoy did not decrypt, of
+    which only ``server_name`` is known.
+    """
+    method: str = ""
+    host: str = ""
+    path: str = ""
+    """The normalised path that the rules were applied to."""
+    query: str = ""
+    """Empty unless the agent's setting ``proxy.flow_query`` is on."""
+    protocol: str = ""
+    """Such as ``HTTP/1.1`` or ``HTTP/2``."""
+    status: Count = 0
+    """Status code of a response."""
+    latency_us: Count = 0
+    """Time from the start of the request to the start of this response."""
+    headers: tuple[tuple[str, str], ...] = ()
+    """The headers of a request that the agent's setting ``proxy.flow_headers`` names."""
+    server_name: str = ""
+    is_truncated: bool = False
+    """The path or the query is longer than this."""
+
+    @property
+    def layer(self) -> str:
+        """``http``, or ``tls`` for a connection that was not decrypted."""
+        return TLS if self.scheme == TLS else HTTP
+
+    @property
+    def url(self) -> str:
+        """The URL of the request, or ``tls://`` and the server name."""
+        return f"{self.scheme}://{self.host or self.server_name}{self.path}{'?' if self.query else ''}{self.query}"
 
 
 class PolicyMatch(StrEnum):
@@ -206,9 +245,15 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     ``match`` and ``isolated_by`` then describe ingress.
     """
     next_hop: str = ""
-    """Where a forwarded packet went: ``pod``, ``overlay``, ``host`` (its stack) or ``uplink``."""
+    """Where a forwarded packet went: ``pod``, ``overlay``, ``host`` (its stack), ``uplink`` or
+    ``proxy`` (Envoy). ``reset`` means that the connection is reset, because its HTTP rules changed.
+    """
     encrypted: bool = False
     """The packet reached this node through WireGuard, or was sent into the encrypted tunnel."""
+    http: HttpDetails | None = None
+    """The request or response of an *HTTP flow*, whose kind is ``drop`` or ``trace``. HTTP flows go
+    only to observers that ask (:meth:`ObserveFlows.with_layer7`).
+    """
 
     @property
     def family(self) -> int:

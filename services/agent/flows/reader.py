@@ -58,6 +58,10 @@ Sink = Callable[[Sequence[Event], Sequence[Flow]], None]
 """Receiver of flows, each with its event. Similar flows share an event, so only the flow has the
 right time, ports, TCP flags and length.
 """
+RequestSink = Callable[[Event, Flow, int], None]
+"""Receiver of HTTP requests and TLS connections: an event from the client to the server, its flow
+with ``http``, and the number of requests that the flow stands for. Responses are left out.
+"""
 
 
 class Ring(Protocol):

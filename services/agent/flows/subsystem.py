@@ -26,7 +26,7 @@ from services.agent.flows.export import FlowExport
 from services.agent.flows.lookups import Lookup
 from services.agent.flows.metric_context import Peer
 from services.agent.flows.metrics import FlowMetrics
-from services.agent.flows.reader import DRAIN, DnsSource, EventReader, Unreported
+from services.agent.flows.reader import DRAIN, DnsSource, EventReader, RequestSink, Unreported
 from services.agent.flows.recent import RecentFlows
 from services.agent.flows.records.exporter import RecordExporter
 from services.agent.kernel import Kernel
@@ -81,6 +81,7 @@ class FlowSubsystem(Subsystem):
             dns=self._dns_source(),
         )
         self.sinks = self._reader.sinks
+        self.request_sinks: list[RequestSink] = []
         self.observers = self._reader.observers
         self.observers.recent, self.observers.agent_run = self._recent.flows, run
         self._exporter = RecordExporter(

@@ -1,0 +1,238 @@
+"""Envoy's access log: its configuration as plain dicts, and its parser. No I/O.
+
+A line is text, which costs Envoy and the agent less than JSON. CR separates its fields. A client
+cannot forge a field, because Envoy accepts neither CR nor LF in a request's target or headers, and
+replaces them in a server name::
+
+    head, latency, start, server name, host, path, any number of name:value, connection ID
+
+The *head* is the same for similar requests of one connection, so a reader can count requests
+without decoding them. Spaces separate its parts::
+
+    connection ID, client, server, direction, subject,
+    scheme, stage, route, protocol, status, method
+
+The connection ID is at both ends, which reveals a line that was spliced from two others.
+"""
+
+import re
+from collections.abc import Sequence, Set
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote_from_bytes
+
+from cilia.proxy.files import ACCESS_LOG, Listener, LogSettings
+
+FLUSH_MILLISECONDS: Final = 100
+"""Value for Envoy's ``--file-flush-interval-msec``, whose default would delay flows by 10 s."""
+OPEN_SECONDS: Final = 2
+"""Age at which a request that has not ended is logged for a first time."""
+MAX_METHOD: Final = 24
+MAX_HOST: Final = 262
+MAX_PATH: Final = 512
+MAX_HEADER_VALUE: Final = 128
+MAX_HEADERS: Final = 8
+MAX_LINE: Final = 4096
+SEPARATOR: Final = b"\r"
+
+_HEADER_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+_OPEN_STAGES: Final = (b"DownstreamPeriodic", b"TcpUpstreamConnected", b"TcpConnectionStart")
+_PRINTABLE: Final = bytes(range(0x20, 0x7F))
+_FILE_LOG: Final = "type.googleapis.com/envoy.extensions.access_loggers.file.v3.FileAccessLog"
+
+
+class Action(StrEnum):
+    """What Envoy did with a request or a TLS connection."""
+
+    ALLOW = "allow"
+    DENY = "deny"
+    AUDIT = "audit"
+    INVALID = "invalid"
+    """Envoy answered before it looked at the rules, for example to a malformed request."""
+
+
+class Connection(NamedTuple):
+    """A client's connection to Envoy, with its addresses after DNAT."""
+
+    id: int
+    client: str
+    client_port: int
+    server: str
+    server_port: int
+    egress: bool
+    subject: int
+    """Identity of the local pod whose rules apply."""
+
+
+class Head(NamedTuple):
+    """The fields that similar requests of one connection have in common."""
+
+    connection: Connection
+    scheme: str
+    """``http``, ``https``, or ``tls`` for a connection that Envoy does not decrypt."""
+    is_open: bool
+    """The request has not ended, so it will be logged again."""
+    action: Action
+    cookie: int
+    """Cookie of the allowing policy; 0 if there is none."""
+    protocol: str
+    status: int
+    """0 if there is no response."""
+    method: str
+
+
+class LoggedRequest(NamedTuple):
+    """A request or a TLS connection. Bytes other than printable ASCII are percent-encoded."""
+
+    head: Head
+    start_ns: int
+    """Unix time in ns."""
+    latency_us: int
+    """Time from the first byte of the request to the first byte of the response."""
+    server_name: str
+    host: str
+    path: str
+    """The normalised path that the rules were applied to, without its query."""
+    query: str = ""
+    headers: tuple[tuple[str, str], ...] = ()
+    is_truncated: bool = False
+    """The path or the query is longer than this."""
+
+
+def route_name(action: Action, cookie: int = 0) -> str:
+    """Return the name by which a route tells its verdict to the log. The cookie is decimal."""
+    return f"{action}:{cookie}"
+
+
+def check_header_names(names: Sequence[str]) -> None:
+    """Raise ValueError unless all these request headers can be logged."""
+    if len(names) > MAX_HEADERS:
+        raise ValueError(f"flow_headers has {len(names)} names, but the limit is {MAX_HEADERS}")
+    for name in names:
+        if not _HEADER_NAME.fullmatch(name):
+            raise ValueError(f"flow_headers has {name!r}, but a name must be 1 to 64 letters, digits, '-', '_' or '.'")
+
+
+def http_log_fields(listener: Listener, settings: LogSettings, directory: Path, *, is_tls: bool) -> dict[str, Any]:
+    """Return the fields of an HttpConnectionManager that make it log its requests.
+
+    They do not depend on the listener's rules, so a change of rules drains no connection.
+
+    Raises:
+        ValueError: A header name in the settings is invalid.
+    """
+    if not settings.enabled:
+        return {}
+    check_header_names(settings.headers)
+    request = f"%ROUTE_NAME% %PROTOCOL% %RESPONSE_CODE% %REQ(:METHOD):{MAX_METHOD}%"
+    log = _file_log(
+        directory,
+        _head_format(listener, "https" if is_tls else "http", request),
+        "%COMMON_DURATION(DS_RX_BEG:DS_TX_BEG:us)%",
+        "%START_TIME(%s%6f)%",
+        "%REQUESTED_SERVER_NAME%" if is_tls else "",
+        f"%REQ(:AUTHORITY):{MAX_HOST}%",
+        f"%PATH({'WQ' if settings.query else 'NQ'}:PATH):{MAX_PATH + 1}%",
+        *(f"{name}:%REQ({name}):{MAX_HEADER_VALUE}%" for name in map(str.lower, settings.headers)),
+    )
+    has_ended = {"log_type_filter": {"types": ["DownstreamEnd"]}}
+    limit = {"default_value": OPEN_SECONDS * 1900, "runtime_key": "cilia.open_request_ms"}
+    is_first_period = {"duration_filter": {"comparison": {"op": "LE", "value": limit}}}
+    return {
+        "access_log": [log | {"filter": {"or_filter": {"filters": [has_ended, is_first_period]}}}],
+        "access_log_options": {"access_log_flush_interval": f"{OPEN_SECONDS}s"},
+    }
+
+
+def tls_log_fields(listener: Listener, settings: LogSettings, directory: Path, *, route: str) -> dict[str, Any]:
+    """Return the fields of a TcpProxy that make it log its connections with their server names.
+
+    The field ``access_log`` also suits a Listener.
+
+    Args:
+        route: A :func:`route_name`, or command operators of Envoy that produce one.
+    """
+    if not settings.enabled:
+        return {}
+    head = _head_format(listener, "tls", f"{route}  0 ")
+    return {
+        "access_log": [_file_log(directory, head, "", "%START_TIME(%s%6f)%", "%REQUESTED_SERVER_NAME%", "", "")],
+        "access_log_options": {"flush_access_log_on_connected": True},
+    }
+
+
+def _head_format(listener: Listener, scheme: str, request: str) -> str:
+    # DOWNSTREAM_REMOTE_ADDRESS would follow the client's X-Forwarded-For.
+    ends = "%CONNECTION_ID% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS% %DOWNSTREAM_LOCAL_ADDRESS%"
+    return f"{ends} {'e' if listener.egress else 'i'} {listener.subject} {scheme} %ACCESS_LOG_TYPE% {request}"
+
+
+def _file_log(directory: Path, *fields: str) -> dict[str, Any]:
+    line = SEPARATOR.decode().join((*fields, "%CONNECTION_ID%\n"))
+    log_format = {"text_format_source": {"inline_string": line}, "omit_empty_values": True}
+    config = {"@type": _FILE_LOG, "path": str(directory / ACCESS_LOG), "log_format": log_format}
+    return {"name": "envoy.access_loggers.file", "typed_config": config}
+
+
+def parse_head(head: bytes) -> Head:
+    """Decode the first field of a line.
+
+    Raises:
+        ValueError: It is malformed.
+    """
+    number, client, server, direction, subject, scheme, stage, route, protocol, status, method = head.split(b" ", 10)
+    connection = Connection(int(number), *_end(client), *_end(server), direction == b"e", int(subject))
+    action, cookie, *_ = route.decode().split(":") if route else (Action.INVALID, "0")
+    is_open = stage in _OPEN_STAGES
+    return Head(
+        connection,
+        _text(scheme),
+        is_open,
+        Action(action),
+        int(cookie),
+        _text(protocol),
+        int(status or 0),
+        _text(method),
+    )
+
+
+def parse_line(line: bytes, head: Head | None = None, hidden: Set[str] = frozenset()) -> LoggedRequest:
+    """Decode a line without its LF.
+
+    Args:
+        head: The line's head, if the caller has decoded it.
+        hidden: Names of the headers to leave out, in lower case.
+
+    Raises:
+        ValueError: The line is incomplete or malformed. The message may quote it, so do not log it.
+    """
+    first, latency, start, server_name, host, target, *headers, number = line.split(SEPARATOR)
+    head = head or parse_head(first)
+    if int(number) != head.connection.id:
+        raise ValueError("the line has parts of two connections")
+    if len(host) >= MAX_HOST or "host" in hidden:  # a truncated host may have lost the "@" after its user info
+        host = b""
+    text = _text(target.partition(b"#")[0]) if target.startswith((b"/", b"*")) else ""
+    path, _, query = text[:MAX_PATH].partition("?")
+    pairs = (_text(each).partition(":") for each in headers)
+    return LoggedRequest(
+        head,
+        int(start) * 1000,
+        int(latency or 0),
+        _text(server_name)[:MAX_HOST].lower(),
+        _text(host.rpartition(b"@")[2])[:MAX_HOST],
+        path,
+        query,
+        tuple((name, value[:MAX_HEADER_VALUE]) for name, _, value in pairs if value and name not in hidden),
+        len(text) > MAX_PATH,
+    )
+
+
+def _end(text: bytes) -> tuple[str, int]:
+    address, _, port = text.rpartition(b":")
+    return address.strip(b"[]").decode(), int(port)
+
+
+def _text(data: bytes) -> str:
+    return quote_from_bytes(data, _PRINTABLE) if data.translate(None, _PRINTABLE) else data.decode()
