@@ -31,6 +31,10 @@ key                                            value                      lease 
                                                PolicyObject`
 ``<root>/policy-cause``                        :class:`Cause` of the      none       policy
                                                newest change of policies
+``<root>/secrets-version``                     empty: written with each   none       policy
+                                               change of a secret
+``cilia/policy-secrets/v1/<cluster>/           a secret with its values;  none       policy
+<namespace>/<name>``                           read only by policy
 ``<root>/services/<kind>/<namespace>/<name>``  :class:`~.service_objects. none       loadbalancer
                                                ServiceObject`
 ``<root>/loadbalancer/...``                    allocations, marks and     none       loadbalancer
@@ -162,6 +166,9 @@ class Keys:
         self.policy_cause = self.root + "policy-cause"
         self.policy_revisions = f"cilia/history/v1/{cluster}/policies/"
         """This prefix is outside the root, so that watchers of the root do not get the history."""
+        self.policy_secrets = f"cilia/policy-secrets/v1/{cluster}/"
+        """This prefix is outside the root, because every component may read the root."""
+        self.secrets_version = self.root + "secrets-version"
         self.services = self.root + "services/"
         self.loadbalancer = self.root + "loadbalancer/"
         self.allocations = self.loadbalancer + "allocations/"

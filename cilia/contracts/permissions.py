@@ -124,7 +124,7 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
     owned = {
         Role.IPAM: (keys.nodes, keys.ipam, keys.endpoints),
         Role.IDENTITY: (keys.all_identities, keys.endpoints),
-        Role.POLICY: (keys.policies, keys.policy_cause, keys.policy_revisions),
+        Role.POLICY: (keys.policies, keys.policy_cause, keys.policy_revisions, keys.policy_secrets, keys.secrets_version),
         Role.RECORDER: (keys.flows,),
         Role.OPERATOR: (keys.findings,),
         Role.LOADBALANCER: (keys.services, keys.loadbalancer, keys.service_revisions),
@@ -142,6 +142,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
             *(f"{subjects.request(service)}.{node}" for service in ("ipam", "identity", "recorder")),
             f"{subjects.request('loadbalancer', 'health')}.{node}",
             f"{subjects.request('kubernetes', 'bgp-passwords')}.{node}",
+            f"{subjects.request('policy', 'secret-fetch')}.{node}",
             subjects.request("policy", "known"),
             subjects.request("policy", "edits"),
             subjects.request("policy", "names"),
@@ -182,6 +183,7 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
         publish=(
             *own,
             *([subjects.pod_changes()] if service == Role.IDENTITY else []),
+            *([subjects.secret_changes()] if service == Role.POLICY else []),
             subjects.request("identity", "prefixes"),
             subjects.request("ipam", "usage"),
             subjects.request("policy", "known"),
@@ -213,7 +215,8 @@ def of_kubernetes(subjects: Subjects) -> Permissions:
         publish=(
             *service.publish,
             *(f"{subjects.request(owner, call)}.{Role.KUBERNETES}" for owner in owners for call in ("apply", "delete")),
-            *(subjects.request("policy", call) for call in ("states", "wait")),
+            *(f"{subjects.request('policy', call)}.{Role.KUBERNETES}" for call in ("secret-apply", "secret-delete")),
+            *(subjects.request("policy", call) for call in ("states", "wait", "secret-list")),
             f"{subjects.request('ipam', 'unregister')}.*",
             subjects.request("ipam", "label"),
             subjects.request("kubernetes", "up-to-date"),
@@ -250,6 +253,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
     return Permissions(
         publish=(
             *asked,
+            subjects.request("policy", "secret-list"),
             *(subjects.request("hubble", call) for call in ("flows", "status", "settings-get")),
             subjects.node(NodeName("*"), "flow-status"),
             *(subjects.node(NodeName("*"), call) for call in ("bgp-peers", "bgp-routes", "fqdn-list")),

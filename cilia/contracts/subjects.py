@@ -10,6 +10,7 @@ subject                               payload                                   
 ``<root>.delta-batch.<table>.<sub>``  msgpack :class:`~.distribution.DeltaBatch`   table's owner
 ``<root>.beacon.<table>``             msgpack :class:`~.distribution.Beacon`       table's owner
 ``<root>.beacon.pods.changed``        JSON ``PodsChanged``                         identity
+``<root>.beacon.secrets.changed``     JSON :class:`~.secrets.SecretsBeacon`        policy
 ``<root>.snapshot.<table>.<shard>``   request; msgpack chunks to the reply inbox   any client
 ``<root>.request.<service>.<call>``   JSON request and reply                       any client
 ``<root>.request.<service>.<call>.    JSON request and reply, in a caller's name   node, user
@@ -62,6 +63,10 @@ class Subjects:
         It is below ``beacon``, so that the agents' permissions of every release include it.
         """
         return f"{self._prefix}.beacon.pods.changed"
+
+    def secret_changes(self) -> str:
+        """Subject of :class:`~.secrets.SecretsBeacon`."""
+        return f"{self._prefix}.beacon.secrets.changed"
 
     def snapshot(self, table: Table, shard: str = "*") -> str:  # type: ignore[type-arg]
         """Subject of requests for a shard or :data:`EVERY_SHARD`. Replicas form a queue group."""

@@ -1,0 +1,113 @@
+"""Calls about the secrets that HTTP and TLS rules name. The policy component serves them.
+
+Values travel only in signed requests and their replies, never in a table. A secret is called
+``namespace/name`` everywhere.
+"""
+
+from typing import Final
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import AuthoredMessage, Message, NodeMessage
+from cilia.contracts.policies import ChangeAction
+
+MAX_SECRET_BYTES: Final = 512 << 10
+"""Size of a secret's values together. In base64, they still fit into one bus message."""
+MAX_ITEMS: Final = 32
+MAX_SECRETS: Final = 1000
+MAX_LISTED_USERS: Final = 10
+
+
+class Secret(Message, frozen=True):
+    """A secret with its values."""
+
+    name: str
+    items: dict[str, bytes]
+
+    def __repr__(self) -> str:
+        """Leave the values out, so that no log or traceback has them."""
+        return f"Secret({self.name!r})"
+
+
+class ApplySecret(AuthoredMessage, frozen=True):
+    """``policy.secret-apply``: create a secret, or replace all its items."""
+
+    secret: Secret
+    author: str = ""
+    must_be_new: bool = False
+    source_version: str = ""
+    """UID and resource version of the Kubernetes Secret that it is a copy of."""
+
+
+class DeleteSecret(AuthoredMessage, frozen=True):
+    """``policy.secret-delete``: delete a secret, even if policies name it."""
+
+    name: str
+    author: str = ""
+
+
+class SecretChanged(Message, frozen=True):
+    """Response to ``policy.secret-apply`` and ``policy.secret-delete``."""
+
+    name: str
+    action: ChangeAction
+    warnings: tuple[str, ...] = ()
+
+
+class SecretSummary(Message, frozen=True):
+    """A secret without its values."""
+
+    name: str
+    is_missing: bool = False
+    """Policies name the secret, but it is not stored."""
+    items: tuple[str, ...] = ()
+    expires_seconds: int | None = None
+    """Unix time at which its certificates expire; None if it has none."""
+    author: str = ""
+    source_version: str = ""
+    users: tuple[str, ...] = ()
+    """Keys of the first MAX_LISTED_USERS policies that name it."""
+    user_count: int = 0
+
+
+class SecretsListed(Message, frozen=True):
+    """Response to ``policy.secret-list``: the stored and the missing secrets, sorted by name."""
+
+    secrets: tuple[SecretSummary, ...] = ()
+
+
+class ListSecrets(Message, frozen=True):
+    """``policy.secret-list``: describe all secrets."""
+
+    at_least: int = 0
+    """Revision of the policies that the replica must have reached."""
+
+
+class FetchSecrets(NodeMessage, frozen=True):
+    """``policy.secret-fetch``: return the secrets that differ from a node's copies."""
+
+    node: NodeName
+    known: dict[str, int]
+    """Name of each wanted secret -> revision of the node's copy, or 0."""
+
+
+class SecretsFetched(Message, frozen=True):
+    """Response to ``policy.secret-fetch``."""
+
+    version: int
+    """:attr:`SecretsBeacon.version` of the state that this response describes."""
+    changed: tuple[tuple[int, Secret], ...] = ()
+    """Pairs of revision and secret."""
+    missing: tuple[str, ...] = ()
+    denied: tuple[str, ...] = ()
+    """Secrets that the resolved policy of no pod on the node names, as far as the replica knows."""
+    postponed: tuple[str, ...] = ()
+    """Secrets that did not fit into this response."""
+
+
+class SecretsBeacon(Message, frozen=True):
+    """Sent after each change of a secret, and every second while secrets are in use."""
+
+    version: int
+    """Differs after each change of any secret."""
+    policies: int = 0
+    """Revision of the policies at which the set of named secrets last changed."""

@@ -1,0 +1,140 @@
+"""Keeps this node's copies of the secrets that its HTTP and TLS rules name.
+
+The policy component sends a beacon with one version for all secrets. The cache asks for changes
+whenever that version differs from the one of its last response, so a lost beacon costs a second.
+It does not use the bus while it wants no secret, because older NATS permissions lack the call.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import msgspec
+from nats.aio.msg import Msg
+
+from cilia.backoff import Backoff
+from cilia.bus import Bus
+from cilia.contracts.ids import NodeName
+from cilia.contracts.layer7 import SecretRef
+from cilia.contracts.messages import ProblemCode
+from cilia.contracts.secrets import FetchSecrets, SecretsBeacon, SecretsFetched
+from cilia.errors import Refused, Unavailable
+from cilia.notify import Wakeup
+from cilia.proxy.files import Secrets
+
+log = logging.getLogger(__name__)
+
+REQUEST_SECONDS: Final = 2.0
+LAG_SECONDS: Final = 2.0
+"""Time for which a denial is retried before it counts as a failure. The replica that responds may
+not have seen a new pod or policy yet.
+"""
+
+
+class SecretCache:
+    """The wanted secrets. A value is dropped only if it is unwanted or certainly deleted.
+
+    Args:
+        known: Values from before the agent's restart.
+        changed: Called when :meth:`values`, :meth:`are_settled` or :meth:`problems` may differ.
+    """
+
+    def __init__(self, bus: Bus, node: NodeName, known: Secrets, changed: Callable[[], None]) -> None:
+        self._bus, self._node, self._changed = bus, node, changed
+        self._values = dict(known)
+        self._wanted: dict[str, int] = {}  # name -> revision of its value, or 0
+        self._failures: dict[str, str] = {}
+        self._denied_since: dict[str, float] = {}
+        self._version: int | None = None  # None while a response is outstanding
+        self._wakeup = Wakeup()
+        self._backoff = Backoff(0.02, 5.0)
+
+    def want(self, refs: Iterable[SecretRef]) -> None:
+        """Replace the set of wanted secrets, and forget all others."""
+        names = set(map(str, refs))
+        if names != self._wanted.keys():
+            self._backoff.reset()
+            self._wakeup.set()
+        self._wanted = {name: self._wanted.get(name, 0) for name in names}
+        for each in (self._values, self._failures, self._denied_since):
+            for name in each.keys() - names:
+                del each[name]
+
+    def are_settled(self, refs: Iterable[SecretRef]) -> bool:
+        """Return True if each secret has a value, is missing, or could not be fetched."""
+        return all(name in self._values or name in self._failures for name in map(str, refs))
+
+    def values(self) -> Secrets:
+        """Return the secrets that have a value."""
+        return dict(sorted(self._values.items()))
+
+    def problems(self) -> tuple[str, ...]:
+        """Return a sentence for each wanted secret that has settled without a value."""
+        return tuple(f"secret {name} {reason}" for name, reason in sorted(self._failures.items()))
+
+    async def run(self) -> None:
+        """Keep the values current until cancelled."""
+        while True:
+            await self._wakeup.wait()
+            if self._wanted:
+                await self._follow()
+
+    async def _follow(self) -> None:
+        subscription = None
+        try:
+            while self._wanted:
+                if subscription is None and self._bus.connected:
+                    subscription = await self._bus.subscribe(self._bus.subjects.secret_changes(), self._hear)
+                if await self._fetch() and subscription is not None:
+                    self._backoff.reset()
+                    await self._wakeup.wait()
+                else:
+                    await self._wakeup.wait(self._backoff.next_seconds())
+        finally:
+            if subscription is not None:
+                await self._bus.unsubscribe(subscription)
+
+    async def _hear(self, message: Msg) -> None:
+        if msgspec.json.decode(message.data, type=SecretsBeacon).version != self._version:
+            self._wakeup.set()
+
+    async def _fetch(self) -> bool:
+        """Ask for changes once. Return True if nothing is left to ask for."""
+        request, self._version = FetchSecrets(self._node, dict(self._wanted)), None
+        subject = self._bus.subjects.request("policy", "secret-fetch")
+        before = dict(self._values), dict(self._failures)
+        try:
+            self._take(await self._bus.request(subject, request, SecretsFetched, timeout=REQUEST_SECONDS))
+        except (Refused, Unavailable) as error:
+            if not self._backoff.failures:
+                log.warning("failed to fetch secrets, will retry: %s", error)
+            is_forbidden = isinstance(error, Refused) and error.problem.code is ProblemCode.FORBIDDEN
+            remedy = "; run 'cilia pki init' to update the permissions" if is_forbidden else ""
+            for name in request.known:
+                self._fail(name, f"could not be fetched: {error}{remedy}")
+        if before != (self._values, self._failures):
+            self._changed()
+        return self._version is not None
+
+    def _take(self, reply: SecretsFetched) -> None:
+        for revision, secret in reply.changed:
+            if secret.name in self._wanted:
+                self._values[secret.name], self._wanted[secret.name] = secret.items, revision
+                self._failures.pop(secret.name, None)
+                self._backoff.reset()
+        for name in self._wanted.keys() & reply.missing:
+            self._values.pop(name, None)
+            self._wanted[name] = 0
+            self._fail(name, "does not exist; see 'cilia secret list'")
+        now = asyncio.get_running_loop().time()
+        self._denied_since = {name: self._denied_since.get(name, now) for name in self._wanted.keys() & reply.denied}
+        for name, since in self._denied_since.items():
+            if now - since >= LAG_SECONDS:
+                self._fail(name, "was refused, because the policy component knows no pod on this node that needs it")
+        if not reply.denied and not reply.postponed:
+            self._version = reply.version
+
+    def _fail(self, name: str, reason: str) -> None:
+        if name in self._wanted and name not in self._values:
+            self._failures[name] = reason
