@@ -1,0 +1,128 @@
+"""Decides a request as Envoy does with the resources of services/proxy/resources."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from cilia.contracts.layer7 import HeaderMismatch, HttpRule, Layer7, Layer7Rule, TlsContext
+from cilia.dns import patterns
+from cilia.proxy.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
+from cilia.proxy.files import Secrets
+from cilia.proxy.limits import compile_expression, rule_problem
+from cilia.proxy.paths import normalise_path, path_problem
+from cilia.proxy.precedence import allows_tunnel, connection_order, expects_tls, header_name, request_order
+
+__all__ = ["Match", "Request", "match_request", "normalise_path"]
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request as the client sends it."""
+
+    method: str = "GET"
+    path: str = "/"
+    """Includes the query."""
+    host: str = ""
+    headers: Sequence[tuple[str, str]] | Mapping[str, str] = ()
+    server_name: str = ""
+    tls: bool | None = None
+    """Whether the client uses TLS. By default, it does with a server name or if all rules ask."""
+
+
+@dataclass(frozen=True, slots=True)
+class Match:
+    """The rule that allows a request. Without one, ``Layer7.unmatched`` decides."""
+
+    rule: Layer7Rule | None = None
+    http: HttpRule | None = None
+    """None if the rule allows any content."""
+    reason: str = ""
+    """Why no rule allows the request."""
+    is_refused: bool = False
+    """Envoy does not forward the request, whatever ``unmatched`` says."""
+
+
+def match_request(policy: Layer7, request: Request, secrets: Secrets | None = None) -> Match:
+    """Return the rule that allows a request, or why none does.
+
+    Without ``secrets``, every secret is assumed to be valid, and a header that is present is
+    assumed to equal its secret.
+    """
+    tls = request.tls
+    if tls is None:
+        tls = bool(request.server_name) or all(map(expects_tls, policy.rules))
+    for rule, pattern in connection_order(policy):
+        fits = tls if expects_tls(rule) else not (tls and rule.http)
+        if fits and (not pattern or _name_matches(pattern, request)):
+            try:
+                return _match_connection(policy, rule, request, secrets)
+            except BadSecret as error:
+                return Match(reason=str(error), is_refused=True)
+    if not tls:
+        return Match(reason="the rules allow only TLS")
+    if not any(map(expects_tls, policy.rules)):
+        return Match(reason="the rules allow only HTTP without TLS", is_refused=bool(policy.rules))
+    name = f"the server name {request.server_name}" if request.server_name else "TLS without a server name"
+    return Match(reason=f"no rule allows {name}")
+
+
+def _match_connection(policy: Layer7, first: Layer7Rule, request: Request, secrets: Secrets | None) -> Match:
+    if first.terminating and secrets is not None:
+        terminating_credentials(first.terminating, secrets)
+    if not first.http:
+        _check_origination(first.originating, secrets)
+        return Match(first)
+    if request.method != "CONNECT" and (problem := path_problem(request.path)):
+        return Match(reason=problem, is_refused=True)
+    headers = _headers(request, scheme="https" if first.terminating else "http")
+    candidates = [
+        (rule, http)
+        for rule, http in request_order(policy)
+        if rule.terminating == first.terminating
+        and (not rule.server_names or any(_name_matches(each, request) for each in rule.server_names))
+    ]
+    for rule, http in candidates:
+        if _http_matches(http, headers, secrets):
+            _check_origination(rule.originating, secrets)
+            return Match(rule, http if rule.http else None)
+    if candidates:
+        _check_origination(candidates[0][0].originating, secrets)
+    return Match(reason=f"no HTTP rule matches {request.method} {headers[':path']}")
+
+
+def _check_origination(context: TlsContext | None, secrets: Secrets | None) -> None:
+    if context and secrets is not None:
+        originating_credentials(context, secrets)
+
+
+def _name_matches(pattern: str, request: Request) -> bool:
+    return bool(request.server_name) and patterns.matches(pattern, patterns.normalize_name(request.server_name))
+
+
+def _headers(request: Request, *, scheme: str) -> dict[str, str]:
+    joined: dict[str, str] = {}
+    for name, value in request.headers.items() if isinstance(request.headers, Mapping) else request.headers:
+        name, value = name.lower(), value.strip(" \t")
+        joined[name] = f"{joined[name]},{value}" if name in joined else value
+    return joined | {
+        ":method": request.method,
+        ":path": normalise_path(request.path),
+        ":authority": request.host or joined.get("host", ""),
+        ":scheme": joined.setdefault("x-forwarded-proto", scheme),
+    }
+
+
+def _http_matches(http: HttpRule, headers: dict[str, str], secrets: Secrets | None) -> bool:
+    if rule_problem(http) or (headers[":method"] == "CONNECT" and not allows_tunnel(http)):
+        return False
+    for name, expression in ((":method", http.method), (":path", http.path), (":authority", http.host)):
+        if expression and not compile_expression(expression).fullmatch(headers[name]):
+            return False
+    for header in http.headers:
+        try:
+            wanted = "" if header.secret and secrets is None else header_value(header, secrets or {})
+        except BadSecret:
+            return False
+        value = headers.get(header_name(header))
+        if header.mismatch == HeaderMismatch.FAIL and (value is None or wanted not in ("", value)):
+            return False
+    return True

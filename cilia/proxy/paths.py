@@ -1,0 +1,43 @@
+"""Envoy's normalisation of a request's path, which rules match and the server receives."""
+
+import re
+import string
+from typing import Final
+from urllib.parse import quote
+
+_UNRESERVED: Final = string.ascii_letters + string.digits + "-._~"
+_UNESCAPED: Final = "!$%&'()*+,/:;=@[]"
+_ESCAPE: Final = re.compile(r"%([0-9a-fA-F]{2})")
+_ESCAPED_SLASH: Final = re.compile(r"%2f|%5c", re.IGNORECASE)
+_INVALID: Final = re.compile(r"[\x00-\x20\x7f#]|^[^?]*%00")
+
+
+def normalise_path(target: str) -> str:
+    """Resolve dot segments, merge slashes and decode needless escapes. The query is unchanged."""
+    path, mark, query = target.partition("?")
+    path = _ESCAPED_SLASH.sub("/", path).replace("\\", "/")
+    path = _ESCAPE.sub(_decode_unreserved, quote(path, safe=_UNESCAPED, errors="replace"))
+    segments = path.removeprefix("/").split("/")
+    kept: list[str] = []
+    for segment in segments:
+        if segment == "..":
+            del kept[-1:]
+        elif segment != ".":
+            kept.append(segment)
+    if segments[-1] in (".", ".."):
+        kept.append("")
+    return re.sub("/+", "/", "/" + "/".join(kept)) + mark + query
+
+
+def path_problem(target: str) -> str:
+    """Return why Envoy answers for a path before it looks at rules, or the empty string."""
+    if not target.startswith("/") or _INVALID.search(target):
+        return "the path is not valid"
+    if _ESCAPED_SLASH.search(target.partition("?")[0]):
+        return f"the path has an escaped slash, so the client is redirected to {normalise_path(target)}"
+    return ""
+
+
+def _decode_unreserved(escape: re.Match[str]) -> str:
+    character = chr(int(escape[1], 16))
+    return character if character in _UNRESERVED else escape[0]
