@@ -1,0 +1,35 @@
+"""Paths of the programs that ``tools/bootstrap http`` installs for tests and benchmarks.
+
+They are not on PATH, so that only a test that asks for Envoy has it.
+"""
+
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+from cilia.errors import Failure
+
+ENVOY_VERSION: Final = "1.40.2"
+GRPCURL_VERSION: Final = "1.9.3"
+_CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "cilia")
+
+
+class NotInstalled(Failure):
+    """A program is missing."""
+
+
+def envoy_path() -> Path:
+    """Return the path of Envoy. Raises NotInstalled."""
+    return _installed(_CACHE / f"envoy-{ENVOY_VERSION}/envoy/_bin/envoy")
+
+
+def grpcurl_path() -> Path:
+    """Return the path of grpcurl. Raises NotInstalled."""
+    return _installed(Path(shutil.which("grpcurl") or _CACHE / f"grpcurl-{GRPCURL_VERSION}/bin/grpcurl"))
+
+
+def _installed(path: Path) -> Path:
+    if not path.exists():
+        raise NotInstalled(f"{path} is missing; run tools/bootstrap http")
+    return path
