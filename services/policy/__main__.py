@@ -16,7 +16,12 @@ async def run(config: Config) -> None:
     """Serve until told to stop."""
     cache = ParseCache()
     barred = frozenset(map(ip_network, config.barred))
-    options = Options(barred=barred, probes_pass=config.probes_pass, cluster=config.cluster)
+    options = Options(
+        barred=barred,
+        probes_pass=config.probes_pass,
+        cluster=config.cluster,
+        shared_secret_namespaces=frozenset(config.shared_secret_namespaces),
+    )
     await service.run(config, EngineResolver(cache, options), PolicyReader(cache).read)
 
 

@@ -2,6 +2,7 @@
 
 from ipaddress import ip_address
 
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
 
@@ -17,9 +18,17 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Let a node reach its own pods even if a rule denies it, so that no policy fails a kubelet
     probe. It must be equal on all replicas.
     """
+    shared_secret_namespaces: tuple[str, ...] = ()
+    """Namespaces whose secrets the policies of all namespaces may use. The author of any policy can
+    then read those secrets. It must be equal on all replicas.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()
+        for namespace in self.shared_secret_namespaces:
+            if not is_label(namespace):
+                reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
+                raise BadConfig("shared_secret_namespaces", namespace, source="configuration", reason=reason)
         for address in self.barred:
             try:
                 ip_address(address)

@@ -27,12 +27,14 @@ from cilia.policy.engine.events import (
     ServiceChanged,
 )
 from cilia.policy.engine.groups import Group, GroupKey
+from cilia.policy.engine.layer7 import Listeners
 from cilia.policy.engine.names import NameLists
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
+from cilia.policy.engine.secret_scope import without_foreign_secrets
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Seen, Selection, SelectorIndex, view_peer
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
@@ -165,6 +167,11 @@ class Engine:
         group = self._group_of.get(subject)
         return group.names if group is not None else frozenset()
 
+    def listeners_of(self, subject: Identity) -> Listeners:
+        """Return the HTTP and TLS rules in a subject's entries."""
+        group = self._group_of.get(subject)
+        return group.listeners if group is not None else frozenset()
+
     def is_concerned_by(self, event: EndpointsChanged) -> bool:
         """Tell whether policies would see an identity otherwise after a change of its pods."""
         identity = event.identity
@@ -267,6 +274,7 @@ class Engine:
 
     def _put_policy(self, policy: Policy) -> None:
         self._prefixes = None
+        policy = without_foreign_secrets(policy, self._options.shared_secret_namespaces)
         self._put_group(policy.key, policy.group)
         self.services.refer(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)

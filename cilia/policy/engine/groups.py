@@ -6,17 +6,20 @@ those entries on the bus and in the kernel (cilia/policy/engine/peersets.py). 10
 cost 10,000 references and a few entry sets, and a new identity costs one lookup per affected group.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import BY_NAME, REMOTE_POD, PolicyEntry, PolicyKey
+from cilia.contracts.layer7 import Unmatched
+from cilia.contracts.tables import BY_NAME, REMOTE_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
 from cilia.policy.engine.bound_specs import BoundSpec
 from cilia.policy.engine.differences import key_of
+from cilia.policy.engine.layer7 import Listeners, authenticate_plain_allows, listeners_in, merge_layer7
 from cilia.policy.engine.mapstate import (
     ALLOW,
     ANY_PEER,
     AUDITED_DEFAULT,
+    AUDITED_DENY,
     AUTH,
     AUTH_FAILS,
     DENY,
@@ -57,6 +60,22 @@ class GroupKey:
     probes_pass: bool = False
     """No rule denies the subject's own node."""
 
+    def default(self, egress: bool) -> RuleEntry | None:
+        """Return the entry for flows that no rule matches; None if they are dropped."""
+        everything = Match(egress, 0, 0, 0)
+        if not (self.open_egress if egress else self.open_ingress):
+            return RuleEntry(everything, AUDITED_DEFAULT, BY_DEFAULT, 0) if self.audited else None
+        if isolating := [(bound.policy, bound.cookie) for bound in self.specs if bound.spec.isolates(egress)]:
+            return RuleEntry(everything, AUDITED_DEFAULT, *min(isolating))
+        return RuleEntry(everything, ALLOW, BY_DEFAULT, 0)
+
+    def unmatched(self, egress: bool) -> Unmatched:
+        """Return what happens to requests that no HTTP or TLS rule matches."""
+        default = self.default(egress)
+        if default is None:
+            return Unmatched.DENY
+        return Unmatched.ALLOW if default.precedence == ALLOW else Unmatched.AUDIT
+
 
 def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
     """Return a lookup among the ports of one identity."""
@@ -87,18 +106,32 @@ class Group:
         self._rule_entries: dict[Selection, list[RuleEntry]] = {selection: [] for _, selection in self._listed}
         self._named: dict[Selection, list[tuple[Rule, BoundSpec]]] = {}
         self._merged: dict[PeerClass, PeerEntries] = {}
-        expanded = list(self._expand_all())
-        rule_entries = [each for each in expanded if not each.names]
-        self._audited_beside = rule_entries if any(bound.spec.audit for bound in key.specs) else None
-        if self._audited_beside is not None:
-            rule_entries = list(limit_audited_denials(rule_entries, has_auth=self._has_auth))
-        self.any_peer = merge_rule_entries(rule_entries, audited=key.audited) | merge_names(expanded)
-        self.by_name = merge_names(self._expand_fqdns())
+        proxied = {rule.egress for bound in key.specs for rule in bound.spec.rules if rule.layer7}
+        self._unmatched = {egress: key.unmatched(egress) for egress in proxied}
+        """Has the directions with HTTP or TLS rules."""
+        self._has_audit = any(bound.spec.audit for bound in key.specs)
+        self._for_any, fqdns = list(self._expand_all()), list(self._expand_fqdns())
+        self._for_external = self._for_any + [each for each in fqdns if each.layer7]
+        self._ordinary_for_any = self._ordinary(self._for_any, ())
+        self._below = self._merge_ordinary(self._ordinary_for_any, (), NO_ENTRIES)
+        self.any_peer = self._below | merge_names(self._for_any)
+        if proxied:
+            layer7 = merge_layer7(self._for_external, (), self._unmatched, audited=key.audited)
+            self.any_peer = self._proxied_defaults() | self.any_peer | layer7
+        self.by_name = merge_names(fqdns)
         self.criteria = Criteria(frozenset(self._rule_entries), bool(self._named))
         self.classes = PeerClasses(self.criteria, {})
         self._of_every_pod = self._find_entries_of_every_pod()
         self._layout: tuple[tuple[PeerClass, ...], Layout[PeerClass]] = ((), lay_out({}))
         self._names: tuple[Layout[PeerClass] | None, NameLists] = (None, frozenset())
+        self._listeners: tuple[Layout[PeerClass] | None, Listeners] = (None, frozenset())
+
+    @property
+    def listeners(self) -> Listeners:
+        """The HTTP and TLS rules in its entries."""
+        if self._unmatched and self._listeners[0] is not (layout := self.lay_out(self.classes.present)):
+            self._listeners = layout, listeners_in((self.any_peer, *layout.sets.values()))
+        return self._listeners[1]
 
     @property
     def names(self) -> NameLists:
@@ -123,15 +156,9 @@ class Group:
 
     def _expand_all(self) -> Iterator[RuleEntry]:
         """Yield the rule entries for any peer, and file the others under their selectors."""
-        for egress, is_open in ((False, self.key.open_ingress), (True, self.key.open_egress)):
-            everything = Match(egress, 0, 0, 0)
-            isolating = [bound for bound in self.key.specs if bound.spec.isolates(egress)]
-            if is_open and not isolating:
-                yield RuleEntry(everything, ALLOW, BY_DEFAULT, 0)
-            elif is_open:
-                yield from (RuleEntry(everything, AUDITED_DEFAULT, bound.policy, bound.cookie) for bound in isolating)
-            elif self.key.audited:
-                yield RuleEntry(everything, AUDITED_DEFAULT, BY_DEFAULT, 0)
+        for egress in (False, True):
+            if egress not in self._unmatched and (default := self.key.default(egress)):
+                yield default
         for bound in self.key.specs:
             for rule, selections in bound.peers:
                 if selections is None:
@@ -139,6 +166,39 @@ class Group:
                     yield from expand_rule(rule, bound.policy, bound.cookie, own, audit=bound.spec.audit)
                 else:
                     self._file(rule, bound, selections)
+
+    def _proxied_defaults(self) -> Entries:
+        """Return the default entries of the directions with HTTP or TLS rules.
+
+        Only flows that get a default are proxied. These entries are therefore not merged with the
+        others, because they would replace plain allows. Beside audited policies they have the
+        lowest precedence, so that the longer match of an audited denial wins.
+        """
+        entries: Entries = {}
+        for default in filter(None, map(self.key.default, self._unmatched)):
+            deny, precedence = default.precedence != ALLOW, AUDITED_DEFAULT if self._has_audit else default.precedence
+            entries[default.match] = PolicyEntry(deny, precedence, default.cookie, audit=deny)
+        return entries
+
+    def _ordinary(self, own: Sequence[RuleEntry], any_peer: Sequence[RuleEntry]) -> list[RuleEntry]:
+        """Return a peer's rule entries for real protocols."""
+        found = [each for each in own if not (each.names or each.layer7)]
+        if self._unmatched and self._has_auth:
+            found += authenticate_plain_allows(own, any_peer)
+        return found
+
+    def _merge_ordinary(self, own: Sequence[RuleEntry], any_peer: Sequence[RuleEntry], below: Entries) -> Entries:
+        if self._has_audit:
+            # Where an audited denial meets no plain allow, it counts as a default, so that the flow
+            # still goes through Envoy.
+            as_defaults = [
+                each._replace(precedence=AUDITED_DEFAULT)
+                for each in own
+                if each.precedence == AUDITED_DENY
+                and self._unmatched.get(each.match.egress) in (Unmatched.ALLOW, Unmatched.AUDIT)
+            ]
+            own = [*limit_audited_denials(own, any_peer, has_auth=self._has_auth), *as_defaults]
+        return merge_rule_entries(own, below, audited=self.key.audited)
 
     def _expand_fqdns(self) -> Iterator[RuleEntry]:
         for bound in self.key.specs:
@@ -196,14 +256,17 @@ class Group:
         if peers.remoteness != REMOTE_POD:
             return self._of_every_pod if peers.is_pod else NO_ENTRIES
         of_their_cluster = frozenset(each for each in peers.selections if asks_only_cluster(each.selector))
-        return self._merge_entries(PeerClass(of_their_cluster, frozenset()))
+        return self._merge_entries(PeerClass(of_their_cluster, frozenset(), remoteness=UNKNOWN_PODS))
 
     def _merge_entries(self, peers: PeerClass) -> Entries:
         expanded = list(self._rule_entries_of(peers))
-        rule_entries = [each for each in expanded if not each.names]
-        if self._audited_beside is not None:
-            rule_entries = list(limit_audited_denials(rule_entries, self._audited_beside, has_auth=self._has_auth))
-        entries = merge_rule_entries(rule_entries, self.any_peer, audited=self.key.audited) | merge_names(expanded)
+        entries = self._merge_ordinary(self._ordinary(expanded, self._for_any), self._ordinary_for_any, self._below)
+        entries |= merge_names(expanded)
+        if self._unmatched:
+            if peers.is_host and self.key.admits_host:  # its ingress is never proxied
+                expanded = [each for each in expanded if each.match.egress]
+            any_peer = self._for_any if peers.is_pod or peers.remoteness or peers.is_host else self._for_external
+            entries |= merge_layer7(expanded, any_peer, self._unmatched, audited=self.key.audited)
         if peers.is_host and self.key.probes_pass:
             return {match: entry for match, entry in entries.items() if match.egress} | FROM_HOST
         return entries

@@ -18,11 +18,15 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import chain, product
 from typing import Final, NamedTuple
 
+from msgspec import structs
+
 from cilia.abi.enums import PolicyPrecedence
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry
+from cilia.contracts.layer7 import Layer7Rule
+from cilia.contracts.tables import DNS_PROTOCOLS, PROXY_PROTOCOL, PolicyEntry
+from cilia.policy.engine.peer_hash import hash_peers
 from cilia.policy.engine.port_ranges import PORT_BITS, split_range
-from cilia.policy.engine.rules import Authentication, NamedPort, PortRange, Rule
+from cilia.policy.engine.rules import Authentication, NamedPort, PortRange, Ports, Rule
 
 ANY_PEER: Final = Identity(0)
 DENY: Final = PolicyPrecedence.DENY.value
@@ -64,6 +68,8 @@ class RuleEntry(NamedTuple):
     cookie: int
     names: tuple[str, ...] = ()
     """Patterns of ``toFQDNs`` or of a DNS rule; see cilia/policy/engine/names.py."""
+    layer7: Layer7Rule | None = None
+    """See cilia/policy/engine/layer7.py."""
 
 
 Entries = dict[Match, PolicyEntry]
@@ -86,21 +92,28 @@ def expand_rule(
         precedence = AUDITED_DENY if audit else enforced
     elif rule.requires_authentication:
         precedence = AUDITED_AUTH if audit else AUTH
-    for protocol, port, bits in _expand(rule, lookup):
+    if rule.layer7 is not None:
+        for each in rule.ports or ():
+            peers = hash_peers(rule, each.name if isinstance(each, NamedPort) else "")
+            layer7 = structs.replace(rule.layer7, cookie=cookie, peers=peers, fqdns=tuple(sorted(rule.fqdns)))
+            for _, port, bits in _expand((each,), lookup, deny=False):
+                yield RuleEntry(Match(rule.egress, PROXY_PROTOCOL, port, bits), precedence, policy, cookie, (), layer7)
+        return
+    for protocol, port, bits in _expand(rule.ports, lookup, deny=rule.deny):
         match = Match(rule.egress, DNS_PROTOCOLS[protocol] if rule.dns else protocol, port, bits)
         yield RuleEntry(match, precedence, policy, cookie, rule.dns or rule.fqdns)
 
 
-def _expand(rule: Rule, lookup: NameLookup) -> Iterator[tuple[int, int, int]]:
-    if rule.ports is None:
+def _expand(ports: Ports | None, lookup: NameLookup, *, deny: bool) -> Iterator[tuple[int, int, int]]:
+    if ports is None:
         yield 0, 0, 0
         return
-    for port in rule.ports:
+    for port in ports:
         if isinstance(port, PortRange):
             yield from ((port.protocol, first, bits) for first, bits in split_range(port.first, port.last))
             continue
         numbers = lookup(port)
-        if rule.deny or len(numbers) == 1:  # an ambiguous name opens nothing
+        if deny or len(numbers) == 1:  # an ambiguous name opens nothing
             yield from ((port.protocol, number, PORT_BITS) for number in numbers)
 
 

@@ -33,6 +33,7 @@ class Options:
         barred: Addresses with which no pod talks.
         cluster: Our cluster's name, by which selectors may mean its pods.
         peer_clusters: Clusters that a selector means if it names none, at the start.
+        shared_secret_namespaces: Namespaces whose secrets every policy may use; None means all.
     """
 
     mode: Mode = Mode.DEFAULT
@@ -43,6 +44,7 @@ class Options:
     barred: frozenset[Prefix] = frozenset()
     cluster: str = ""
     peer_clusters: Clusters = Clusters.LOCAL
+    shared_secret_namespaces: frozenset[str] | None = None
 
     @property
     def home(self) -> Home:

@@ -83,8 +83,8 @@ def _one_direction(
     if own == others and not is_listed:
         return
     everything = Match(egress, 0, 0, 0)
-    has_names = any(entry.names for entry in own.values())  # too large to repeat for each peer
-    if not (remoteness or has_names or is_listed) and len(own) == 1 and (not others or everything in own):
+    is_large = any(entry.names or entry.layer7 for entry in own.values())  # too large to repeat for each peer
+    if not (remoteness or is_large or is_listed) and len(own) == 1 and (not others or everything in own):
         yield DirectionEntries(egress, 0, b"", own, 0)
         return
     content = msgspec.msgpack.encode([(match, _hashed_fields(own[match])) for match in sorted(own)])
@@ -95,8 +95,10 @@ def _one_direction(
 
 
 def _hashed_fields(entry: PolicyEntry) -> tuple[object, ...]:
-    """Leave empty names out, so that releases without that field compute the same ID."""
+    """Leave empty fields out, so that releases without them compute the same ID."""
     fields = entry.deny, entry.precedence, entry.cookie, entry.audit, entry.peer_set
+    if entry.layer7:
+        return (*fields, entry.layer7)
     return (*fields, entry.names) if entry.names else fields
 
 

@@ -13,6 +13,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
 from cilia.contracts.labels import NAMESPACE, Label
+from cilia.contracts.layer7 import Layer7Rule
 from cilia.contracts.tables import policy_cookie
 
 Prefix = IPv4Network | IPv6Network
@@ -168,6 +169,8 @@ class Rule:
         fqdns: Normalized patterns of ``toFQDNs``. The rule then has no peers.
         dns: Normalized patterns of a DNS rule, which limits the queries to its peers and ports. Its
             ports are single ports of UDP and TCP.
+        layer7: HTTP and TLS rules, which limit what it allows. Its ports are then TCP. The engine
+            fills in ``cookie``, ``peers`` and ``fqdns`` when it makes entries.
     """
 
     egress: bool
@@ -180,6 +183,7 @@ class Rule:
     fqdns: tuple[str, ...] = ()
     dns: tuple[str, ...] = ()
     authentication: Authentication = Authentication.DISABLED
+    layer7: Layer7Rule | None = None
 
     @property
     def requires_authentication(self) -> bool:
@@ -279,6 +283,11 @@ class Policy:
     def services(self) -> frozenset[ServiceReference]:
         """References to services of all its rules."""
         return frozenset(each for spec in self.specs for rule in spec.rules for each in rule.services)
+
+    @property
+    def has_layer7(self) -> bool:
+        """Whether it has HTTP or TLS rules."""
+        return any(rule.layer7 for spec in self.specs for rule in spec.rules)
 
     @property
     def names_blocks(self) -> bool:

@@ -8,7 +8,9 @@ from msgspec import structs
 
 from cilia.contracts.identities import Reserved, is_any_pod, is_own_node, prefix_range
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, PolicyEntry, PolicyKey
+from cilia.contracts.layer7 import Layer7
+from cilia.contracts.protocols import IpProtocol
+from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, PROXY_PROTOCOL, PolicyEntry, PolicyKey
 from cilia.dns.patterns import matches
 from cilia.policy.engine.mapstate import (
     ANY_PEER,
@@ -37,11 +39,13 @@ class Verdict:
     """The name pattern that allows it. ``entry`` then has the cookie of that pattern's policy."""
     is_authenticated: bool = False
     """The entry requires authentication, and the peer has it."""
+    layer7: Layer7 | None = None
+    """The rules under which Envoy forwards it, without those whose ``fqdns`` do not match."""
 
     @property
     def is_default_deny(self) -> bool:
         """Whether no rule matches in an isolated direction, audited or not."""
-        return self.entry is None or self.entry.precedence == AUDITED_DEFAULT
+        return self.entry is None or (self.entry.deny and self.entry.precedence == AUDITED_DEFAULT)
 
     @property
     def audited(self) -> bool:
@@ -89,6 +93,7 @@ class StateLookup:
                 self._names[key.identity, key.protocol, key.port, key.port_bits] = key, entry
             else:
                 found[key.protocol, key.port, key.port_bits] = key, entry
+        self._proxied = {key.egress for key in state if key.is_proxied}
         lengths = {key.port_bits for key in state if key.protocol}
         self._masks = [(bits, ~(0xFFFF >> bits)) for bits in sorted(lengths, reverse=True)]
 
@@ -103,12 +108,41 @@ class StateLookup:
         """
         verdict = self._look_up(peer, egress, protocol, port)
         if egress and self._names and verdict.is_default_deny:
-            return self._allow_by_name(peer, protocol, port, names) or verdict
-        if egress or not is_own_node(peer):
+            verdict = self._allow_by_name(peer, protocol, port, names) or verdict
+        is_from_host = not egress and is_own_node(peer)
+        if is_from_host:
+            # Further labels of the own node can only add a denial (bpf/lib/policy/evaluate.h).
+            peer = Identity(Reserved.HOST)
+            of_host = self._look_up(peer, egress, protocol, port)
+            verdict = verdict if verdict.is_final and not of_host.is_final else of_host
+        if egress not in self._proxied or protocol != IpProtocol.TCP:
             return verdict
-        # Further labels of the own node can only add a denial (bpf/lib/policy/evaluate.h).
-        of_host = self._look_up(Identity(Reserved.HOST), egress, protocol, port)
-        return verdict if verdict.is_final and not of_host.is_final else of_host
+        if verdict.is_default_deny or not (verdict.cookie or is_from_host):
+            return self._proxy(peer, egress, port, names if is_external(peer) else ()) or verdict
+        return verdict
+
+    def _proxy(self, peer: Identity, egress: bool, port: int, names: Collection[str]) -> Verdict | None:
+        """Return the verdict of the HTTP and TLS rules on a connection; None if no rule applies."""
+        for identity in (self._set_of(peer, egress), ANY_PEER):
+            found = self._longest(identity, egress, PROXY_PROTOCOL, port)
+            if found is not None and (layer7 := found[1].layer7) is not None:
+                break
+        else:
+            return None
+        rules = tuple(
+            rule
+            for rule in layer7.rules
+            if not rule.fqdns or any(matches(pattern, name) for pattern in rule.fqdns for name in names)
+        )
+        if not rules:
+            return None
+        key, entry = found
+        is_authenticated = entry.deny and (is_any_pod(peer) or is_own_node(peer))
+        if entry.deny and not (is_authenticated or entry.audit):
+            return Verdict(False, key, entry)
+        if not (entry.deny or entry.audit):
+            entry = structs.replace(entry, cookie=rules[0].cookie)
+        return Verdict(True, key, entry, None, is_authenticated, Layer7(rules, layer7.unmatched))
 
     def decide_query(self, server: Identity, *, protocol: int, port: int, name: str) -> Verdict:
         """Decide whether the subject may ask a DNS server for a normalized name."""

@@ -3,14 +3,17 @@
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
+from cilia.contracts.layer7 import Layer7Rule
+from cilia.contracts.protocols import IpProtocol
 from cilia.policy.engine.rules import Ports, Rule, Selector, Spec, split_names
 from cilia.policy.language import layer7
 from cilia.policy.language.addresses import read_cidr_set, read_prefix, select_prefix
 from cilia.policy.language.authentication import read_authentication
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
 from cilia.policy.language.entities import read_entities
+from cilia.policy.language.http import read_layer7
 from cilia.policy.language.names import read_dns_rule, read_patterns
 from cilia.policy.language.ports import cilium_ports, icmp_types
 from cilia.policy.language.selectors import cilium_key, read_selector, read_subject, scope_peer, select_nodes
@@ -19,8 +22,14 @@ from cilia.policy.language.services import read_service
 SECTIONS: Final = ("ingress", "ingressDeny", "egress", "egressDeny")
 _PEER_KINDS: Final = ("Endpoints", "CIDR", "CIDRSet", "Entities", "Groups", "Nodes", "Services", "FQDNs")
 _EGRESS_ONLY: Final = ("Services", "FQDNs")
-PortParts = list[tuple[Ports | None, tuple[str, ...]]]
-"""Ports of a rule, grouped by the patterns of their DNS rule. Plain ports have no patterns."""
+
+
+class _Part(NamedTuple):
+    """Ports of a rule that have the same DNS, HTTP or TLS rules. No ports means all."""
+
+    ports: Ports
+    dns: tuple[str, ...] = ()
+    proxied: Layer7Rule | None = None
 
 
 def read_specs(body: Mapping, namespace: str) -> tuple[Spec, ...]:
@@ -104,7 +113,7 @@ def _isolation(body: Mapping) -> tuple[bool, bool]:
 def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
     """Read one rule of a section, such as ``ingressDeny``.
 
-    Its plain ports and each of its DNS rules become separate rules with the same path.
+    Its plain ports and each DNS, HTTP or TLS rule become separate rules with the same path.
     """
     egress, deny = section.startswith("egress"), section.endswith("Deny")
     prefix = "to" if egress else "from"
@@ -119,19 +128,24 @@ def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
         requires.refuse("is no longer supported; add the labels to the peer selectors instead")
     marked = len(at.document.unenforced)
     present = [item for kind in kinds if (item := body.get(prefix + kind)) is not None]
-    peers, parts = read_both(lambda: _peers(present, prefix, namespace), lambda: _ports(body, egress=egress, deny=deny))
-    has_names = bool(_section(body, "toFQDNs")) or any(dns for _, dns in parts)
+    peers, parts = read_both(
+        lambda: _peers(present, prefix, namespace), lambda: _ports(body, namespace, egress=egress, deny=deny)
+    )
+    has_names = bool(_section(body, "toFQDNs")) or any(part.dns for part in parts)
     rule = read_authentication(body, Rule(egress, deny, peers, None, path_in_object(at)), has_names=has_names)
     if len(at.document.unenforced) > marked:  # a rule that can't be enforced yet opens nothing
-        ports = tuple(dict.fromkeys(port for some, _ in parts for port in some or ()))
+        ports = tuple(dict.fromkeys(port for part in parts for port in part.ports))
         return [Rule(egress, deny, None if deny else (), ports or None, rule.path)]
-    if not present and parts[0][0] is None:
+    if not present and not parts[0].ports:
         rule = replace(rule, peers=())  # an empty rule isolates and says nothing else
     elif len(present) == 1 and (services := _section(body, "toServices")):
         rule = replace(rule, services=tuple(map(read_service, services)))
     elif len(present) == 1 and (fqdns := body.get("toFQDNs")) is not None:
         rule = replace(rule, fqdns=read_patterns(fqdns))
-    return [replace(rule, ports=ports, dns=dns) for ports, dns in parts]
+    return [
+        replace(rule, ports=ports or None, dns=dns, layer7=None if rule.deny else proxied)
+        for ports, dns, proxied in parts
+    ]
 
 
 def _peers(present: list[Field], prefix: str, namespace: str) -> tuple[Selector, ...] | None:
@@ -204,25 +218,27 @@ _READERS: Final[dict[str, PeerReader]] = {
 }
 
 
-def _ports(body: Mapping, *, egress: bool, deny: bool) -> PortParts:
+def _ports(body: Mapping, namespace: str, *, egress: bool, deny: bool) -> list[_Part]:
     at, icmps = body.get("toPorts"), body.get("icmps")
     if icmps is not None and icmps.items() and at is not None and at.items():
         icmps.refuse("cannot be combined with toPorts; move icmps to a separate rule")
-    read = partial(_port_rule, egress=egress, deny=deny, has_fqdns=bool(_section(body, "toFQDNs")))
+    read = partial(_port_rule, namespace=namespace, egress=egress, deny=deny, has_fqdns=bool(_section(body, "toFQDNs")))
     found = read_each(_section(body, "toPorts"), read)
     for item in icmps.items() if icmps is not None else ():
         fields = item.mapping().only("fields").get("fields")
-        found.append((icmp_types(fields) if fields is not None else (), ()))
-    plain = tuple(dict.fromkeys(port for ports, dns in found if not dns for port in ports))
-    with_dns: PortParts = [(ports, dns) for ports, dns in found if dns]
-    return [(plain or None, ()), *with_dns] if plain or not with_dns else with_dns
+        found.append(_Part(icmp_types(fields) if fields is not None else ()))
+    plain = tuple(dict.fromkeys(port for ports, dns, proxied in found if not (dns or proxied) for port in ports))
+    limited = [part for part in found if part.dns or part.proxied]
+    return [_Part(plain), *limited] if plain or not limited else limited
 
 
-def _port_rule(at: Field, *, egress: bool, deny: bool, has_fqdns: bool) -> tuple[Ports, tuple[str, ...]]:
+def _port_rule(at: Field, *, namespace: str, egress: bool, deny: bool, has_fqdns: bool) -> _Part:
     body = at.mapping().only("ports", *(() if deny else layer7.FIELDS))
     ports = body.get("ports")
     numbers = cilium_ports(ports) if ports is not None else ()
-    if deny:
-        return numbers, ()
+    if not any(name in body for name in layer7.FIELDS):
+        return _Part(numbers)
     layer7.check_port_rule(body, egress=egress)
-    return read_dns_rule(body, numbers, has_fqdns=has_fqdns)
+    if proxied := read_layer7(body, namespace):
+        return _Part(tuple(port for port in numbers if port.protocol == IpProtocol.TCP), proxied=proxied)
+    return _Part(*read_dns_rule(body, numbers, has_fqdns=has_fqdns))

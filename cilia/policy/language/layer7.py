@@ -1,13 +1,12 @@
-"""Validates fields that are not enforced yet: HTTP rules, groups, TLS.
+"""Validates the structure of groups, and of the fields of ``toPorts`` other than ``ports``.
 
-Mistakes that a later implementation would reject are rejected now. Each field is then marked as
-unenforced, so that none is silently ignored.
+Stored policies have passed these checks, so they must not get stricter.
 """
 
-import re
 from typing import Final
 
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.expressions import check_syntax
 from cilia.policy.language.ports import port_text
 
 FIELDS: Final = ("rules", "terminatingTLS", "originatingTLS", "serverNames", "listener")
@@ -28,13 +27,13 @@ def check_port_rule(body: Mapping, *, egress: bool) -> None:
     if listener is not None:
         _check_listener(listener, has_rules=rules is not None)
     if names is not None:
-        _check_server_names(names, has_rules=rules is not None, terminated="terminatingTLS" in body)
+        has_rules = any(kind.value for _, kind in body.inner("rules"))
+        _check_server_names(names, has_rules=has_rules, terminated="terminatingTLS" in body)
     for name in ("terminatingTLS", "originatingTLS"):
         if (tls := body.get(name)) is not None:
             _check_tls(tls)
-    for name in FIELDS:
-        if (item := body.get(name)) is not None and (name != "rules" or item.mapping().get("http") is not None):
-            item.mark_unenforced()
+    if listener is not None:
+        listener.mark_unenforced()
 
 
 def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
@@ -70,7 +69,7 @@ def _check_http(at: Field) -> None:
     body = at.mapping().only("path", "method", "host", "headers", "headerMatches")
     for name in ("path", "method", "host"):
         if (item := body.get(name)) is not None:
-            _check_regex(item)
+            check_syntax(item)
     headers, matches = body.get("headers"), body.get("headerMatches")
     for item in headers.items() if headers is not None else ():
         item.text()
@@ -79,13 +78,6 @@ def _check_http(at: Field) -> None:
         fields.require("name").text()
         if (mismatch := fields.get("mismatch")) is not None:
             mismatch.one_of(_MISMATCHES)
-
-
-def _check_regex(at: Field) -> None:
-    try:
-        re.compile(at.text())
-    except re.error as error:
-        at.refuse(f"is not a valid regular expression: {error}")
 
 
 def _check_listener(at: Field, *, has_rules: bool) -> None:

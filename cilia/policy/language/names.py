@@ -7,6 +7,7 @@ from cilia.contracts.tables import DNS_PROTOCOLS
 from cilia.dns.patterns import normalize_pattern
 from cilia.policy.engine.rules import Ports
 from cilia.policy.language.documents import Field, Mapping, read_each
+from cilia.policy.language.ports import protocol_name
 
 _NAME: Final = re.compile(r"[-_a-zA-Z0-9.]{1,255}")
 _PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
@@ -41,7 +42,7 @@ def read_dns_rule(body: Mapping, ports: Ports, *, has_fqdns: bool) -> tuple[Port
         has_fqdns: The peers of the rule are ``toFQDNs``.
     """
     rules = body.get("rules")
-    if rules is None or rules.mapping().get("http") is not None:
+    if rules is None or rules.mapping().read("http", Field.items, None):
         return ports, ()
     dns = rules.mapping().get("dns")
     patterns = read_patterns(dns) if dns is not None else ()
@@ -51,11 +52,6 @@ def read_dns_rule(body: Mapping, ports: Ports, *, has_fqdns: bool) -> tuple[Port
         return ports, ()
     elif has_fqdns:
         rules.mark_unenforced("cannot be enforced under toFQDNs; move it to a rule that selects the DNS server")
-    elif any(_protocol_of(item) not in ("ANY", "UDP", "TCP") for item in body.require("ports").items()):
+    elif any(protocol_name(item) not in ("ANY", "UDP", "TCP") for item in body.require("ports").items()):
         rules.mark_unenforced("DNS rules are enforced on UDP and TCP only")
     return tuple(port for port in ports if port.protocol in DNS_PROTOCOLS), patterns
-
-
-def _protocol_of(port: Field) -> str:
-    protocol = port.mapping().get("protocol")
-    return protocol.text().upper() if protocol is not None else "ANY"

@@ -88,6 +88,11 @@ def _cilium_port(at: Field) -> Ports:
     return _numbered_or_named(port, port_text(port), end, protocols)
 
 
+def protocol_name(port: Field) -> str:
+    """Return the protocol of an element of Cilium's ``ports``, in upper case."""
+    return port.mapping().read("protocol", Field.text, "ANY").upper()
+
+
 def port_text(at: Field) -> str:
     """Read ``port`` of Cilium's language, where 80 is as good as "80"."""
     return str(at.integer(0, LAST_PORT)) if type(at.value) is int else at.text()

@@ -1,0 +1,33 @@
+"""Limits a namespaced policy to the secrets of its own namespace and of shared namespaces.
+
+Otherwise the author of a policy could have Envoy send any secret as a header. Admission refuses
+such a rule. The engine disables it too, because a stored policy may never have been checked.
+"""
+
+from collections.abc import Set
+
+from cilia.contracts.layer7 import SecretRef
+from cilia.policy.engine.rules import Policy, Rule
+
+
+def find_foreign_secret(key: str, rule: Rule, shared: Set[str] | None) -> SecretRef | None:
+    """Return a secret that a rule of the policy with this key names, but may not use.
+
+    Args:
+        shared: The shared namespaces; None means all.
+    """
+    if rule.layer7 is None or shared is None or not (own := key.split("/")[1]):
+        return None
+    foreign = (each for each in rule.layer7.secrets if each.namespace != own and each.namespace not in shared)
+    return min(foreign, key=str, default=None)
+
+
+def without_foreign_secrets(policy: Policy, shared: Set[str] | None) -> Policy:
+    """Return a policy in which the rules with foreign secrets allow nothing."""
+
+    def restrict(rule: Rule) -> Rule:
+        if find_foreign_secret(policy.key, rule, shared) is None:
+            return rule
+        return Rule(rule.egress, False, (), rule.ports, rule.path, layer7=rule.layer7)
+
+    return policy.with_rules(restrict) if policy.has_layer7 else policy
