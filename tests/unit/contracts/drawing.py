@@ -28,6 +28,7 @@ _PLAIN: Final[dict[object, st.SearchStrategy[Any]]] = {
     int: st.integers(0, (1 << 53) - 1),
     float: st.floats(allow_nan=False, allow_infinity=False, width=32),
     bool: st.booleans(),
+    bytes: st.binary(max_size=12),
     Raw: st.just(Raw(b"{}")),
     NodeName: st.from_regex(r"[a-z0-9]([a-z0-9-]{0,8}[a-z0-9])?", fullmatch=True),
 }
@@ -75,7 +76,7 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
 def sample_of(hint: Any) -> Any:
     """Return one value of a type, other than its default: every collection has one element."""
     hint = getattr(hint, "__supertype__", hint)
-    plain = {Any: "text", str: "text", int: 7, float: 0.5, bool: True, Raw: Raw(b"{}")}
+    plain = {Any: "text", str: "text", int: 7, float: 0.5, bool: True, bytes: b"data", Raw: Raw(b"{}")}
     if hint in plain:
         return plain[hint]
     origin, parts = get_origin(hint), get_args(hint)
