@@ -18,6 +18,7 @@
 #include "lib/pipeline/conntrack.h"
 #include "lib/pipeline/dns.h"
 #include "lib/pipeline/encryption.h"
+#include "lib/pipeline/envoy.h"
 #include "lib/pipeline/error_copy.h"
 #include "lib/pipeline/forward.h"
 #include "lib/pipeline/host.h"
@@ -28,7 +29,6 @@
 #include "lib/pipeline/proxy.h"
 #include "lib/pipeline/service.h"
 #include "lib/pipeline/stage.h"
-#include "maps/http_proxy.h"
 #include "maps/socket.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
@@ -64,11 +64,17 @@ int from_pod(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet) ?: check_offload(ctx, &state->packet);
+	if (unlikely(ctx->mark == MARK_ENVOY)) {
+		state->packet.is_from_envoy = true;
+		ctx->mark = 0;
+	}
 	next = state->parse_verdict ? STAGE_NEIGHBOUR
+	       : is_from_envoy(ctx) ? STAGE_ENVOY
 	       : is_from_proxy(ctx) ? STAGE_PROXY
 				    : STAGE_CONNTRACK;
 	run_stage(ctx, state, &next, STAGE_NEIGHBOUR, stage_neighbour);
 	run_stage(ctx, state, &next, STAGE_PROXY, stage_proxy);
+	run_stage(ctx, state, &next, STAGE_ENVOY, stage_envoy);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_SERVICE, stage_service);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack); /* the backend entry */
@@ -76,6 +82,7 @@ int from_pod(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
+	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
 	run_stage(ctx, state, &next, STAGE_SERVICE_ENTRY, stage_service_entry);
 	return end_pipeline(ctx, state, next);
 }
@@ -100,6 +107,7 @@ int to_pod(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
+	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
 	return end_pipeline(ctx, state, next);
 }
 
@@ -138,6 +146,7 @@ int from_overlay(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
+	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
 	return end_pipeline(ctx, state, next);
 }
 
@@ -201,6 +210,7 @@ int from_uplink(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
 	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
+	run_stage(ctx, state, &next, STAGE_RESET, stage_reset);
 	return end_pipeline(ctx, state, next);
 }
 

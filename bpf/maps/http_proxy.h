@@ -30,7 +30,8 @@ enum proxy_link {
  *
  * If the listener depends on toFQDNs, `precedence` lacks PROXY_RULE_LISTENER, and the entry refers
  * to an automaton (maps/dns_pattern.h) whose result has a bit for each rule that matches a name.
- * cilia_dns_patterns then maps such bits to a listener ID, and each listener ID to its cookie. */
+ * cilia_dns_patterns then maps such bits to a listener ID, and each listener ID to its cookie.
+ * PROXY_RULE_LISTENER itself has the cookie for Envoy's upstream connections. */
 enum proxy_rule {
 	PROXY_RULE_PROTOCOL = 60, /* an IPv6 extension header, which the parser never reports */
 	PROXY_RULE_LISTENER = 0x80000000, /* set in every listener ID */

@@ -15,7 +15,7 @@ enum next_hop_kind {
 	NEXT_HOP_TUNNEL = 3,  /* another node, through VXLAN: `tunnel` */
 	NEXT_HOP_ROUTE = 4,   /* the device that the host's routes select for each packet */
 	NEXT_HOP_PROXY = 5,   /* Envoy; from the initiator, `mac` starts with the listener ID */
-	NEXT_HOP_RESET = 6,   /* as NEXT_HOP_POD for a RST; other segments are answered with one */
+	NEXT_HOP_RESET = 6,   /* only a RST passes; other segments are answered with one */
 	NEXT_HOP_KINDS = 7,
 };
 

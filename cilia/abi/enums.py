@@ -156,6 +156,7 @@ class DropReason(IntEnum):
     NO_REMOTE_NODE = 252
     UNKNOWN_NEXT_HOP = 253
     UNKNOWN_DEVICE = 254
+    PROXY_RESET = 255
 
 
 class EncryptedKind(IntEnum):

@@ -479,6 +479,7 @@ class PacketOffset(IntEnum):
     SEQUENCE = 60
     ACKNOWLEDGED = 64
     ICMP_CODE = 68
+    IS_FROM_ENVOY = 69
     FRONTEND = 72
     FRONTEND_PORT = 88
     CLIENT_PORT = 90

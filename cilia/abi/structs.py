@@ -2148,7 +2148,7 @@ class Numbering(NamedTuple):
 NUMBERING: Final = Codec("struct numbering", 4, Numbering.pack, Numbering.unpack)
 
 
-PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIIIIB3x16sHHI")
+PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIIIIBB2x16sHHI")
 
 
 class Packet(NamedTuple):
@@ -2178,6 +2178,7 @@ class Packet(NamedTuple):
     translation: int  # __u32
     sequence: int = 0  # __be32
     icmp_code: int = 0  # __u8
+    is_from_envoy: int = 0  # __u8
 
     def pack(self) -> bytes:
         return PACKET_FORMAT.pack(
@@ -2201,6 +2202,7 @@ class Packet(NamedTuple):
             htonl(self.sequence),
             htonl(self.acknowledged),
             self.icmp_code,
+            self.is_from_envoy,
             exact(self.frontend, 16),
             htons(self.frontend_port),
             htons(self.client_port),
@@ -2231,12 +2233,13 @@ class Packet(NamedTuple):
                 v[15],
                 ntohl(v[16]),
                 ntohl(v[18]),
-                v[20],
-                ntohs(v[21]),
+                v[21],
                 ntohs(v[22]),
-                v[23],
+                ntohs(v[23]),
+                v[24],
                 ntohl(v[17]),
                 v[19],
+                v[20],
             ],
         )
 

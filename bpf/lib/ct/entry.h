@@ -16,6 +16,7 @@
 #include "lib/base/config.h"
 #include "lib/base/likely.h"
 #include "lib/base/packet.h"
+#include "lib/ct/proxied.h"
 #include "lib/lookup/policy.h"
 #include "lib/parse/l4.h"
 #include "lib/table/search.h"
@@ -140,15 +141,15 @@ static __always_inline bool is_closed(const struct ct_entry *entry)
 }
 
 /* Return true if a packet is a SYN that starts a new connection in place of the known one. That is
- * the case if the known connection is closed, if it was first seen mid-stream so that its initiator
- * is unknown, or if its responder sends the SYN. The last rule does not apply to a denied flow, so
- * that the responder cannot lift the denial. */
+ * the case if the known connection is closed or broken, if it was first seen mid-stream so that its
+ * initiator is unknown, or if its responder sends the SYN. The last rule does not apply to a denied
+ * flow, so that the responder cannot lift the denial. */
 static __always_inline bool is_reopening(const struct ct_entry *entry, const struct packet *packet,
 					 __u32 from)
 {
 	if (!is_syn(packet))
 		return false;
-	return is_closed(entry) || entry->state & CT_MIDWAY ||
+	return is_closed(entry) || entry->state & CT_MIDWAY || is_broken_flow(entry) ||
 	       (entry->initiator != from && !(entry->state & CT_DENIED));
 }
 

@@ -14,6 +14,7 @@
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
 #include "lib/ct/next_hop.h"
+#include "lib/ct/proxied.h"
 #include "lib/ct/quota.h"
 #include "lib/lb/backend.h"
 #include "lib/lb/context.h"
@@ -30,8 +31,8 @@ static __always_inline bool may_open_flow(const struct packet *packet)
 	return packet->protocol == IPPROTO_UDP ? !packet->is_error : is_syn(packet);
 }
 
-/* Look up the displaced service entry of a direct flow whose key a backend entry had taken. Replies
- * have the same key, and get NULL. */
+/* Look up the displaced service entry of a direct flow whose key was taken: by a backend entry, or
+ * because a pod and Envoy chose the same port. Replies have the same key, and get NULL. */
 static __always_inline struct ct_entry *lookup_displaced(const struct packet *packet,
 							 struct lb_context *lb)
 {
@@ -65,9 +66,10 @@ __noinline bool load_service_entry(const struct packet *packet, const struct ct_
 			lb->service.key = lookup->key;
 	} else if (is_reopening(entry, packet, lookup->from)) {
 		entry = NULL;
-	} else if (!entry->role || entry->initiator != lookup->from) {
+	} else if (entry->initiator != lookup->from ||
+		   (!entry->role && is_proxy_side(initiator_of(entry)) == packet->is_from_envoy)) {
 		return false;
-	} else if (entry->role & CT_BACKEND) {
+	} else if (!(entry->role & CT_SERVICE)) {
 		/* Keep the backend entry alive: it is the only way to the displaced entry. */
 		if (packet->protocol == IPPROTO_UDP &&
 		    side_of(entry, lookup->from)->source_ifindex == ifindex)

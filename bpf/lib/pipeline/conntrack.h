@@ -15,8 +15,10 @@
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
 #include "lib/ct/next_hop.h"
+#include "lib/ct/proxied.h"
 #include "lib/ct/quota.h"
 #include "lib/ct/teardown.h"
+#include "lib/emit/envoy.h"
 #include "lib/lb/pair.h"
 #include "lib/lb/translate.h"
 #include "lib/lookup/locate.h"
@@ -42,7 +44,7 @@ static __always_inline __u32 source_ifindex_of(struct __sk_buff *ctx, const stru
 
 	barrier_var(ifindex);
 	if (packet->hook == HOOK_FROM_POD)
-		return ifindex;
+		return ifindex | packet->is_from_envoy * SOURCE_PROXY;
 	return packet->hook == HOOK_FROM_OVERLAY ? overlay_ifindex : 0;
 }
 
@@ -167,6 +169,8 @@ __noinline enum stage pass_known(struct __sk_buff *ctx, struct pipeline *state,
 		entry->last_seen = coarse_now();
 		return done(state, drop(ctx, packet, &state->info, -(int)entry->reason));
 	}
+	if (state->next_hop.kind == NEXT_HOP_PROXY && skips_handshake(entry, packet, from))
+		return done(state, drop(ctx, packet, &state->info, -DROP_CT_INVALID));
 	if (needs_teardown_check(entry, packet))
 		track_packet_teardown(packet, entry, from);
 	if (ct_account(entry, side_of(entry, from), packet->tcp_flags, packet->acknowledged,
@@ -177,6 +181,15 @@ __noinline enum stage pass_known(struct __sk_buff *ctx, struct pipeline *state,
 	if (*(volatile __u32 *)&entry->generation != generation)
 		return done(state, drop(ctx, packet, &state->info, -DROP_CT_REUSED));
 	return next;
+}
+
+/* Return true if a pod's segment may belong to a connection that Envoy opened to the pod. */
+static __always_inline bool may_reply_to_envoy(const struct packet *packet, struct ct_entry *entry,
+					       __u32 from)
+{
+	return packet->tcp_flags & (TCP_ACK | TCP_RST) && packet->hook == HOOK_FROM_POD &&
+	       !packet->is_from_envoy && !packet->translation &&
+	       (!entry || is_proxy_side(side_of(entry, from)));
 }
 
 __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *state)
@@ -201,6 +214,8 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 	packet->is_known = entry != NULL;
 	if (packet->hook == HOOK_FROM_UPLINK && returns_through_host(packet, entry, lookup->from))
 		return pass_to_host(ctx, state);
+	if (may_reply_to_envoy(packet, entry, lookup->from) && is_reply_to_envoy(ctx, packet))
+		return conclude(ctx, state, send_to_envoy(ctx, packet, 0));
 	if (!entry)
 		return drop_if_denied(ctx, packet, lookup) ? done(state, TC_ACT_SHOT)
 							   : evaluate_again(state);

@@ -14,7 +14,9 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/likely.h"
 #include "lib/base/packet.h"
+#include "lib/ct/proxied.h"
 #include "lib/dns/proxy.h"
+#include "lib/emit/envoy.h"
 #include "lib/emit/next_hop.h"
 #include "lib/emit/pmtu.h"
 #include "lib/lb/translate.h"
@@ -27,13 +29,18 @@
 #include "maps/metrics.h"
 #include "maps/next_hop.h"
 
-/* Drop a packet that exceeds `mtu`, and send a local pod the ICMP error; returns a TC action. */
+/* Drop a packet that exceeds `mtu`, and send a local sender the ICMP error; returns a TC action. */
 __noinline int drop_too_big(struct __sk_buff *ctx, const struct packet *packet,
 			    const struct event_info *info, __u32 mtu)
 {
 	int action = drop(ctx, packet, info, -DROP_TOO_BIG);
 
-	return packet && packet->hook == HOOK_FROM_POD ? send_too_big(ctx, packet, mtu) : action;
+	if (!packet || packet->hook != HOOK_FROM_POD)
+		return action;
+	action = send_too_big(ctx, packet, mtu);
+	if (action != TC_ACT_SHOT && packet->is_from_envoy && send_to_envoy(ctx, packet, 0) < 0)
+		return TC_ACT_SHOT;
+	return action;
 }
 
 /* Send a packet to its next hop, if it fits; returns a verdict. */
@@ -47,6 +54,8 @@ static __always_inline int send_packet(struct __sk_buff *ctx, struct pipeline *s
 		bpf_skb_change_type(ctx, PACKET_HOST);
 	if (unlikely(state->is_for_proxy))
 		return send_to_proxy(ctx);
+	if (hop->kind == NEXT_HOP_PROXY)
+		return send_to_envoy(ctx, packet, listener_of(hop));
 	if (hop->kind == NEXT_HOP_TUNNEL && is_too_big(ctx, packet))
 		return -DROP_TOO_BIG;
 	if (hop->kind == NEXT_HOP_ROUTE && route_packet(ctx, state) == ROUTE_TOO_BIG &&
@@ -64,6 +73,20 @@ static __always_inline void track_reply_fragment(struct __sk_buff *ctx, struct p
 	record_fragment(ctx, &state->packet);
 }
 
+/* Return true if a segment must be answered with a RST. A RST of a broken connection gets its real
+ * next hop back, so that the server closes too. */
+static __always_inline bool must_reset(struct pipeline *state)
+{
+	struct next_hop *hop = &state->next_hop;
+
+	if (hop->kind == NEXT_HOP_PROXY)
+		return !find_envoy();
+	if (!(state->packet.tcp_flags & TCP_RST))
+		return true;
+	hop->kind = hop->ifindex ? NEXT_HOP_POD : hop->tunnel ? NEXT_HOP_TUNNEL : NEXT_HOP_ROUTE;
+	return false;
+}
+
 __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *state)
 {
 	const struct packet *packet;
@@ -72,6 +95,8 @@ __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *stat
 	if (!state)
 		return STAGE_DONE;
 	packet = &state->packet;
+	if (unlikely(state->next_hop.kind >= NEXT_HOP_PROXY) && must_reset(state))
+		return STAGE_RESET;
 	verdict = send_packet(ctx, state);
 	if (packet->translation) {
 		if (verdict >= 0)

@@ -21,6 +21,7 @@
 #include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
 #include "lib/base/mark.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
@@ -40,6 +41,7 @@
 #include "lib/policy/ends.h"
 #include "lib/policy/entry.h"
 #include "lib/policy/evaluate.h"
+#include "lib/policy/proxied.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
 #include "maps/conntrack.h"
@@ -103,6 +105,7 @@ static __always_inline void recall_state(struct decision *decision, const struct
 					 const struct ct_entry *old)
 {
 	decision->is_known = true;
+	recall_proxy(&decision->proxy, old);
 	decision->state =
 	    old->state & ~(packet->protocol == IPPROTO_TCP ? CT_DENIED : CT_DENIED | CT_DNS);
 	if (!old->role)
@@ -138,6 +141,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		  : NULL;
 	if (collides_with_service(packet, known, old))
 		return -DROP_CT_INVALID;
+	decision->proxy.is_upstream = packet->is_from_envoy;
 	if (old) {
 		recall_remote(&decision->destination, &packet->destination, old, !lookup->from);
 		recall_state(decision, packet, old);
@@ -152,6 +156,8 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	}
 	decision->initiator = state->info.is_reply ? !lookup->from : lookup->from;
 	verdict = evaluate_flow(packet, decision, &state->info, &state->saved_info);
+	if (decision->state & CT_MIDWAY && (decision->proxy.listener || packet->is_from_envoy))
+		return -DROP_PROXY_RESET;
 	if (verdict && !old)
 		return verdict;
 	/* A new backend entry may bring a new service entry, so the quota must admit it again. */
@@ -162,6 +168,9 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	decision->routed_hop =
 	    has_routed_end(decision) ? choose_routed_hop(ctx, state, old) : NEXT_HOP_HOST;
 	fill_entry(entry, packet, lookup, old, decision);
+	if (unlikely(involves_proxy(&decision->proxy)) &&
+	    !add_proxy(entry, decision, packet, lookup->from))
+		return -DROP_CT_INVALID;
 	if (known)
 		copy_quota_owner(entry, known);
 	else
@@ -176,6 +185,19 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	if (verdict)
 		mark_denied(entry, &state->info, verdict);
 	return verdict;
+}
+
+/* End a connection under HTTP or TLS rules that was first seen mid-stream. It gets no entry,
+ * because its initiator is unknown. Only the RST of Envoy or of the reset stage passes. */
+static __always_inline enum stage reset_midway(struct pipeline *state)
+{
+	const struct decision *decision = &state->decision;
+
+	if (!state->packet.is_from_envoy || !(state->packet.tcp_flags & TCP_RST))
+		return STAGE_RESET;
+	state->next_hop = next_hop_to(&decision->destination,
+				      has_routed_end(decision) ? NEXT_HOP_ROUTE : NEXT_HOP_HOST);
+	return STAGE_FORWARD;
 }
 
 /* An ICMP error never opens a flow, and never causes an evaluation. */
@@ -204,6 +226,8 @@ __noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state
 	verdict = build_entry(ctx, state);
 	if (decision->store != ENTRY_NONE)
 		return STAGE_STORE;
+	if (verdict == -DROP_PROXY_RESET)
+		return reset_midway(state);
 	if ((verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE) &&
 	    !packet->is_known && !decision->depends_on_names)
 		cache_denial(ctx, packet, &state->ct, &state->info, -verdict);

@@ -23,7 +23,7 @@
 
 /* Have a segment arrive on the device of the pod whose address it has; returns a verdict. Policy,
  * routing, masquerading and the host's reverse path filter then treat it as the pod's. */
-__noinline int send_as_pod(struct __sk_buff *ctx, const struct packet *packet)
+__noinline int send_as_pod(struct __sk_buff *ctx, const struct packet *packet, __u32 mark)
 {
 	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
 	struct location pod;
@@ -32,8 +32,25 @@ __noinline int send_as_pod(struct __sk_buff *ctx, const struct packet *packet)
 		return -DROP_INVALID_SOURCE;
 	copy_mac(ethernet->h_source, pod.mac);
 	write_gateway_mac(ethernet->h_dest);
-	ctx->mark = MARK_UPSTREAM;
+	ctx->mark = mark;
 	return bpf_redirect(pod.ifindex, BPF_F_INGRESS);
+}
+
+/* Forward a proxy's reply by the entry of the client's connection. */
+static __always_inline enum stage reply_to_pod(struct __sk_buff *ctx, struct pipeline *state,
+					       struct ct_entry *entry)
+{
+	struct packet *packet = &state->packet;
+	__u32 generation;
+
+	generation = *(volatile __u32 *)&entry->generation;
+	cpu_barrier();
+	state->next_hop = next_hop_of(side_of(entry, state->ct.from));
+	if (entry->role)
+		translate_by_entry(packet, entry, state->ct.from, false);
+	if (lookup_flow(packet, &state->ct.key) != entry)
+		return conclude(ctx, state, -DROP_CT_REUSED);
+	return pass_known(ctx, state, entry, generation) == STAGE_DONE ? STAGE_DONE : STAGE_FORWARD;
 }
 
 /* Segments to the pod are not validated against policy. The pod's own segments are, and so is each
@@ -42,7 +59,6 @@ __noinline enum stage stage_proxy(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct ct_entry *entry;
 	struct packet *packet;
-	__u32 generation;
 	int verdict;
 
 	if (!state)
@@ -53,17 +69,10 @@ __noinline enum stage stage_proxy(struct __sk_buff *ctx, struct pipeline *state)
 	state->ct.from = ct_key_of(packet, &state->ct.key);
 	entry = lookup_flow(packet, &state->ct.key);
 	if (is_syn(packet) || (entry && entry->state & CT_UPSTREAM)) {
-		verdict = send_as_pod(ctx, packet);
+		verdict = send_as_pod(ctx, packet, MARK_UPSTREAM);
 		return verdict < 0 ? conclude(ctx, state, verdict) : done(state, verdict);
 	}
 	if (!is_proxied(entry) || entry->initiator == state->ct.from)
 		return conclude(ctx, state, -DROP_CT_INVALID);
-	generation = *(volatile __u32 *)&entry->generation;
-	cpu_barrier();
-	state->next_hop = next_hop_of(side_of(entry, state->ct.from));
-	if (entry->role)
-		translate_by_entry(packet, entry, state->ct.from, false);
-	if (lookup_flow(packet, &state->ct.key) != entry)
-		return conclude(ctx, state, -DROP_CT_REUSED);
-	return pass_known(ctx, state, entry, generation) == STAGE_DONE ? STAGE_DONE : STAGE_FORWARD;
+	return reply_to_pod(ctx, state, entry);
 }

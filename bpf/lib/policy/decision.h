@@ -8,6 +8,7 @@
 
 #include "lib/lookup/locate.h"
 #include "lib/trace/event.h"
+#include "maps/policy.h"
 
 /* What to do with the entry of an evaluated flow. */
 enum entry_store {
@@ -25,6 +26,20 @@ struct flow_name {
 
 _Static_assert(sizeof(struct flow_name) == sizeof(struct address), "it is stored as an address");
 
+/* Envoy's part in a connection. */
+struct proxy_decision {
+	__u32 listener;   /* that policy selects; 0: the connection does not end at Envoy */
+	__u8 is_upstream; /* Envoy opened the connection, under an egress rule */
+	/* These three describe the previous entry. */
+	__u8 was_accepted; /* Envoy is the responder */
+	__u8 is_broken;
+	__u32 known_listener;
+	/* Working memory of evaluate_proxy(). */
+	struct policy_entry rule;
+	__u32 names; /* a bit for each rule that matches a name of the address */
+	__u8 match;
+};
+
 struct decision {
 	struct location source;
 	struct location destination;
@@ -38,6 +53,7 @@ struct decision {
 	/* A DNS answer may allow the flow. Answers do not move the change counter, so a denial must
 	 * not be cached. */
 	__u8 depends_on_names;
+	struct proxy_decision proxy;
 } __attribute__((aligned(8)));
 
 /* Copy the identities and endpoints of the located ends into an event. */

@@ -10,12 +10,14 @@
 #include "lib/base/address.h"
 #include "lib/base/barrier.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
 #include "lib/policy/authentication.h"
 #include "lib/policy/decision.h"
+#include "lib/policy/listener.h"
 #include "lib/policy/names.h"
 #include "lib/trace/event.h"
 #include "maps/conntrack.h"
@@ -50,12 +52,11 @@ static __always_inline void lookup_host_policy(struct policy_query *query, __u32
 		*result = labelled;
 }
 
-/* Look up the policy of one local end about the peer at `address`; returns 0 or a verdict.
- * `egress` is NULL for the responder. */
+/* Look up the policy of one local end about the peer at `address`; returns 0 or a verdict. */
 static __always_inline int evaluate_end(struct policy_query *query, const struct location *local,
 					const struct location *peer, const struct address *address,
-					struct event_info *info, struct decision *egress,
-					const struct packet *packet)
+					struct event_info *info, struct decision *decision,
+					const struct packet *packet, bool egress)
 {
 	struct policy_result result = {};
 	struct policy_auth auth = {};
@@ -73,10 +74,12 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 		authenticate(peer, address, &result, auth.is_audited);
 	if (egress && observes_dns && !result.verdict && query->protocol == IPPROTO_UDP &&
 	    query->port == bpf_htons(DNS_PORT))
-		egress->state |= CT_DNS;
+		decision->state |= CT_DNS;
 	if (egress && query->version.has_names)
-		evaluate_names(query, egress, &result, packet->translation ? NULL : address,
+		evaluate_names(query, decision, &result, packet->translation ? NULL : address,
 			       local->ifindex);
+	if (unlikely(may_be_proxied(query, &result, !egress && peer->identity == IDENTITY_HOST)))
+		evaluate_proxy(query, decision, &result, packet, peer == &decision->source);
 	info->direction = query->direction;
 	info->cookie = result.cookie;
 	info->audited |= result.audited;
@@ -125,7 +128,7 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 		query.direction = POLICY_EGRESS;
 		verdict = evaluate_end(&query, initiator, responder,
 				       is_reply ? &packet->source : &packet->destination, info,
-				       decision, packet);
+				       decision, packet, true);
 		if (verdict)
 			return verdict;
 	}
@@ -134,7 +137,8 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 	query.version = ingress;
 	query.direction = POLICY_INGRESS;
 	return evaluate_end(&query, responder, initiator,
-			    is_reply ? &packet->destination : &packet->source, info, NULL, packet);
+			    is_reply ? &packet->destination : &packet->source, info, decision,
+			    packet, false);
 }
 
 /* Evaluate a flow; returns 0 or a verdict. Either end may have opened a TCP connection that is

@@ -1,0 +1,65 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Conntrack entries of the connections that Envoy accepts or opens (maps/http_proxy.h).
+ *
+ * Envoy may take the place of either end, or of both. Packets towards that end have NEXT_HOP_PROXY,
+ * and its side has SOURCE_PROXY. Both keep the flow off the fast path, at no cost to other flows.
+ */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/packet.h"
+#include "lib/ct/next_hop.h"
+#include "maps/conntrack.h"
+#include "maps/next_hop.h"
+
+/* Bit of `source_ifindex`: only Envoy may send for this side. */
+#define SOURCE_PROXY 0x80000000
+
+static __always_inline const struct ct_side *initiator_of(const struct ct_entry *entry)
+{
+	return entry->initiator ? &entry->side[1] : &entry->side[0];
+}
+
+static __always_inline const struct ct_side *responder_of(const struct ct_entry *entry)
+{
+	return entry->initiator ? &entry->side[0] : &entry->side[1];
+}
+
+static __always_inline bool is_proxy_side(const struct ct_side *side)
+{
+	return side->source_ifindex & SOURCE_PROXY;
+}
+
+/* Return the listener ID in an initiator's next hop, or 0. */
+static __always_inline __u32 listener_of(const struct next_hop *hop)
+{
+	return hop->kind == NEXT_HOP_PROXY ? *(const __u32 *)hop->mac : 0;
+}
+
+/* Give a side another kind of next hop, before its entry is in the table. */
+static __always_inline void divert_side(struct ct_side *side, __u8 kind, __u32 listener)
+{
+	side->kind = kind;
+	if (kind == NEXT_HOP_PROXY)
+		*(__u32 *)side->mac = listener;
+}
+
+/* Return true if a connection cannot continue, because it would have to enter Envoy, leave it, or
+ * change its listener. */
+static __always_inline bool is_broken_flow(const struct ct_entry *entry)
+{
+	return initiator_of(entry)->kind == NEXT_HOP_RESET;
+}
+
+/* Return true if a client continues a connection whose SYN Envoy has not answered. With a forged
+ * SYN, it could otherwise keep an old connection to a listener that it may no longer use. */
+static __always_inline bool skips_handshake(const struct ct_entry *entry,
+					    const struct packet *packet, __u32 from)
+{
+	return entry->initiator == from && !(entry->role & CT_SERVICE) &&
+	       !(responder_of(entry)->tcp_flags & TCP_SYN) &&
+	       !(packet->tcp_flags & (TCP_SYN | TCP_RST));
+}

@@ -1,0 +1,145 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* HTTP and TLS rules: the choice of Envoy's listener for a connection (maps/http_proxy.h). They
+ * apply only where no other rule decides, so deny rules and plain allow rules win. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/in.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/packet.h"
+#include "lib/dns/context.h"
+#include "lib/dns/recall.h"
+#include "lib/dns/rules.h"
+#include "lib/lookup/locate.h"
+#include "lib/lookup/policy.h"
+#include "lib/policy/authentication.h"
+#include "lib/policy/decision.h"
+#include "maps/conntrack.h"
+#include "maps/endpoint.h"
+#include "maps/http_proxy.h"
+
+/* Copy the longest match of `peer` to `decision->proxy`; returns false if there is none. */
+__noinline bool find_proxy_rule(const struct policy_query *query, struct decision *decision,
+				__u32 peer)
+{
+	struct policy_key key = {.protocol = PROXY_RULE_PROTOCOL};
+	const struct policy_entry *entry;
+
+	if (!query || !decision)
+		return false;
+	key.slot = query->slot;
+	key.set = query->version.set;
+	key.direction = query->direction;
+#pragma nounroll
+	for (__u32 shape = SHAPE_PORT; shape >= SHAPE_PROTOCOL; shape--) {
+		if (!(query->version.shapes >> shape & 1))
+			continue;
+		key.shape = shape;
+		key.port = query->port & bpf_htons(0xffff << (SHAPE_PORT - shape));
+		entry = find_entry(&key, peer);
+		if (entry) {
+			decision->proxy.rule = *entry;
+			decision->proxy.match = shape | (peer ? MATCH_PEER : 0);
+			return true;
+		}
+	}
+	return false;
+}
+
+/* Return the listener for the names of `dns->address`, or 0. An address with several names gets the
+ * rules of all of them, as far as the agent has made listeners for such combinations. */
+static __always_inline __u32 listener_by_names(struct dns_context *dns, struct decision *decision)
+{
+	decision->proxy.names = 0;
+#pragma nounroll
+	for (__u32 i = 0; i < MAX_CANDIDATES && i < dns->candidates; i++) {
+		dns->name_id = dns->candidate[bounded(i, MAX_CANDIDATES)];
+		if (load_name(dns) && match_name(dns) &&
+		    cookie_of_pattern(dns, decision->proxy.names | dns->rules.pattern))
+			decision->proxy.names = dns->rules.pattern;
+	}
+	return cookie_of_pattern(dns, decision->proxy.names);
+}
+
+/* Replace a rule's automaton by a listener and its cookie; returns false if no rule applies.
+ *
+ * A known connection keeps its listener while the rule has it, and needs no live address. Neither
+ * does Envoy, which may connect again long after the client did. */
+static __always_inline bool resolve_names(const struct policy_query *query,
+					  struct decision *decision, const struct packet *packet)
+{
+	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);
+	struct policy_entry *rule = &decision->proxy.rule;
+
+	if (!dns)
+		return false;
+	dns->rules.automaton[0] = (__u64)rule->precedence << 32 | rule->cookie;
+	dns->rules.count = 1;
+	dns->candidates = 0;
+	if (is_external_identity(query->identity)) {
+		decision->depends_on_names = true;
+		rule->precedence = decision->proxy.is_upstream
+				       ? PROXY_RULE_LISTENER
+				       : decision->proxy.known_listener & ~PROXY_RULE_AUDITED;
+		rule->cookie = rule->precedence ? cookie_of_pattern(dns, rule->precedence) : 0;
+		if (rule->cookie)
+			return true;
+		if (packet->hook == HOOK_FROM_POD &&
+		    (!packet->translation || packet->translation & CT_DISPLACED)) {
+			dns->address = packet->destination;
+			dns->pod.ifindex = decision->source.ifindex;
+		} else {
+			dns->address = packet->source;
+			dns->pod.ifindex = packet->translation ? 0 : decision->destination.ifindex;
+		}
+		dns->pod = (struct dns_set_key){.ifindex = dns->pod.ifindex, .is_trusted = true};
+		dns->now_ns = bpf_ktime_get_coarse_ns();
+		find_names(dns);
+	}
+	rule->precedence = listener_by_names(dns, decision);
+	rule->cookie = cookie_of_pattern(dns, rule->precedence);
+	return rule->precedence;
+}
+
+/* Amend the `result` of one end's lookup by its HTTP and TLS rules. The client's end comes first.
+ * If both ends have such rules, those of the server apply to Envoy's upstream connection. */
+__noinline int evaluate_proxy(const struct policy_query *query, struct decision *decision,
+			      struct policy_result *result, const struct packet *packet,
+			      __u32 is_peer_source)
+{
+	const struct policy_entry *rule;
+
+	if (!query || !decision || !result || !packet || query->protocol != IPPROTO_TCP ||
+	    decision->state & CT_DNS)
+		return 0;
+	rule = &decision->proxy.rule;
+	if (!find_proxy_rule(query, decision, policy_peer_id(query)) &&
+	    !find_proxy_rule(query, decision, 0))
+		return 0;
+	if (!(rule->precedence & PROXY_RULE_LISTENER) && !resolve_names(query, decision, packet))
+		return 0;
+	*result = (struct policy_result){.cookie = rule->cookie,
+					 .match = decision->proxy.match,
+					 .audited = rule->audit && !rule->deny};
+	if (rule->deny && query->identity != IDENTITY_HOST && !is_labelled_host(query->identity))
+		authenticate(is_peer_source ? &decision->source : &decision->destination,
+			     is_peer_source ? &packet->source : &packet->destination, result,
+			     rule->audit | query->is_audited);
+	if (!decision->proxy.listener &&
+	    !(query->direction == POLICY_EGRESS && decision->proxy.is_upstream))
+		decision->proxy.listener =
+		    rule->precedence | (query->is_audited ? PROXY_RULE_AUDITED : 0);
+	return 0;
+}
+
+/* Return true if HTTP and TLS rules apply after a `result`: no rule matches, or the direction is
+ * open by default. The default that a node reaches its own pods stays. */
+static __always_inline bool may_be_proxied(const struct policy_query *query,
+					   const struct policy_result *result, bool is_from_host)
+{
+	return query->version.proxied >> query->direction & 1 &&
+	       (result->is_default || (!result->verdict && !result->cookie && !is_from_host));
+}

@@ -1,0 +1,68 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Envoy's part in the conntrack entry of an evaluated connection (lib/ct/proxied.h). */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/drop_reasons.h"
+#include "lib/base/packet.h"
+#include "lib/ct/entry.h"
+#include "lib/ct/proxied.h"
+#include "lib/policy/decision.h"
+#include "maps/conntrack.h"
+#include "maps/next_hop.h"
+
+/* Take over Envoy's part in a known connection. */
+__noinline int recall_proxy(struct proxy_decision *proxy, const struct ct_entry *old)
+{
+	struct next_hop hop;
+
+	if (!proxy || !old)
+		return 0;
+	hop = next_hop_of(initiator_of(old));
+	proxy->known_listener = listener_of(&hop);
+	proxy->is_upstream = is_proxy_side(initiator_of(old));
+	proxy->was_accepted = is_proxy_side(responder_of(old));
+	proxy->is_broken = is_broken_flow(old);
+	return 0;
+}
+
+static __always_inline bool involves_proxy(const struct proxy_decision *proxy)
+{
+	return proxy->listener | proxy->is_upstream | proxy->was_accepted | proxy->is_broken;
+}
+
+/* Put Envoy into a filled entry; returns false if the packet's sender may not use that entry.
+ *
+ * The responder of a broken connection can still send. Its client then acknowledges and gets a RST,
+ * so a client that only waits for data does not hang. */
+__noinline bool add_proxy(struct ct_entry *entry, const struct decision *decision,
+			  const struct packet *packet, __u32 from)
+{
+	struct ct_side *initiator, *responder;
+	const struct proxy_decision *proxy;
+
+	if (!entry || !decision || !packet)
+		return false;
+	proxy = &decision->proxy;
+	initiator = side_of(entry, entry->initiator);
+	responder = side_of(entry, !entry->initiator);
+	if (proxy->is_upstream) {
+		initiator->source_ifindex |= SOURCE_PROXY;
+		divert_side(responder, NEXT_HOP_PROXY, 0);
+	}
+	if (decision->is_known ? proxy->was_accepted : proxy->listener)
+		responder->source_ifindex |= SOURCE_PROXY;
+	if (proxy->is_broken || (decision->is_known && proxy->listener != proxy->known_listener)) {
+		divert_side(initiator, NEXT_HOP_RESET, 0);
+		return true;
+	}
+	if (proxy->listener) {
+		divert_side(initiator, NEXT_HOP_PROXY, proxy->listener);
+		if (skips_handshake(entry, packet, from))
+			return false;
+	}
+	return is_proxy_side(side_of(entry, from)) == packet->is_from_envoy;
+}
