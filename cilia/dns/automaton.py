@@ -41,6 +41,8 @@ class Automaton:
     """The next state for each symbol."""
     patterns: list[str | None]
     """The most specific pattern that matches a name that ends in the state."""
+    matches: list[tuple[str, ...]]
+    """All patterns that match such a name."""
 
     def match(self, name: str) -> str | None:
         """Return the most specific pattern that matches a normalized name."""
@@ -86,8 +88,7 @@ def _build_trie(patterns: Iterable[str]) -> _Node:
     return root
 
 
-def _best_pattern(state: Iterable[_Node]) -> str | None:
-    matching = (node.pattern for node in state if node.pattern is not None)
+def _best_pattern(matching: Iterable[str]) -> str | None:
     return min(matching, key=lambda each: ("*" in each, -len(each.replace("*", "")), each), default=None)
 
 
@@ -128,4 +129,5 @@ def compile_patterns(patterns: Iterable[str]) -> Automaton:
         for symbol in sorted(targets):
             row[symbol] = number_of(targets[symbol] + (on_dot if symbol == _DOT else in_label))
         rows[state] = row
-    return Automaton([rows[state] for state in states], list(map(_best_pattern, states)))
+    matches = [tuple(sorted(node.pattern for node in state if node.pattern is not None)) for state in states]
+    return Automaton([rows[state] for state in states], list(map(_best_pattern, matches)), matches)

@@ -59,6 +59,8 @@ class Listener(Struct, frozen=True, kw_only=True):
     """
 
     id: Annotated[int, Meta(ge=1, lt=1 << 32)]
+    name: str = ""
+    """What the ID stands for. Only the next agent reads it."""
     egress: bool
     subject: int
     """Identity of the local pods."""

@@ -55,6 +55,7 @@ from services.agent.nat.subsystem import NatSubsystem
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.policy.subsystem import PolicySubsystem
 from services.agent.probes.subsystem import ProbeSubsystem
+from services.agent.proxy.subsystem import ProxySubsystem
 from services.agent.routes.entry_nodes import EntryNodeSubsystem
 from services.agent.routes.subsystem import RouteSubsystem
 from services.agent.sockets.subsystem import SocketSubsystem
@@ -182,6 +183,7 @@ async def open_subsystems(
     subsystems += [
         _close_with(stack, DnsSubsystem(kernel, store.endpoints.devices)),
         _dns_process(config, kernel, policy),
+        _proxy(config, kernel, bus, policy, store),
     ]
     subsystems.append(_close_with(stack, FqdnSubsystem(config.node, kernel.objects, store.endpoints)))
     subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
@@ -245,6 +247,19 @@ def _announcing_subsystems(
     bgp = BgpSubsystem(config, kernel, bus, balancer)
     announcements.listeners += [announcer.follow, bgp.follow]
     return [announcements, announcer, bgp]
+
+
+def _proxy(config: Config, kernel: Kernel, bus: Bus, policy: PolicySubsystem, store: PodStore) -> Subsystem:
+    policy.reconciler.proxy = proxy = ProxySubsystem(
+        config,
+        bus,
+        enforced=policy.reconciler.owners().values(),
+        audited=lambda: {pod.identity for pod in store.endpoints if pod.audit},
+        mtu_bytes=lambda: kernel.devices.mtu_bytes,
+        changed=policy.reconciler.proxy_changed,
+    )
+    store.endpoints.listeners.append(lambda _, pod: proxy.review() if pod.audit else None)
+    return proxy
 
 
 def _dns_process(config: Config, kernel: Kernel, policy: PolicySubsystem) -> Subsystem:

@@ -23,7 +23,7 @@ from cilia.errors import BadConfig
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
-from services.agent.proxy.config import ProxyConfig
+from services.agent.proxy_config import ProxyConfig
 
 LARGEST_MAP = 1 << 26
 """Entries; the kernel counts the bytes of a map in 32 bits."""

@@ -212,6 +212,13 @@ class PatternsDoNotFit(AgentError):
         self.identity = identity
 
 
+class RulesNotInEnvoy(AgentError):
+    """Envoy has not confirmed an identity's HTTP or TLS rules."""
+
+    def __init__(self, identity: Identity) -> None:
+        super().__init__(f"Envoy has not loaded the HTTP or TLS rules of identity {identity}; see 'cilia status'")
+
+
 class TooSlow(AgentError):
     """A call gave up; what it had begun is undone."""
 

@@ -82,8 +82,10 @@ __noinline bool is_reply_to_envoy(struct __sk_buff *ctx, const struct packet *pa
 	}
 	if (!socket)
 		return false;
+	is_upstream = socket->state == BPF_TCP_TIME_WAIT;
 	full = bpf_sk_fullsock(socket);
-	is_upstream = full ? full->mark == PROXY_TO_POD_MARK : socket->state == BPF_TCP_TIME_WAIT;
+	if (full)
+		is_upstream = full->mark == PROXY_TO_POD_MARK;
 	bpf_sk_release(socket);
 	return is_upstream;
 }

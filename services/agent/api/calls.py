@@ -35,6 +35,7 @@ from services.agent.api.validation import check_endpoint
 from services.agent.endpoint.stages import state_of
 from services.agent.endpoint.store import Pod
 from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.errors import RulesNotInEnvoy
 from services.agent.ipcache.subsystem import IpcacheSubsystem
 from services.agent.netlink.worker import Worker
 from services.agent.policy.reconciler import PolicyReconciler
@@ -151,6 +152,8 @@ class Api:
             await self._policy.wait_reached(request.revision)
         for refusal in self._policy.refused.values():
             raise refusal
+        if self._policy.unconfirmed:
+            raise RulesNotInEnvoy(min(self._policy.unconfirmed))
         return Empty()
 
     async def _maps(self, _request: Empty) -> MapList:

@@ -3,13 +3,11 @@
 The agent only writes a file (:mod:`cilia.dns.files`), so the process works and restarts without it.
 """
 
-import asyncio
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +22,7 @@ from cilia.dns.files import NAMES_FILE, PROXY_FILE, STATUS_SOCKET, ProxySettings
 from cilia.dns.message import Rcode
 from cilia.lifecycle import Loop
 from cilia.notify import Wakeup
+from services.agent.companion import read_socket, start_detached
 from services.agent.config import Config
 from services.agent.subsystem import Subsystem
 
@@ -136,13 +135,8 @@ class DnsProcessSubsystem(Subsystem):
         """Start the process in its own session, so that it outlives the agent."""
         has_datapath = Path(self._config.pin_directory, maps.DNS_PROXY.name).exists()
         if has_datapath and not self._child:
-            command = [sys.executable, "-P", "-m", "services.dns", "--directory", str(self._directory)]
-            command += ["--log-level", self._config.log.level, "--log-format", self._config.log.format]
-            environment = {name: value for name, value in os.environ.items() if name != "CILIA_CONFIG"}
             try:
-                self._child = subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, env=environment, cwd="/", start_new_session=True
-                )
+                self._child = start_detached("services.dns", self._directory, self._config)
             except OSError as error:
                 return f"it failed to start: {error}"
         return "it has not started; see the agent's log"
@@ -154,11 +148,4 @@ async def read_problems(directory: Path) -> list[str]:
     Raises:
         OSError: It is not running, or does not respond in time.
     """
-    descriptor = os.open(directory, os.O_PATH)  # a socket's path has at most 107 bytes
-    try:
-        async with asyncio.timeout(STATUS_SECONDS):
-            reader, writer = await asyncio.open_unix_connection(f"/proc/self/fd/{descriptor}/{STATUS_SOCKET}")
-            with closing(writer):
-                return (await reader.read()).decode(errors="replace").splitlines()
-    finally:
-        os.close(descriptor)
+    return (await read_socket(directory / STATUS_SOCKET, STATUS_SECONDS)).decode(errors="replace").splitlines()

@@ -5,7 +5,7 @@ identities do not wait. An automaton is deleted one grace period after its last 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Set
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
 
 from msgspec.structs import replace
 
@@ -18,7 +18,15 @@ from cilia.dns.patterns import size_problem
 from cilia.notify import Wakeup
 from services.agent.drift.reporter import Drift
 from services.agent.errors import PatternsDoNotFit
-from services.agent.policy.automaton_maps import AutomatonMaps, automaton_id, automaton_of, pack_automaton
+from services.agent.policy.automaton_maps import (
+    AutomatonMaps,
+    PackedAutomaton,
+    automaton_id,
+    automaton_of,
+    pack_automaton,
+)
+
+_Source = NamePatterns | PackedAutomaton
 
 
 class Automata:
@@ -27,7 +35,7 @@ class Automata:
     def __init__(self, maps: AutomatonMaps, synchronize_rcu: Callable[[], Awaitable[None]]) -> None:
         self._maps = maps
         self._synchronize_rcu = synchronize_rcu
-        self._wanted: dict[Identity, dict[int, NamePatterns]] = {}
+        self._wanted: dict[Identity, dict[int, _Source]] = {}
         self._failures: dict[int, str] = {}
         self._wakeup = Wakeup()
 
@@ -37,6 +45,12 @@ class Automata:
         if distinct := {entry.names for entry in entries if entry.names}:
             self._wanted[identity] = {automaton_id(names): names for names in distinct}
         self.review()
+
+    def want_packed(self, identity: Identity, automata: Mapping[int, PackedAutomaton]) -> None:
+        """Add compiled automata to those of an identity's newest policy."""
+        if automata.keys() - self._wanted.get(identity, {}).keys():
+            self._wanted.setdefault(identity, {}).update(automata)
+            self.review()
 
     def review(self) -> None:
         """Have missing automata written, and unused ones deleted."""
@@ -53,7 +67,7 @@ class Automata:
 
     def describe(self, identity: Identity, entry: PolicyEntry) -> PolicyEntry:
         """Return a kernel entry about names with its patterns, if they are known."""
-        names = self._wanted.get(identity, {}).get(automaton_of(entry), ())
+        names = _patterns_of(self._wanted.get(identity, {}).get(automaton_of(entry), ()))
         return replace(entry, precedence=PolicyPrecedence.ALLOW.value, cookie=names[0][1] if names else 0, names=names)
 
     async def look(self) -> list[Drift]:
@@ -74,7 +88,7 @@ class Automata:
         self.review()
         while True:
             await self._wakeup.wait()
-            for number, names in sorted(self._all_wanted().items(), key=lambda each: len(each[1])):
+            for number, names in sorted(self._all_wanted().items(), key=lambda each: len(_patterns_of(each[1]))):
                 if not self._is_settled(number):
                     await self._write(number, names)
                     changed()
@@ -83,15 +97,16 @@ class Automata:
     def _is_settled(self, automaton: int) -> bool:
         return self._maps.is_complete(automaton) or automaton in self._failures
 
-    def _all_wanted(self) -> dict[int, NamePatterns]:
+    def _all_wanted(self) -> dict[int, _Source]:
         return {number: names for wanted in self._wanted.values() for number, names in wanted.items()}
 
-    async def _write(self, number: int, names: NamePatterns) -> None:
-        if problem := size_problem(pattern for pattern, _ in names):
+    async def _write(self, number: int, names: _Source) -> None:
+        if problem := size_problem(pattern for pattern, _ in _patterns_of(names)):
             self._failures[number] = problem
             return
         try:
-            self._maps.write(number, await asyncio.to_thread(pack_automaton, names))
+            packed = await asyncio.to_thread(pack_automaton, names) if isinstance(names, tuple) else names
+            self._maps.write(number, packed)
         except (MapFull, TooManyStates) as error:
             self._failures[number] = str(error)
 
@@ -106,3 +121,7 @@ class Automata:
                 self._maps.delete(number)
             self._failures.clear()  # they may fit now
             self.review()
+
+
+def _patterns_of(source: _Source) -> NamePatterns:
+    return source if isinstance(source, tuple) else ()

@@ -2,6 +2,7 @@
 
 import sys
 from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final
@@ -13,7 +14,7 @@ from cilia.abi.enums import AutomatonLimit
 from cilia.abi.structs import AutomatonKey
 from cilia.contracts.tables import NamePatterns, PolicyEntry
 from cilia.datapath.objects import LoadedObject
-from cilia.dns.automaton import compile_patterns
+from cilia.dns.automaton import Automaton, compile_patterns
 
 ANY_PATTERN: Final = 0
 """Pattern hash that every automaton has. It is written last, so it marks a complete automaton."""
@@ -53,17 +54,24 @@ def pack_automaton(names: NamePatterns) -> PackedAutomaton:
     Raises:
         TooManyStates: The automaton is too large.
     """
-    number, automaton = automaton_id(names), compile_patterns(pattern for pattern, _ in names)
+    automaton = compile_patterns(pattern for pattern, _ in names)
+    cookies = {_pattern_hash(pattern): cookie for pattern, cookie in names} | {ANY_PATTERN: names[0][1]}
+    return pack_results(automaton_id(names), automaton, map(_pattern_hash, automaton.patterns), cookies)
+
+
+def pack_results(
+    number: int, automaton: Automaton, results: Iterable[int], values: Mapping[int, int]
+) -> PackedAutomaton:
+    """Pack an automaton with a result for each state, and its values of cilia_dns_patterns."""
     states = [
-        row.tobytes() + _pattern_hash(pattern).to_bytes(4, sys.byteorder)
-        for row, pattern in zip(automaton.transitions, automaton.patterns, strict=True)
+        row.tobytes() + result.to_bytes(4, sys.byteorder)
+        for row, result in zip(automaton.transitions, results, strict=True)
     ]
     packed, step = PackedAutomaton(), AutomatonLimit.PAGE_STATES
     for start in range(0, len(states), step):
         page = b"".join(states[start : start + step])
         packed.pages[AutomatonKey(number, start // step)] = page.ljust(maps.DNS_STATES.value.size, b"\0")
-    packed.cookies = {AutomatonKey(number, _pattern_hash(pattern)): cookie for pattern, cookie in names}
-    packed.cookies[AutomatonKey(number, ANY_PATTERN)] = names[0][1]
+    packed.cookies = {AutomatonKey(number, part): values[part] for part in sorted(values, reverse=True)}
     return packed
 
 

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import EVERY_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
+from cilia.contracts.tables import EVERY_POD, PROXY_PROTOCOL, UNKNOWN_PODS, PolicyEntry, PolicyKey
 
 Entries = Mapping[PolicyKey, PolicyEntry]
 """Entries of one set by key."""
@@ -31,6 +31,8 @@ class Version(Struct, frozen=True):
     """Bit 0 for ingress, 1 for egress: pods without entries have those of EVERY_POD."""
     has_names: bool = False
     """Some entries are about names."""
+    proxied: int = 0
+    """Bit 0 for ingress, 1 for egress: some entries are HTTP or TLS rules."""
 
 
 class RealisedPolicy(Struct, frozen=True):
@@ -139,6 +141,11 @@ def every_pod_of(keys: Iterable[PolicyKey]) -> int:
     return _directions_of(keys, EVERY_POD)
 
 
+def proxied_of(keys: Iterable[PolicyKey]) -> int:
+    """Return the bit set of the directions with HTTP or TLS rules."""
+    return sum({1 << key.egress for key in keys if key.protocol == PROXY_PROTOCOL})
+
+
 def unknown_pods_of(entries: Entries) -> int:
     """Return the bit set of the directions with an entry for all pods of a remote cluster."""
     return sum(
@@ -155,7 +162,7 @@ def _directions_of(keys: Iterable[PolicyKey], peer: int) -> int:
 
 
 def name_entries(policies: Iterable[RealisedPolicy]) -> Iterator[tuple[PolicyKey, PolicyEntry]]:
-    """Yield the entries about names of some policies."""
+    """Yield the entries of some policies that may refer to an automaton."""
     for policy in policies:
-        if policy.version.has_names:
-            yield from (each for each in policy.entries.items() if each[0].is_about_names)
+        if policy.version.has_names or policy.version.proxied:
+            yield from (each for each in policy.entries.items() if each[0].is_about_names or each[0].is_proxied)

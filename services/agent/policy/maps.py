@@ -33,6 +33,7 @@ from services.agent.policy.instructions import (
     StorePolicyEpoch,
     StoreVersion,
     Version,
+    proxied_of,
 )
 
 CURRENT, NEXT = PolicySlotOffset.CURRENT, PolicySlotOffset.NEXT
@@ -100,8 +101,11 @@ class PolicyMaps:
             identity = self._slot_words.load_u32(slot, IDENTITY)
             version = self._finish_switch(slot)
             entries = sets.get((slot, version.set), {})
-            if version.shapes and not version.has_names and any(key.is_about_names for key in entries):
-                version = replace(version, has_names=True)  # a rollback to format version 2 drops the bit
+            flagged = replace(
+                version, has_names=any(key.is_about_names for key in entries), proxied=proxied_of(entries)
+            )
+            if version.shapes and flagged != version:  # a rollback to format version 2 drops the bits
+                version = flagged
                 self.perform([StoreVersion(slot, version)])
             leftover = frozenset(sets.get((slot, version.set ^ 1), {}))
             if identity or version.revision or entries or leftover:
@@ -206,6 +210,7 @@ def _word(version: Version) -> int:
         every_pod=version.every_pod,
         shapes=version.shapes,
         has_names=int(version.has_names),
+        proxied=version.proxied,
     )
     return int.from_bytes(word.pack(), "little")
 
@@ -220,6 +225,7 @@ def _version(word: int) -> Version:
         found.named_only,
         found.every_pod,
         bool(found.has_names),
+        found.proxied,
     )
 
 

@@ -35,6 +35,7 @@ from services.agent.policy.instructions import (
     Version,
     every_pod_of,
     named_only_of,
+    proxied_of,
     shapes_of,
     unknown_pods_of,
 )
@@ -96,7 +97,9 @@ def is_churn(old: Entries, new: Entries) -> bool:
     be there, and stay.
     """
     changed = [key for key in old.keys() | new.keys() if old.get(key) != new.get(key)]
-    if len(changed) > CHURN_LIMIT or any(key.is_about_names or (key in old and key in new) for key in changed):
+    if len(changed) > CHURN_LIMIT or any(
+        key.is_about_names or key.is_proxied or (key in old and key in new) for key in changed
+    ):
         return False
     peers = {key.identity for key in changed}
     before = {key.identity for key in old} & peers
@@ -187,7 +190,8 @@ def _churn(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
     if removed:
         steps.append(DeleteEntries(slot, version.set, removed))
     every_pod = version.every_pod | unknown_pods_of(realised.entries)
-    revisited = every_pod | version.has_names << 1  # a new member's flows may now be under a DNS rule
+    # A new member's flows may now be under a DNS or HTTP rule.
+    revisited = every_pod | version.has_names << 1 | version.proxied
     if removed or any(revisited >> key.egress & 1 for key in added):
         version = replace(version, revision=version.revision + 1)
         steps.append(StoreVersion(slot, version))
@@ -260,6 +264,7 @@ def _next_version(change: Change) -> Version:
         named_only=named_only_of(keys),
         every_pod=every_pod_of(keys),
         has_names=any(key.is_about_names for key in keys),
+        proxied=proxied_of(keys),
     )
 
 

@@ -5,9 +5,9 @@ form the next batch. A batch is activated atomically, acknowledged, and cleaned 
 period in a worker thread.
 
 An identity's policy is activated only when its shard is complete, the ipcache has its peers'
-addresses, and its name patterns are written. Until then, its slot keeps the previous policy, even
-across a restart, or denies everything. A policy that does not fit into the map is
-retried when other entries are freed.
+addresses, its name patterns are written, and Envoy has its HTTP and TLS rules. Until then, its slot
+keeps the previous policy, even across a restart, or denies everything. A policy that does not fit
+into the map is retried when other entries are freed.
 """
 
 import asyncio
@@ -36,6 +36,7 @@ from services.agent.policy.maps import PolicyMaps
 from services.agent.policy.peers import PeerAddresses, peers_told_apart
 from services.agent.policy.pending import PendingGroups
 from services.agent.policy.plan import Change, Plan, inherit, plan, plan_release
+from services.agent.policy.proxied import NoProxy, ProxyRules, Redirects
 from services.agent.policy.slots import Slots
 
 log = logging.getLogger(__name__)
@@ -99,6 +100,9 @@ class PolicyReconciler:
         """Sequence of each identity's shard that is in force."""
         self.refused: dict[Identity, Refusal] = {}
         """Identities that keep an older policy since the newer one doesn't fit."""
+        self.proxy: ProxyRules = NoProxy()
+        self.unconfirmed: set[Identity] = set()
+        """Identities whose policy is in the kernel, but not yet in Envoy."""
         self.counters = PolicyCounters()
         self.delays = Delays()
         self.listeners: list[Callable[[], None]] = []
@@ -160,10 +164,13 @@ class PolicyReconciler:
         """Return an identity's entries in force, read from the kernel."""
         slot = self._slots.get(identity)
         entries = self._maps.read_entries(slot) if slot else {}
-        return {
-            key: self._automata.describe(identity, each) if key.is_about_names else each
-            for key, each in entries.items()
-        }
+        rows = self._resolved.rows(str(identity)) if identity in self._wanted else {}
+        for key, each in entries.items():
+            if key.is_about_names:
+                entries[key] = self._automata.describe(identity, each)
+            elif key.is_proxied:
+                entries[key] = rows.get(SubjectKey(identity, key), each)
+        return entries
 
     def dns_ports(self) -> frozenset[int]:
         """Return the TCP ports of the enforced DNS rules."""
@@ -219,6 +226,10 @@ class PolicyReconciler:
     def peers_known(self) -> None:
         """Note that the kernel knows addresses that policy may wait for."""
         self._wakeup.set()
+
+    def proxy_changed(self) -> None:
+        """Note that Envoy has rules that policy may wait for."""
+        self._touch(filter(self.proxy.is_confirmed, self.unconfirmed))
 
     def owners(self) -> dict[int, Identity]:
         """Return the identity of each slot in use."""
@@ -283,14 +294,19 @@ class PolicyReconciler:
         return is_prepared and self._slots.get(identity) not in self.cleanups.busy
 
     def _prepare(self, identity: Identity) -> bool:
-        """Request the addresses and automata of a policy; returns True if they are there."""
+        """Request the addresses, automata and listeners of a policy; returns True if they exist."""
         shard = str(identity)
         sequence = self._resolved.sequence(shard)
         if sequence and self._announced.get(identity) != sequence:
             entries = ((key.key, entry) for key, entry in self._resolved.rows(shard).items())
             self._peers.announce(identity, peers_told_apart(entries))
             self._automata.want(identity, self._resolved.rows(shard).values())
+            rows = self._resolved.rows(shard).items()
+            self.proxy.announce(identity, {key.key: entry for key, entry in rows if entry.layer7})
             self._announced[identity] = sequence
+        if (redirects := self.proxy.redirects(identity)) is None:
+            return False
+        self._automata.want_packed(identity, redirects.automata)
         return self._peers.are_known(identity) and self._automata.are_settled(identity)
 
     def _touch(self, identities: Iterable[Identity]) -> None:
@@ -304,8 +320,8 @@ class PolicyReconciler:
             return
         sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
         free = self._maps.capacity - self._entries - self.cleanups.entries
-        refused: list[Refusal] = [*filter(None, map(self._automata.refusal, sequences))]
-        changes = [each for each in changes if not self._automata.refusal(each.identity)]
+        refused: list[Refusal] = [*filter(None, map(self._refusal, sequences))]
+        changes = [each for each in changes if not self._refusal(each.identity)]
         steps = plan(
             changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
         )
@@ -315,10 +331,11 @@ class PolicyReconciler:
         self._note_refused(sequences, refused)
         for refusal in refused:
             del sequences[refusal.identity]
-        news = {identity: at for identity, at in sequences.items() if self.realised.get(identity) != at}
+        news = self._take_news(sequences)
         self.realised.update(sequences)
         for identity in sequences:
             self._peers.settle(identity)
+            self.proxy.settle(identity)
         self.counters.hand_overs += 1
         self.counters.identities += len(steps.after)
         self.delays.end(sequences)
@@ -328,12 +345,31 @@ class PolicyReconciler:
         if news:
             await self._acknowledge(news)
 
+    def _take_news(self, sequences: Mapping[Identity, Revision]) -> dict[Identity, Revision]:
+        """Return the sequences to acknowledge now, and remember those that Envoy lacks."""
+        news = {}
+        for identity, sequence in sequences.items():
+            if not self.proxy.is_confirmed(identity):
+                self.unconfirmed.add(identity)
+            elif identity in self.unconfirmed or self.realised.get(identity) != sequence:
+                self.unconfirmed.discard(identity)
+                news[identity] = sequence
+        return news
+
+    def _redirects(self, identity: Identity) -> Redirects:
+        return self.proxy.redirects(identity) or Redirects()
+
+    def _refusal(self, identity: Identity) -> PatternsDoNotFit | None:
+        return self._redirects(identity).refusal or self._automata.refusal(identity)
+
     def _change(self, identity: Identity) -> Change:
         slot = self._slots.get(identity)
         desired = {
             key.key: entry_for(automaton_id(row.names)) if row.names else row
             for key, row in self._resolved.rows(str(identity)).items()
+            if not row.layer7
         }
+        desired |= self._redirects(identity).entries
         return Change(slot, identity, self._slot_policies.get(slot, UNREALISED), desired)
 
     def _note(self, steps: Plan) -> None:
@@ -342,7 +378,7 @@ class PolicyReconciler:
             before = self._slot_policies.get(slot, UNREALISED)
             self._entries += len(realised.entries) + len(realised.leftover) - len(before.entries) - len(before.leftover)
             self._slot_policies[slot] = realised
-            has_names |= before.version.has_names or realised.version.has_names
+            has_names |= any(each.version.has_names or each.version.proxied for each in (before, realised))
         if has_names:
             self._automata.review()
             for listener in self.listeners:
@@ -384,6 +420,9 @@ class PolicyReconciler:
         self._announced.pop(identity, None)
         self._automata.want(identity, ())
         self._peers.forget(identity)
+        self.unconfirmed.discard(identity)
+        self.proxy.announce(identity, {})
+        self.proxy.settle(identity)
 
     def _retry_refused(self) -> None:
         """Try policy again that found no room: entries of others have gone."""

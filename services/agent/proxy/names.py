@@ -1,0 +1,56 @@
+"""Finds which combinations of HTTP and TLS rules an address can have by ``toFQDNs``. No I/O.
+
+Each distinct list of patterns has a bit, and each combination of bits needs a listener.
+"""
+
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import islice
+from typing import Final
+
+from cilia.contracts.layer7 import MAX_NAMED_PEERS, Layer7
+from cilia.dns.automaton import Automaton, TooManyStates, compile_patterns
+
+MAX_COMBINATIONS: Final = 128
+"""Combinations that single names may have."""
+MAX_UNIONS: Final = 32
+"""Further combinations, for addresses that several names share. That covers five lists in full."""
+
+NameLists = tuple[tuple[str, ...], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Combinations:
+    """An automaton, the bits of each of its states, and all combinations that get a listener."""
+
+    automaton: Automaton
+    bits: list[int]
+    listed: list[int]
+
+
+def name_lists(policy: Layer7) -> NameLists:
+    """Return the distinct lists of patterns, in the order of their bits."""
+    return tuple(sorted({rule.fqdns for rule in policy.rules if rule.fqdns}))
+
+
+@lru_cache(maxsize=16)
+def find_combinations(lists: NameLists) -> Combinations:
+    """Compile lists of patterns. A thousand patterns take about 0.2 s.
+
+    Raises:
+        TooManyStates: There are too many patterns, or they overlap in too many ways.
+    """
+    automaton = compile_patterns({pattern for patterns in lists for pattern in patterns})
+    sets = list(map(frozenset, lists))
+    bits = [
+        sum(1 << bit for bit, patterns in enumerate(sets) if not patterns.isdisjoint(matches))
+        for matches in automaton.matches
+    ]
+    single = sorted(set(bits) - {0})
+    if len(lists) > MAX_NAMED_PEERS or len(single) > MAX_COMBINATIONS:
+        raise TooManyStates
+    listed = single.copy()
+    for known in listed:  # it grows, so pairs come before triples
+        unions = sorted({known | other for other in single}.difference(listed))
+        listed.extend(islice(unions, len(single) + MAX_UNIONS - len(listed)))
+    return Combinations(automaton, bits, listed)

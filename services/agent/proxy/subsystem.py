@@ -1,0 +1,187 @@
+"""Proxy subsystem: gives Envoy the HTTP and TLS rules before the kernel sends it connections.
+
+A policy waits for Envoy for at most PATIENCE_SECONDS, because it may also revoke other access. The
+kernel then switches anyway, new listeners refuse connections, and the node withholds its
+acknowledgement.
+"""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Container, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.contracts.ids import Identity
+from cilia.contracts.layer7 import Layer7
+from cilia.contracts.tables import PolicyEntry, PolicyKey
+from cilia.dns.automaton import TooManyStates
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.notify import Wakeup
+from cilia.proxy.files import LogSettings, ProxySettings, ProxyState
+from services.agent.config import Config
+from services.agent.errors import PatternsDoNotFit
+from services.agent.policy.proxied import Redirects
+from services.agent.proxy.listeners import ListenerTable, secrets_of
+from services.agent.proxy.names import find_combinations, name_lists
+from services.agent.proxy.process import ProxyProcess
+from services.agent.proxy.secrets import SecretCache
+from services.agent.subsystem import Subsystem
+
+PATIENCE_SECONDS: Final = 5.0
+CHECK_SECONDS: Final = 1.0
+STARTING_SECONDS: Final = 0.05
+"""Time between checks while a policy waits for Envoy."""
+_NO_REDIRECTS: Final = Redirects()
+
+
+@dataclass(slots=True)
+class _Subject:
+    """The proxied entries of a subject's newest policy, and their progress."""
+
+    entries: Mapping[PolicyKey, PolicyEntry]
+    redirects: Redirects | None = None
+    is_confirmed: bool = False
+
+    @property
+    def policies(self) -> set[Layer7]:
+        return {entry.layer7 for entry in self.entries.values() if entry.layer7}
+
+
+class ProxySubsystem(Subsystem):
+    """Implements ``ProxyRules`` for the policy reconciler.
+
+    Args:
+        enforced: The subjects whose policy the previous agent left in the kernel.
+        audited: Returns the subjects that have an endpoint in audit mode.
+        mtu_bytes: Returns the pods' MTU.
+        changed: Called when a waiting policy may be ready or confirmed.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        bus: Bus,
+        *,
+        enforced: Iterable[Identity],
+        audited: Callable[[], Container[int]],
+        mtu_bytes: Callable[[], int],
+        changed: Callable[[], None],
+    ) -> None:
+        self._config, self._audited, self._mtu_bytes, self._changed = config, audited, mtu_bytes, changed
+        self._wakeup = Wakeup()
+        self._process = ProxyProcess(config)
+        known = self._process.written
+        self._table = ListenerTable(known.listeners if known else ())
+        self._secrets = SecretCache(bus, config.node, known.secrets if known else {}, self._wakeup.set)
+        self._subjects: dict[Identity, _Subject] = {}
+        self._failing_since: float | None = None
+        self._is_overdue = False
+        for subject in self._table.subjects().difference(enforced):
+            self.settle(subject)
+        self._want_secrets()
+
+    def announce(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
+        """Take the proxied entries of a subject's next policy."""
+        known = self._subjects.get(subject)
+        if known and not entries:
+            del self._subjects[subject]
+            self._table.assign(subject, {}, {})
+        elif entries and (not known or known.entries != entries):
+            self._subjects[subject] = _Subject(entries)
+            self._wakeup.set()
+
+    def redirects(self, subject: Identity, /) -> Redirects | None:
+        """Return what to write to the kernel, or None while that must wait for Envoy."""
+        if not (known := self._subjects.get(subject)):
+            return _NO_REDIRECTS
+        return known.redirects if known.is_confirmed or self._is_overdue else None
+
+    def is_confirmed(self, subject: Identity, /) -> bool:
+        """Return True if Envoy has confirmed the rules of a subject's next policy."""
+        return subject not in self._subjects or self._subjects[subject].is_confirmed
+
+    def settle(self, subject: Identity, /) -> None:
+        """Note that the kernel enforces a subject's next policy."""
+        self._table.settle(subject, time.monotonic())
+
+    def review(self) -> None:
+        """Update Envoy at once, because an endpoint's audit mode has changed."""
+        self._wakeup.set()
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops. Both sleep while the node has no such rules."""
+        return {"proxy": self._run, "secrets": self._secrets.run}
+
+    def warnings(self) -> Iterable[str]:
+        """Return why HTTP and TLS rules do not work."""
+        if self._is_overdue:
+            yield f"ports with HTTP or TLS rules are closed, or keep their previous rules: {self._process.problem}"
+        elif self._failing_since is None:
+            yield self._process.problem
+        yield from self._secrets.problems()
+
+    def measure(self, metrics: Metrics) -> None:
+        """Export the number of listeners, and whether Envoy works."""
+        metrics.gauge("proxy_listeners", "Envoy listeners for HTTP and TLS rules", lambda: len(self._table.listeners()))
+        metrics.gauge("proxy_failing", "1 if Envoy does not enforce the current rules", lambda: int(self._is_overdue))
+
+    async def _run(self) -> None:
+        while True:
+            await self.reconcile()
+            if self._failing_since is not None:
+                await self._wakeup.wait(CHECK_SECONDS if self._is_overdue else STARTING_SECONDS)
+            else:
+                await self._wakeup.wait(CHECK_SECONDS if self._process.written or self._process.has_child else None)
+
+    async def reconcile(self) -> None:
+        """Bring Envoy up to date once."""
+        started = time.monotonic()
+        waiting = {subject: each for subject, each in self._subjects.items() if not each.is_confirmed}
+        for subject, each in (fresh := [item for item in waiting.items() if item[1].redirects is None]):
+            if secrets := secrets_of(each.policies):
+                self._want_secrets()
+            if self._secrets.are_settled(secrets):
+                await self._assign(subject, each)
+        if self._table.expire(started) or fresh:
+            self._want_secrets()
+        if await self._process.sync(self._state()):
+            self._failing_since = None
+            for each in waiting.values():
+                each.is_confirmed = each.redirects is not None
+        elif self._failing_since is None:
+            self._failing_since = started
+        since = self._failing_since
+        self._is_overdue = since is not None and time.monotonic() - since >= PATIENCE_SECONDS
+        if waiting:
+            self._changed()
+
+    async def _assign(self, subject: Identity, known: _Subject) -> None:
+        try:
+            lists = set(map(name_lists, known.policies)) - {()}
+            names = {each: await asyncio.to_thread(find_combinations, each) for each in lists}
+        except TooManyStates as error:
+            known.redirects = Redirects(refusal=PatternsDoNotFit(subject, str(error)))
+            return
+        if self._subjects.get(subject) is known:
+            known.redirects = self._table.assign(subject, known.entries, names)
+
+    def _want_secrets(self) -> None:
+        coming = (policy for each in self._subjects.values() if each.redirects is None for policy in each.policies)
+        self._secrets.want(secrets_of([*coming, *(each.policy for each in self._table.listeners())]))
+
+    def _state(self) -> ProxyState:
+        config, proxy = self._config, self._config.proxy
+        settings = ProxySettings(
+            envoy=os.path.abspath(proxy.envoy) if os.sep in proxy.envoy else proxy.envoy,
+            workers=proxy.workers,
+            versions=config.versions,
+            pin_directory=os.path.abspath(config.pin_directory),
+            ingress_block=config.block,
+            mtu_bytes=self._mtu_bytes(),
+            log=LogSettings(enabled=proxy.flows, query=proxy.flow_query, headers=proxy.flow_headers),
+        )
+        listeners = self._table.listeners(self._audited())
+        return ProxyState(generation=0, settings=settings, listeners=listeners, secrets=self._secrets.values())
