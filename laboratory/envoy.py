@@ -13,6 +13,7 @@ from cilia.errors import Failure
 ENVOY_VERSION: Final = "1.40.2"
 GRPCURL_VERSION: Final = "1.9.3"
 _CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "cilia")
+ENVOY: Final = _CACHE / f"envoy-{ENVOY_VERSION}/envoy/_bin/envoy"
 
 
 class NotInstalled(Failure):
@@ -21,7 +22,7 @@ class NotInstalled(Failure):
 
 def envoy_path() -> Path:
     """Return the path of Envoy. Raises NotInstalled."""
-    return _installed(_CACHE / f"envoy-{ENVOY_VERSION}/envoy/_bin/envoy")
+    return _installed(ENVOY)
 
 
 def grpcurl_path() -> Path:
