@@ -72,6 +72,13 @@ class Histogram:
         if sampled := _SAMPLED.fullmatch(traceparent):
             self.exemplars[bucket] = Exemplar(value, time.time_ns(), sampled[1], sampled[2])
 
+    def observe_all(self, values: Sequence[float]) -> None:
+        """Count many values, without exemplars."""
+        counts, bounds = self.counts, self.bounds
+        for value in values:
+            counts[bisect_left(bounds, value)] += 1
+        self.sum += sum(values)
+
 
 class Kind(StrEnum):
     """Type of a metric."""
@@ -120,6 +127,10 @@ class Metrics:
     def histogram(self, name: str, help_text: str, histogram: Histogram, **labels: str) -> None:
         """Show a histogram under a full name."""
         self._sources.append((name, Kind.HISTOGRAM, help_text, lambda: [(labels, histogram)]))
+
+    def histograms(self, name: str, help_text: str, read: Callable[[], Iterable[tuple[Labels, Histogram]]]) -> None:
+        """Show histograms that may come and go, under a full name."""
+        self._sources.append((name, Kind.HISTOGRAM, help_text, read))
 
     def collect(self) -> list[Family]:
         """Read all metrics, in the order of their names; call it on the loop that writes them."""

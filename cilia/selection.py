@@ -18,17 +18,22 @@ from cilia.contracts.flow_direction import ALL_KINDS, has_direction
 from cilia.contracts.flow_events import (
     ANY_PEER,
     ANY_WITH_DNS,
+    ANY_WITH_HTTP,
     DNS,
+    HTTP,
+    TLS,
     Flow,
     FlowFilter,
     FlowKind,
     ObserveFlows,
     PeerFilter,
+    layer_of,
 )
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_of
 from cilia.contracts.protocols import protocol_name
+from cilia.proxy.flow_conditions import compile_condition
 
 MAX_VALUES: Final = 512
 _NAME_PATTERN: Final = re.compile(r"[a-z0-9_*-]+(\.[a-z0-9_*-]+)*")
@@ -131,6 +136,7 @@ class _Filter:
         self._kinds = () if self._is_of_all_kinds else wanted.kinds
         self._protocols = {protocol_name(number).lower() for number in wanted.protocols}
         self._queries = tuple(map(name_pattern, wanted.queries))
+        self._conditions = [compile_condition(each) for each in wanted.headers if layer_of(each) in (HTTP, TLS)]
         peers = (wanted.source, wanted.destination, wanted.either)
         self._source, self._destination, self._either = map(PeerSelection, peers)
         self._names_ends = any(peer != ANY_PEER for peer in peers)
@@ -139,12 +145,10 @@ class _Filter:
         wanted = self._wanted
         return (
             (not wanted.verdicts or flow.verdict in wanted.verdicts)
-            and (not self._kinds or (flow.kind in self._kinds and (flow.dns is None or flow.kind is FlowKind.DROP)))
+            and (not self._kinds or (flow.kind in self._kinds and (flow.kind is FlowKind.DROP or not flow.is_layer7)))
             and (not wanted.nodes or flow.node in wanted.nodes)
             and (not wanted.families or (bool(flow.source or flow.destination) and flow.family in wanted.families))
-            and (
-                not wanted.headers or flow.header in wanted.headers or (flow.dns is not None and DNS in wanted.headers)
-            )
+            and (not wanted.headers or flow.header in wanted.headers or self._has_message(flow))
             and (not self._queries or any(flow.dns and fnmatchcase(flow.dns.query, each) for each in self._queries))
             and (not wanted.reasons or flow.reason in wanted.reasons)
             and (not wanted.tcp_flags or any(flow.tcp_flags & each == each for each in wanted.tcp_flags))
@@ -153,6 +157,11 @@ class _Filter:
             and (wanted.direction is None or self._has_direction(flow, wanted.direction))
             and (not self._names_ends or self._has_ends(*ends_of(flow)))
         )
+
+    def _has_message(self, flow: Flow) -> bool:
+        if flow.http is not None:
+            return any(holds(flow.http) for holds in self._conditions)
+        return flow.dns is not None and DNS in self._wanted.headers
 
     def _has_direction(self, flow: Flow, direction: Direction) -> bool:
         return has_direction(flow, direction) if self._is_of_all_kinds else flow.direction == direction
@@ -173,11 +182,11 @@ class Selection:
         groups = [group for group in (wanted.filters, *wanted.required) if FlowFilter() not in group]
         self._groups = [[*map(_Filter, group)] for group in groups]
         self._excluded = [*map(_Filter, wanted.excluded)]
-        self._wants_dns = wanted.wants_dns
+        self._wants_dns, self._wants_http = wanted.wants_dns, wanted.wants_http
 
     def matches(self, flow: Flow) -> bool:
         """Tell whether a flow is wanted."""
-        if flow.dns is not None and not self._wants_dns:
+        if (flow.dns is not None and not self._wants_dns) or (flow.http is not None and not self._wants_http):
             return False
         is_wanted = all(any(each.matches(flow) for each in group) for group in self._groups)
         return is_wanted and not any(each.matches(flow) for each in self._excluded)
@@ -186,12 +195,17 @@ class Selection:
         """Return the flows that are wanted."""
         if self._groups or self._excluded:
             return [*filter(self.matches, flows)]
+        if not self._wants_http:
+            flows = [flow for flow in flows if flow.http is None]
         return flows if self._wants_dns else [flow for flow in flows if flow.dns is None]
 
 
 def too_costly(wanted: ObserveFlows) -> str:
     """Return why no agent compares each of its flows with some filters, or an empty text."""
-    required = wanted.required[:-1] if wanted.required[-1:] == (ANY_WITH_DNS,) else wanted.required
+    required = [
+        *wanted.required[:-2],
+        *(each for each in wanted.required[-2:] if each not in (ANY_WITH_DNS, ANY_WITH_HTTP)),
+    ]
     filters = chain(wanted.filters, wanted.excluded, *required)
     values = len(required) + sum(1 + _values(each) for each in filters)
     return f"{values} filters and values are more than the limit of {MAX_VALUES}" if values > MAX_VALUES else ""

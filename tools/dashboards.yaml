@@ -139,6 +139,23 @@ cilia-flows:
           "{{destination_namespace}}/{{destination_workload}}":
             topk(10, sum by (destination_namespace, destination_workload)
             (rate(hubble_drop_total{AGENT, destination_namespace!=""}[])))
+    HTTP:
+      - title: HTTP requests
+        description: A request under both egress and ingress rules has two reporters.
+        unit: reqps
+        queries:
+          "{{reporter}} {{status}}": sum by (reporter, status) (rate(hubble_http_requests_total{AGENT}[]))
+      - title: Time to the response
+        unit: s
+        queries:
+          median: histogram_quantile(0.5, sum by (le) (rate(hubble_http_request_duration_seconds_bucket{AGENT}[])))
+          99 %: histogram_quantile(0.99, sum by (le) (rate(hubble_http_request_duration_seconds_bucket{AGENT}[])))
+      - title: Requests and TLS connections in Envoy
+        unit: reqps
+        queries:
+          all: sum(rate(cilia_access_log_requests_total{AGENT}[]))
+          denied: sum(rate(cilia_access_log_denied_total{AGENT}[]))
+          not shown as flows: sum(rate(cilia_access_log_limited_total{AGENT}[]))
     DNS:
       - title: DNS queries
         unit: cps

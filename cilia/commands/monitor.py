@@ -34,6 +34,7 @@ def add_parser(nouns: Nouns) -> None:
     parser.add_argument("--first", type=parse_count, metavar="N", help="show only the oldest N flows")
     parser.add_argument("--all", action="store_true", help="show all flows that the nodes have buffered")
     parser.add_argument("--dns", action="store_true", help="include DNS queries and answers also in JSON and YAML")
+    parser.add_argument("--http", action="store_true", help="include HTTP and TLS flows also in JSON and YAML")
     add_output(parser, Flow, "compact", "dict", "jsonpb", default="compact")
 
 
@@ -62,8 +63,10 @@ def read_query(arguments: argparse.Namespace, cluster: str = "") -> FlowQuery:
     number, oldest_first = arguments.first or arguments.last or 0, bool(arguments.first or arguments.all)
     follow = arguments.follow or not (number or oldest_first or arguments.since or arguments.until)
     wanted = wanted_flows(arguments, cluster)
-    if arguments.dns or not arguments.output.is_data or arguments.output.form == "jsonpb":
-        wanted = wanted.with_dns()  # a script that counts packets would count these twice
+    # A script that counts packets would count L7 flows too, so it must ask for them.
+    shows_all = not arguments.output.is_data or arguments.output.form == "jsonpb"
+    wanted = wanted.with_http() if arguments.http or shows_all else wanted
+    wanted = wanted.with_dns() if arguments.dns or shows_all else wanted
     if reason := too_costly(wanted):
         raise BadInput("filters", reason)
     if wanted.records_seconds and arguments.output.form == "jsonpb":

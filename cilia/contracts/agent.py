@@ -64,7 +64,9 @@ class MonitorFilter(Message, frozen=True):
     """``monitor``, on the socket only: stream flows, one per line. Empty fields match all."""
 
     kinds: tuple[str, ...] = ()
-    """``verdict``, ``drop``, ``trace`` or ``dns``. DNS flows are sent only if they are listed."""
+    """``verdict``, ``drop``, ``trace``, ``dns``, ``http`` or ``tls``. The last three are sent
+    only if they are listed.
+    """
     endpoint: str = ""
     """``namespace/name`` of the source or the destination."""
 

@@ -29,6 +29,7 @@ DNS: Final = "dns"
 HTTP: Final = "http"
 TLS: Final = "tls"
 """Values of ``FlowFilter.headers`` that match the flows of Envoy (:attr:`HttpDetails.layer`)."""
+LAYERS: Final = (DNS, HTTP, TLS)
 _ALWAYS_KEPT: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
 
 
@@ -256,6 +257,11 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """
 
     @property
+    def is_layer7(self) -> bool:
+        """Whether it is a DNS or HTTP flow, which describes a message and not a packet."""
+        return self.dns is not None or self.http is not None
+
+    @property
     def family(self) -> int:
         """IP version, 4 or 6."""
         return 6 if ":" in self.source or ":" in self.destination or self.protocol == "icmpv6" else 4
@@ -269,7 +275,7 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     def expired_name(self) -> str:
         """The name that had expired when no rule allowed this packet out; otherwise empty."""
         is_unallowed = self.reason == "policy-denied" or self.verdict is FlowVerdict.AUDIT
-        applies = self.names_expired_ns and is_unallowed and self.dns is None
+        applies = self.names_expired_ns and is_unallowed and not self.is_layer7
         return "".join(self.destination_names) if applies else ""
 
     @property
@@ -363,7 +369,7 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     verdicts: tuple[FlowVerdict, ...] = ()
     """What happened to the packet."""
     kinds: tuple[FlowKind, ...] = ()
-    """Types of flow event. ``trace`` does not match DNS queries and answers."""
+    """Types of flow event. ``trace`` does not match DNS, HTTP and TLS flows."""
     protocols: tuple[int, ...] = ()
     """IP protocol numbers of the flow, such as 6 for TCP."""
     direction: Direction | None = None
@@ -380,7 +386,9 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     """IP versions: 4 or 6."""
     headers: tuple[str, ...] = ()
     """Protocols of the packet itself, such as ``tcp``, ``icmpv4`` or ``icmpv6``. For an ICMP error,
-    this differs from the protocol of the flow. ``dns`` matches DNS queries and answers.
+    this differs from the protocol of the flow. ``dns`` matches DNS queries and answers, ``http``
+    requests and responses, and ``tls`` server names. ``http-status=5+``, ``http-method=GET``,
+    ``http-path=REGEX``, ``http-url=REGEX`` and ``http-header=NAME:VALUE`` match some HTTP flows.
     """
     tcp_flags: tuple[int, ...] = ()
     """Bit masks of TCP flags. A packet matches if it has at least the flags of one mask."""
@@ -389,6 +397,12 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
 
 
 ANY_WITH_DNS: Final = (FlowFilter(), FlowFilter(headers=(DNS,)))
+ANY_WITH_HTTP: Final = (FlowFilter(), FlowFilter(headers=(HTTP,)))
+
+
+def layer_of(header: str) -> str:
+    """Return the protocol that a value of ``FlowFilter.headers`` is about."""
+    return header.partition("-")[0]
 
 
 class ObserveFlows(Message, frozen=True, omit_defaults=True):
@@ -429,6 +443,25 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
         agents must compute the same :attr:`stream`.
         """
         return self if self.wants_dns else msgspec.structs.replace(self, required=(*self.required, ANY_WITH_DNS))
+
+    @property
+    def wants_http(self) -> bool:
+        """Whether HTTP and TLS flows are sent. They are if a filter asks for either."""
+        filters = (each for group in (self.filters, *self.required) for each in group)
+        return any(layer_of(header) in (HTTP, TLS) for each in filters for header in each.headers)
+
+    @property
+    def wants_layer7(self) -> bool:
+        """Whether any DNS, HTTP or TLS flows are sent."""
+        return self.wants_dns or self.wants_http
+
+    def with_http(self) -> "ObserveFlows":
+        """Return an announcement that also wants the matching HTTP and TLS flows."""
+        return self if self.wants_http else msgspec.structs.replace(self, required=(*self.required, ANY_WITH_HTTP))
+
+    def with_layer7(self) -> "ObserveFlows":
+        """Return an announcement that also wants the matching DNS, HTTP and TLS flows."""
+        return self.with_http().with_dns()
 
     @property
     def stream(self) -> str:

@@ -108,8 +108,8 @@ class FlowEncoder:
         shared = _TIME + time if first.has_time else b""
         if first.layer4 is not None:
             shared += first.layer4.pack(flow)
-        if first.layer7 is not None and flow.dns is not None:
-            layer7 = first.layer7 + _SECOND + _varint(min(flow.dns.latency_us * 1000, 1 << 63))
+        if first.layer7 is not None and (message := flow.dns or flow.http):
+            layer7 = first.layer7 + _SECOND + _varint(min(message.latency_us * 1000, 1 << 63))
             shared += _L7 + _varint(len(layer7)) + layer7
         before, after = uuid_parts(flow) if first.has_uuid and flow.sequence else (b"", b"")
         if before:
@@ -156,6 +156,8 @@ def _shape_of(flow: Flow) -> Flow:
     """Return a flow with 1 in the fields that vary, so that it shows whether the mask kept them."""
     port = 1 if flow.protocol in WITH_PORTS else flow.destination_port
     dns = replace(flow.dns, latency_us=1) if flow.dns and flow.dns.latency_us else flow.dns
+    if flow.http and flow.http.latency_us:  # the summary has whole milliseconds
+        flow = replace(flow, http=replace(flow.http, latency_us=flow.http.latency_us // 1000 * 1000 + 1))
     return replace(flow, time_ns=1, sequence=1, bytes=0, source_port=1, destination_port=port, dns=dns)
 
 

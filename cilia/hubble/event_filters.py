@@ -11,12 +11,25 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowKind, FlowVerdict
-from cilia.hubble.events import DENIALS, DROP, L7, POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, events_of
-from cilia.hubble.filters import only_dns
+from cilia.hubble.events import (
+    DENIALS,
+    DROP,
+    L7,
+    POLICY_VERDICT,
+    TRACE,
+    FlowEvent,
+    Origin,
+    event_type_of,
+    events_of,
+    is_redirected,
+)
+from cilia.hubble.filters import only_layer7
 from cilia.hubble.reasons import REASON_NAMES, reason_number
 from cilia.hubble.schema import Proto
 
 VERDICTS: Final = {1: FlowVerdict.FORWARDED, 2: FlowVerdict.DROPPED, 4: FlowVerdict.AUDIT}
+REDIRECTED: Final = 5
+"""A kind of FORWARDED: agents cannot tell them apart, so a filter for FORWARDED matches both."""
 DIRECTIONS: Final = {1: Direction.INGRESS, 2: Direction.EGRESS}
 KINDS: Final = {
     DROP: {FlowKind.DROP},
@@ -36,6 +49,7 @@ class EventFilter:
 
     def __init__(self, given: Proto) -> None:
         self._verdicts = {*map(VERDICTS.get, given.verdict)}
+        self._wants_redirected = REDIRECTED in given.verdict
         self._reasons = {*given.drop_reason_desc}
         self._directions = {*map(DIRECTIONS.get, given.traffic_direction)}
         self._types = {(each.type, each.sub_type if each.match_sub_type else None) for each in given.event_type}
@@ -44,7 +58,7 @@ class EventFilter:
 
     def origins(self, flow: Flow) -> frozenset[Origin]:
         """Return which events of a flow match."""
-        key = _traits(flow), flow.dns is None, flow.reason and flow.family
+        key = _traits(flow), flow.is_layer7, flow.reason and flow.family
         if (found := self._origins.get(key)) is None:
             if len(self._origins) >= CACHED:
                 self._origins.clear()
@@ -54,7 +68,7 @@ class EventFilter:
     def _matches(self, event: FlowEvent) -> bool:
         """Return True if an event has one of the values of each field."""
         return (
-            (not self._verdicts or event.verdict in self._verdicts)
+            (not self._verdicts or event.verdict in self._verdicts or (self._wants_redirected and is_redirected(event)))
             and (not self._directions or event.direction in self._directions)
             and (not self._reasons or (bool(event.reason) and reason_number(event) in self._reasons))
             and (not self._types or self._has_type(*event_type_of(event)))
@@ -66,6 +80,8 @@ class EventFilter:
     def possible(self, base: FlowFilter) -> list[FlowFilter]:
         """Narrow a filter to the flows that may have a matching event."""
         verdicts = {*filter(None, self._verdicts)}
+        if self._wants_redirected:
+            verdicts.add(FlowVerdict.FORWARDED)
         if self._verdicts and not verdicts:
             return []
         if FlowVerdict.FORWARDED in verdicts:
@@ -74,7 +90,7 @@ class EventFilter:
         narrowed = replace(base, verdicts=tuple(sorted(verdicts)), reasons=tuple(reasons))
         types = {number for number, _ in self._types} or {0}
         kinds = tuple(sorted(set[FlowKind]().union(*(KINDS.get(each, ()) for each in types))))
-        of_types = [replace(narrowed, kinds=kinds)] * bool(kinds) + (only_dns(narrowed) if L7 in types else [])
+        of_types = [replace(narrowed, kinds=kinds)] * bool(kinds) + (only_layer7(narrowed) if L7 in types else [])
         filters = [narrowed] if 0 in types else of_types
         if verdicts and FlowVerdict.DROPPED not in verdicts and types & {0, POLICY_VERDICT}:
             filters.append(replace(base, reasons=DENIALS, direction=Direction.INGRESS))  # it may have passed egress
@@ -88,4 +104,4 @@ class EventFilter:
         if not self._types:
             return [narrowed]
         traces = [replace(narrowed, kinds=(FlowKind.TRACE,))] if (TRACE, None) in self._types else []
-        return traces + (only_dns(narrowed) if (L7, None) in self._types else [])
+        return traces + (only_layer7(narrowed) if (L7, None) in self._types else [])

@@ -20,7 +20,7 @@ DROP, TRACE, POLICY_VERDICT, L7 = 1, 4, 5, 129
 DENIALS: Final = ("policy-denied", "denied-by-rule", "auth-required")
 """Drop reasons that are policy verdicts."""
 TO_ENDPOINT: Final = 0
-TRACE_POINTS: Final = {"pod": TO_ENDPOINT, "host": 3, "overlay": 4, "uplink": 11}
+TRACE_POINTS: Final = {"pod": TO_ENDPOINT, "reset": TO_ENDPOINT, "proxy": 1, "host": 3, "overlay": 4, "uplink": 11}
 """Subtype of a trace, by next hop."""
 HOOK_POINTS: Final = {"to-overlay": 4, "from-pod": 5, "from-overlay": 9, "from-uplink": 10, "to-uplink": 11}
 """Subtype of a trace by hook, for flows of older agents, which have no next hop."""
@@ -48,7 +48,7 @@ def events_of(flow: Flow) -> Sequence[FlowEvent]:
     event = FlowEvent(*astuple(flow))
     if flow.direction is None:
         return (replace(event, direction=traffic_direction(flow)),)
-    if flow.dns is not None:
+    if flow.is_layer7:
         return (event,)
     if flow.kind is FlowKind.VERDICT:
         is_allowed = flow.egress is not None and not flow.egress.is_ingress_audited
@@ -66,9 +66,15 @@ def main_event(flow: Flow) -> FlowEvent:
     return max(reversed(events_of(flow)), key=lambda event: (event.kind is flow.kind, event.verdict is flow.verdict))
 
 
+def is_redirected(event: FlowEvent) -> bool:
+    """Return True for the policy verdict that sends a connection to Envoy."""
+    is_allowed = event.kind is FlowKind.VERDICT and event.verdict is FlowVerdict.FORWARDED
+    return is_allowed and event.next_hop == "proxy" and not event.is_reply and event.origin is not Origin.EGRESS
+
+
 def event_type_of(event: Flow) -> tuple[int, int]:
     """Return Hubble's type and subtype of an event."""
-    if event.dns:
+    if event.is_layer7:
         return L7, 0
     match event.kind:
         case FlowKind.DROP:

@@ -11,23 +11,21 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from cilia.contracts.flow_events import DNS, FlowFilter, PeerFilter
+from cilia.contracts.flow_events import DNS, HTTP, LAYERS, FlowFilter, PeerFilter, layer_of
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
 from cilia.hubble.headers import WITH_PORTS
 from cilia.hubble.schema import Proto
+from cilia.proxy.flow_conditions import condition
 from cilia.selection import name_pattern
 
 T = TypeVar("T")
-ABSENT: Final = (
-    *("http_status_code", "http_method", "http_path", "http_url", "http_header"),
-    *("source_ip_xlated", "trace_id", "ip_trace_id"),
-)
+ABSENT: Final = ("source_ip_xlated", "trace_id", "ip_trace_id")
 """Fields about what no flow has yet."""
 FAMILIES: Final = {1: 4, 2: 6}
-PROTOCOLS: Final = ("tcp", "udp", "sctp", "icmp", "icmpv4", "icmpv6", "igmp", "vrrp", "dns", "http", "kafka")
+PROTOCOLS: Final = ("tcp", "udp", "sctp", "icmp", "icmpv4", "icmpv6", "igmp", "vrrp", *LAYERS, "kafka")
 
 
 class _Impossible(Exception):
@@ -56,7 +54,24 @@ def read_filter(given: Proto) -> list[FlowFilter]:
         return []
     if any(getattr(given, field) for field in ABSENT):
         return []
-    return only_dns(base) if given.dns_query else [base]
+    filters = only_layer7(base, (DNS,)) if given.dns_query else [base]
+    if conditions := read_http_conditions(given):
+        return [replace(each, headers=conditions[0]) for wider in filters for each in only_layer7(wider, (HTTP,))]
+    return filters
+
+
+def read_http_conditions(given: Proto) -> list[tuple[str, ...]]:
+    """Return the conditions of each HTTP field. :func:`read_filter` applies only the first field.
+
+    Raises:
+        BadInput: Names a field and its invalid value.
+    """
+    fields = (
+        read_each(given, "http_status_code", partial(condition, "http-status")),
+        read_each(given, "http_header", lambda header: condition("http-header", f"{header.key}:{header.value}")),
+        *(read_each(given, f"http_{name}", partial(condition, f"http-{name}")) for name in ("url", "path", "method")),
+    )
+    return [*filter(None, fields)]
 
 
 def selects_cluster(selectors: Iterable[str]) -> bool:
@@ -64,12 +79,12 @@ def selects_cluster(selectors: Iterable[str]) -> bool:
     return any(CLUSTER in each for each in selectors)
 
 
-def only_dns(base: FlowFilter) -> list[FlowFilter]:
-    """Narrow a filter to DNS flows; the list is empty if its protocols carry no DNS."""
-    if not base.headers or DNS in base.headers:
-        return [replace(base, headers=(DNS,))]
+def only_layer7(base: FlowFilter, layers: tuple[str, ...] = LAYERS) -> list[FlowFilter]:
+    """Narrow a filter to the flows of some L7 protocols; the list is empty if it matches none."""
+    named = tuple(each for each in base.headers or layers if layer_of(each) in layers)
     protocols = tuple(protocol_number(each) for each in base.headers if each in ("tcp", "udp"))
-    return [replace(base, headers=(DNS,), protocols=protocols)] if protocols else []
+    carried = [replace(base, headers=layers, protocols=protocols)] if protocols else []
+    return [replace(base, headers=named), *carried] if named else carried
 
 
 def read_each(given: Proto, field: str, read: Callable[[Any], T]) -> tuple[T, ...]:
@@ -122,7 +137,7 @@ def _headers(given: Proto) -> tuple[str, ...]:
     headers = set[str]().union(*read_each(given, "protocol", _protocol))
     if given.source_port or given.destination_port or given.tcp_flags:
         having = {"tcp"} if given.tcp_flags else set(WITH_PORTS)
-        if not (headers := headers & {*having, DNS} if headers else having):
+        if not (headers := headers & {*having, *LAYERS} if headers else having):
             raise _Impossible
     return tuple(sorted(headers))
 

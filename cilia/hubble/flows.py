@@ -14,8 +14,9 @@ from cilia.contracts.labels import cluster_label
 from cilia.contracts.names import workload_of
 from cilia.contracts.times import format_rfc3339
 from cilia.hubble.dns import layer7_of, summary_of
-from cilia.hubble.events import POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, main_event
+from cilia.hubble.events import POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, is_redirected, main_event
 from cilia.hubble.headers import describe_header, layer4_of
+from cilia.hubble.http import http_layer7, http_summary
 from cilia.hubble.reasons import DROP_REASONS, reason_number
 from cilia.hubble.schema import Proto, message_class, timestamp
 from cilia.selection import End, ends_of
@@ -48,7 +49,7 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
     fields: dict[str, Any] = {
         "uuid": uuid_of(flow, flow.origin),
         "emitter": {"name": "Cilia", "version": __version__},
-        "verdict": flow.verdict.upper(),
+        "verdict": "REDIRECTED" if is_redirected(flow) else flow.verdict.upper(),
         "IP": {**addresses, "encrypted": flow.encrypted} if flow.source or flow.destination else None,
         "l4": layer4_of(flow),
         "source": _endpoint(source, flow.source_id, flow.source_owner, cluster),
@@ -57,8 +58,8 @@ def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) 
         "destination_service": _service(destination),
         "source_names": source.names,
         "destination_names": destination.names,
-        "Type": "L7" if flow.dns else "L3_L4",
-        "l7": flow.dns and layer7_of(flow.dns, is_answer=flow.is_reply),
+        "Type": "L7" if flow.is_layer7 else "L3_L4",
+        "l7": _layer7(flow),
         "node_labels": [label.partition(":")[2] or label for label in node_labels],
         "event_type": {"type": kind, "sub_type": sub_type},
         "traffic_direction": flow.direction and flow.direction.upper(),
@@ -92,6 +93,12 @@ def uuid_parts(flow: Flow) -> tuple[bytes, bytes]:
     return b"%b-%b-8%b-" % (text[:8], text[8:12], text[12:15]), text[15:18] + b"-" + text[18:30]
 
 
+def _layer7(flow: Flow) -> dict[str, Any] | None:
+    if flow.http:
+        return http_layer7(flow.http, is_response=flow.is_reply)
+    return layer7_of(flow.dns, is_answer=flow.is_reply) if flow.dns else None
+
+
 def _trace_reason(event: FlowEvent) -> str:
     if event.icmp_error or event.is_reply:
         return "RELATED" if event.icmp_error else "REPLY"
@@ -101,7 +108,11 @@ def _trace_reason(event: FlowEvent) -> str:
 
 def _summary(flow: Flow) -> str:
     """Return the packet in Hubble's words, and a drop reason that Hubble has no name for."""
+    if flow.http:
+        return http_summary(flow.http, is_response=flow.is_reply)
     text = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else describe_header(flow)
+    if flow.next_hop == "reset":
+        text += "; connection reset"
     if flow.expired_name:
         text += f"; {flow.expired_name} expired at {format_rfc3339(flow.names_expired_ns)}"
     return f"{text}; {flow.reason}" if flow.reason and reason_number(flow) not in DROP_REASONS else text
@@ -124,10 +135,16 @@ def _service(end: End) -> dict[str, str] | None:
 
 
 def _policies(flow: Flow) -> dict[str, Any]:
-    if flow.verdict is FlowVerdict.AUDIT and flow.source_id and flow.destination_id and not flow.next_hop:
+    if (
+        flow.verdict is FlowVerdict.AUDIT
+        and flow.source_id
+        and flow.destination_id
+        and not (flow.next_hop or flow.http)
+    ):
         return {}  # an older agent names the ingress policy, even if the audit was of egress
     keys = [key.split("/") for key in flow.isolated_by or (flow.policy,) if key.count("/") == 2]
-    field = f"{flow.direction}_{'allowed' if flow.verdict is FlowVerdict.FORWARDED else 'denied'}_by"
+    is_allowed = flow.verdict is FlowVerdict.FORWARDED or (flow.http and flow.policy)  # HTTP rules only allow
+    field = f"{flow.direction}_{'allowed' if is_allowed else 'denied'}_by"
     return {field: [_policy(*key) for key in keys]}
 
 

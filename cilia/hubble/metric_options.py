@@ -12,7 +12,7 @@ IDENTIFIERS: Final = (
 )
 """Values of Cilium's ``sourceContext`` and ``destinationContext``."""
 OPTIONS: Final = (
-    *("dns:query", "flow:l7", "policy:match"),
+    *("dns:query", "flow:l7", "http:v1", "policy:match"),
     *("flows-to-world:any-drop", "flows-to-world:port", "flows-to-world:syn-only"),
 )
 """Options of single metrics, as ``metric:option``."""

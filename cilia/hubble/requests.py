@@ -15,7 +15,7 @@ from cilia.hubble.checks import read_checks
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.event_filters import EventFilter
 from cilia.hubble.events import FlowEvent, Origin, events_of
-from cilia.hubble.filters import read_filter
+from cilia.hubble.filters import read_filter, read_http_conditions
 from cilia.hubble.schema import Proto, message_class
 from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
@@ -35,7 +35,9 @@ class _Filter:
         self.of_packets = tuple(read_filter(given))
         self.of_events = EventFilter(given)
         self.checks = tuple(read_checks(given))
-        self._selection = Selection(ObserveFlows(self.of_packets).with_dns())
+        further = tuple((FlowFilter(headers=each),) for each in read_http_conditions(given)[1:])
+        self.needs_relay = bool(self.checks or further)
+        self._selection = Selection(ObserveFlows(self.of_packets, required=further).with_layer7())
         self._is_any_packet = FlowFilter() in self.of_packets
 
     def origins(self, flow: Flow, encoder: FlowEncoder) -> frozenset[Origin]:
@@ -70,7 +72,7 @@ class EventSelection:
             raise BadInput("whitelist, blacklist", f"{count} filters exceed the limit of {MAX_FILTERS}")
         self._allow, self._deny = [*map(_Filter, allow or [message_class("flow.FlowFilter")()])], [*map(_Filter, deny)]
         self._encoder = encoder
-        self.is_exact = all(each.of_events.is_empty and not each.checks for each in (*self._allow, *self._deny))
+        self.is_exact = all(each.of_events.is_empty and not each.needs_relay for each in (*self._allow, *self._deny))
         self.wanted = self._for_agents(EventFilter.possible)
         if too_costly(self.wanted):  # narrowing adds values, and is optional
             self.wanted = self._for_agents(lambda _, base: [base])
@@ -79,8 +81,10 @@ class EventSelection:
 
     def _for_agents(self, narrow: Callable[[EventFilter, FlowFilter], list[FlowFilter]]) -> ObserveFlows:
         allowed = (narrow(each.of_events, base) for each in self._allow for base in each.of_packets)
-        denied = (each.of_events.certain(base) for each in self._deny if not each.checks for base in each.of_packets)
-        return ObserveFlows(tuple(chain(*allowed)), excluded=tuple(chain(*denied))).with_dns()
+        denied = (
+            each.of_events.certain(base) for each in self._deny if not each.needs_relay for base in each.of_packets
+        )
+        return ObserveFlows(tuple(chain(*allowed)), excluded=tuple(chain(*denied))).with_layer7()
 
     def events(self, flow: Flow) -> Sequence[FlowEvent]:
         """Return the selected events of a flow."""

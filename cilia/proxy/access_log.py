@@ -19,6 +19,7 @@ import re
 from collections.abc import Sequence, Set
 from enum import StrEnum
 from pathlib import Path
+from socket import AF_INET, AF_INET6, inet_pton
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote_from_bytes
 
@@ -182,7 +183,9 @@ def parse_head(head: bytes) -> Head:
         ValueError: It is malformed.
     """
     number, client, server, direction, subject, scheme, stage, route, protocol, status, method = head.split(b" ", 10)
-    connection = Connection(int(number), *_end(client), *_end(server), direction == b"e", int(subject))
+    connection = Connection(int(number), *_end(client), *_end(server), direction == b"e", _number(subject, 32))
+    if client.startswith(b"[") != server.startswith(b"["):
+        raise ValueError("the addresses are of different families")
     action, cookie, *_ = route.decode().split(":") if route else (Action.INVALID, "0")
     is_open = stage in _OPEN_STAGES
     return Head(
@@ -190,28 +193,30 @@ def parse_head(head: bytes) -> Head:
         _text(scheme),
         is_open,
         Action(action),
-        int(cookie),
+        _number(cookie, 32),
         _text(protocol),
-        int(status or 0),
+        _number(status or "0", 16),
         _text(method),
     )
 
 
-def parse_line(line: bytes, head: Head | None = None, hidden: Set[str] = frozenset()) -> LoggedRequest:
+def parse_line(line: bytes, hidden: Set[str] | None = frozenset()) -> LoggedRequest:
     """Decode a line without its LF.
 
     Args:
-        head: The line's head, if the caller has decoded it.
-        hidden: Names of the headers to leave out, in lower case.
+        hidden: Names of the headers to leave out, in lower case; None means all.
 
     Raises:
         ValueError: The line is incomplete or malformed. The message may quote it, so do not log it.
     """
     first, latency, start, server_name, host, target, *headers, number = line.split(SEPARATOR)
-    head = head or parse_head(first)
+    head = parse_head(first)
+    if hidden is None:
+        headers, hidden = [], {"host"}
     if int(number) != head.connection.id:
         raise ValueError("the line has parts of two connections")
-    if len(host) >= MAX_HOST or "host" in hidden:  # a truncated host may have lost the "@" after its user info
+    # A truncated host may have lost the "@" after its user info.
+    if len(host) >= MAX_HOST or "host" in hidden or ":authority" in hidden:
         host = b""
     text = _text(target.partition(b"#")[0]) if target.startswith((b"/", b"*")) else ""
     path, _, query = text[:MAX_PATH].partition("?")
@@ -231,7 +236,18 @@ def parse_line(line: bytes, head: Head | None = None, hidden: Set[str] = frozens
 
 def _end(text: bytes) -> tuple[str, int]:
     address, _, port = text.rpartition(b":")
-    return address.strip(b"[]").decode(), int(port)
+    name = address.strip(b"[]").decode()
+    try:
+        inet_pton(AF_INET6 if ":" in name else AF_INET, name)
+    except OSError:
+        raise ValueError(f"{name!r} is not an IP address") from None
+    return name, _number(port, 16)
+
+
+def _number(text: bytes | str, bits: int) -> int:
+    if (number := int(text)) >> bits:
+        raise ValueError(f"{number} does not fit into {bits} bits")
+    return number
 
 
 def _text(data: bytes) -> str:

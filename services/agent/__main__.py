@@ -39,6 +39,7 @@ from services.agent.encryption.subsystem import EncryptionSubsystem
 from services.agent.endpoint.subsystem import EndpointSubsystem, PodStore
 from services.agent.events.sources import note_drift, note_endpoint, note_peer, note_policy
 from services.agent.events.subsystem import EventSubsystem
+from services.agent.flows.http.subsystem import HttpFlowSubsystem
 from services.agent.flows.subsystem import FlowSubsystem
 from services.agent.health.endpoint import HealthEndpoint
 from services.agent.health.link import HealthLink
@@ -179,6 +180,7 @@ async def open_subsystems(
     probes = _close_with(stack, ProbeSubsystem(kernel, endpoints, echo_port=config.health.port))
     subsystems: list[Subsystem] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints]
     subsystems += [flows, cni, balancer, mesh, sockets, probes, events, health, entry_nodes, *filter(None, [workloads])]
+    subsystems.append(_close_with(stack, HttpFlowSubsystem(config, kernel, flows)))
     subsystems.append(_close_with(stack, CheckSubsystem(config, node, balancer.directory, events.log)))
     subsystems += [
         _close_with(stack, DnsSubsystem(kernel, store.endpoints.devices)),
@@ -277,7 +279,7 @@ def _optional_subsystems(config: Config, flows: FlowSubsystem, events: EventSubs
     if config.hubble_export.file_path:
         from services.agent.hubble.export.subsystem import ExportSubsystem
 
-        unshown = flows.observers.unshown_with_dns
+        unshown = flows.observers.unshown_with_layer7
         yield ExportSubsystem(config, flows.sinks, unshown=unshown, node_labels=flows.node_labels)
 
 

@@ -234,7 +234,7 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
     """
     options: tuple[str, ...] = ()
     """Options of single metrics (docs/metrics.md). The choices are ``dns:query``, ``flow:l7``,
-    ``policy:match``, ``flows-to-world:any-drop``, ``flows-to-world:port`` and
+    ``http:v1``, ``policy:match``, ``flows-to-world:any-drop``, ``flows-to-world:port`` and
     ``flows-to-world:syn-only``.
     """
     most_series: int = 2048

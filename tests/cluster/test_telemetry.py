@@ -137,6 +137,8 @@ def test_names_kinds_labels_and_cardinality_are_as_documented(
     }
     if place == "agent":  # the world is no pod
         exposed["hubble_flows_to_world_total"][1].update(each for each in CONTEXT_LABELS if "destination" in each)
+        for name, (kind, _) in documented("agent, with HTTP rules").items():  # tests/cluster/http has samples
+            assert exposed.pop(name) == (kind, set())
     assert exposed == documented(place, f"{place}, with history", f"{place}, with the export", "every process")
     fixed = [family for name, family in families.items() if not name.startswith(("hubble_", "cilium_drop"))]
     assert sum(len(family.samples) for family in fixed) < (250 if place == "agent" else 100)
@@ -187,7 +189,7 @@ def test_prometheus_has_data_for_every_panel_and_alert_and_keeps_exemplars(
     traced: tuple[LocalCluster, Collector],
 ) -> None:
     cluster, _ = traced
-    queries = [query for query, _ in QUERIES]
+    queries = [query for query, _ in QUERIES if "hubble_http_" not in query]  # this cluster has no Envoy
 
     def note_selector(part: promql.Expr) -> None:
         selector = getattr(part, "vector_selector", part)

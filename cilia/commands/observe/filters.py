@@ -17,13 +17,14 @@ from msgspec.structs import replace
 from cilia.commands.arguments import add_seconds, add_since, parse_count, parse_namespace, parse_selector, parse_since
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_direction import ALL_KINDS
-from cilia.contracts.flow_events import DNS, TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
+from cilia.contracts.flow_events import LAYERS, TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, NAMESPACE, cluster_label
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, suggest
 from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
 from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
+from cilia.proxy.flow_conditions import condition
 from cilia.selection import name_pattern
 
 T = TypeVar("T")
@@ -33,7 +34,15 @@ VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
     "audited": FlowVerdict.AUDIT,
 }
 TYPES: Final = {each.value: each for each in FlowKind} | {"policy-verdict": FlowKind.VERDICT, "l7": None}
-DNS_FLOWS: Final = FlowFilter(headers=(DNS,))
+L7_FLOWS: Final = FlowFilter(headers=LAYERS)
+L7_OPTIONS: Final = (
+    ("dns-query", "NAME", "DNS lookups of a name or pattern"),
+    ("http-status", "CODE", "HTTP responses with a status, such as 404 or 5+"),
+    ("http-method", "METHOD", "HTTP flows with a method, such as GET"),
+    ("http-path", "REGEX", "HTTP flows whose path contains a match"),
+    ("http-url", "REGEX", "HTTP flows whose URL contains a match"),
+    ("http-header", "HEADER", "HTTP requests with a logged header, as name:value"),
+)
 FLAGS: Final = {name.lower(): 1 << bit for bit, name in enumerate(TCP_FLAGS)}
 FAMILIES: Final = {"4": 4, "v4": 4, "6": 6, "v6": 6}
 REASONS: Final = {
@@ -153,10 +162,15 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
             kinds = tuple(filter(None, (_choose(TYPES, each) for each in values)))
             has_denials = FlowKind.VERDICT in kinds and not term.is_negated  # a denial is also a drop
             judged = [FlowFilter(direction=each) for each in Direction if has_denials]
-            return [FlowFilter(kinds=kinds)] * bool(kinds) + judged + [DNS_FLOWS] * (len(kinds) < len(values))
+            return [FlowFilter(kinds=kinds)] * bool(kinds) + judged + [L7_FLOWS] * (len(kinds) < len(values))
         case "protocol":
-            numbers = tuple(_protocol(each) for each in values if each.lower() != DNS)
-            return [FlowFilter(protocols=numbers)] * bool(numbers) + [DNS_FLOWS] * (len(numbers) < len(values))
+            numbers = tuple(_protocol(each) for each in values if each.lower() not in LAYERS)
+            layers = tuple(each for each in map(str.lower, values) if each in LAYERS)
+            return [FlowFilter(protocols=numbers)] * bool(numbers) + [FlowFilter(headers=layers)] * bool(layers)
+        case "http-status" | "http-method":
+            return [FlowFilter(headers=tuple(condition(term.subject, each) for each in values))]
+        case "http-path" | "http-url" | "http-header":
+            return [FlowFilter(headers=(condition(term.subject, term.text),))]
         case "dns-query":
             return [FlowFilter(queries=(name_pattern(term.text),))]
         case "traffic-direction":
@@ -235,8 +249,11 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
     add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record, l7")
-    add("--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, dns, ...")
-    add("--dns-query", const=Term("dns-query", "", ""), metavar="NAME", help="DNS lookups of a name or pattern")
+    add(
+        "--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, dns, http, tls, ..."
+    )
+    for subject, value, summary in L7_OPTIONS:
+        add(f"--{subject}", const=Term(subject, "", ""), metavar=value, help=summary)
     add(
         "--tcp-flags",
         const=Term("tcp-flags", "", ""),

@@ -4,13 +4,14 @@ from datetime import datetime
 from typing import Final
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import DnsDetails, Flow, FlowVerdict, Totals
+from cilia.contracts.flow_events import TLS, DnsDetails, Flow, FlowVerdict, Totals
 from cilia.contracts.kernel_drops import KernelDrop
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
 from cilia.dns.message import Rcode
 from cilia.hubble.events import events_of
+from cilia.hubble.http import http_summary
 from cilia.selection import End, ends_of
 from cilia.traffic import entity_of
 
@@ -18,6 +19,7 @@ BY_DEFAULT: Final = "policy-denied"
 BY_RULE: Final = "denied-by-rule"
 AUTH_REQUIRED: Final = "auth-required"
 SHOWN_ADDRESSES: Final = 4
+_HOPS: Final = {"proxy": " (to the proxy)", "reset": " (connection reset)"}
 _RCODES: Final = {each.value: each.name for each in Rcode}
 _ICMP: Final = {
     4: {0: "echo reply", 3: "unreachable", 8: "echo", 11: "time exceeded", 12: "parameter problem"},
@@ -37,7 +39,7 @@ def describe_flow(flow: Flow) -> str:
         second += f" via {describe_service(flow)}"
     seen = f"{format_clock(flow)} {flow.node}".strip()
     line = f"{seen}: {first} {'<-' if flow.is_reply else '->'} {second} {describe_packet(flow)}"
-    return f"{line} {describe_verdict(flow)}{' (encrypted)' if flow.encrypted else ''}"
+    return f"{line} {describe_verdict(flow)}{_HOPS.get(flow.next_hop, '')}{' (encrypted)' if flow.encrypted else ''}"
 
 
 def describe_end(flow: Flow, end: End) -> str:
@@ -76,6 +78,8 @@ def by_role(flow: Flow) -> tuple[End, End]:
 
 def describe_packet(flow: Flow) -> str:
     """Return the kind of a packet."""
+    if flow.http:
+        return http_summary(flow.http, is_response=flow.is_reply)
     if flow.dns:
         return _describe_dns(flow.dns, is_answer=flow.is_reply)
     protocol, types = flow.protocol.upper(), _ICMP[flow.family]
@@ -107,8 +111,8 @@ def _describe_expiry(flow: Flow) -> str:
 
 def _describe_audit(flow: Flow) -> str:
     """Return the sides that would deny a flow, each with its policies."""
-    if not flow.next_hop and flow.source_id and flow.destination_id:  # an older agent does not say which side
-        return ""
+    if not (flow.next_hop or flow.http) and flow.source_id and flow.destination_id:
+        return ""  # an older agent does not say which side
     sides = []
     for event in events_of(flow):
         if event.verdict is FlowVerdict.AUDIT:
@@ -121,9 +125,9 @@ def describe_verdict(flow: Flow) -> str:
     """Return what became of a packet, at whose side, and why; of a record, its account."""
     if flow.totals is not None:
         return _describe_totals(flow.totals)
-    if flow.verdict is FlowVerdict.AUDIT:
+    if flow.verdict is FlowVerdict.AUDIT and not (flow.http and flow.policy):
         return "AUDIT: policy would deny it" + _describe_audit(flow) + _describe_expiry(flow)
-    if flow.direction is None:
+    if flow.direction is None or (flow.http and flow.is_reply):
         verdict = "RELATED" if flow.icmp_error and not flow.reason else flow.verdict.upper()
         return f"{verdict}: {flow.reason}" if flow.reason else verdict
     subject = name_end(by_role(flow)[flow.direction is Direction.INGRESS])
@@ -136,11 +140,17 @@ def _describe_totals(totals: Totals) -> str:
 
 
 def describe_cause(flow: Flow) -> str:
-    """Return the policies that are behind a verdict."""
+    """Return the policies that are behind a verdict; nothing for an HTTP response."""
+    if flow.http and flow.is_reply:
+        return ""
+    if flow.verdict is FlowVerdict.AUDIT and flow.http and flow.policy:
+        return f"allowed by {policy_name(flow.policy)}, but a header with 'mismatch: LOG' differs"
     if flow.verdict is FlowVerdict.AUDIT:
         return "audited: would be denied" + _describe_expiry(flow)
     if flow.reason == BY_DEFAULT:
         policies = f" ({', '.join(map(policy_name, flow.isolated_by))})" if flow.isolated_by else ""
+        if flow.http:
+            return f"no rule allows the {'server name' if flow.http.layer == TLS else 'request'}{policies}"
         return f"{'no DNS rule allows the name' if flow.dns else 'denied by default'}{policies}{_describe_expiry(flow)}"
     if flow.reason == AUTH_REQUIRED and flow.policy:
         return f"{AUTH_REQUIRED} by {policy_name(flow.policy)}"

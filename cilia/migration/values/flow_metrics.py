@@ -9,8 +9,19 @@ from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.readers import words
 
 KEY: Final = "hubble.metrics.enabled"
-METRICS: Final = ("dns", "drop", "flow", "flows-to-world", "icmp", "policy", "port-distribution", "tcp")
-_IMPLIED: Final = {"flow": "flow:l7", "policy": "policy:match"}
+METRICS: Final = (
+    "dns",
+    "drop",
+    "flow",
+    "flows-to-world",
+    "http",
+    "httpV2",
+    "icmp",
+    "policy",
+    "port-distribution",
+    "tcp",
+)
+_IMPLIED: Final = {"flow": "flow:l7", "http": "http:v1", "policy": "policy:match"}
 """Cilia's options for what these metrics always do in Cilium."""
 _CONTEXTS: Final = {"sourcecontext": "source_context", "destinationcontext": "destination_context"}
 

@@ -32,6 +32,7 @@ async def stream_flows(
 
 
 def _matches(wanted: MonitorFilter, flow: Flow) -> bool:
-    if (wanted.kinds or flow.dns) and (DNS if flow.dns else flow.kind) not in wanted.kinds:
+    kind = flow.http.layer if flow.http else DNS if flow.dns else flow.kind
+    if (wanted.kinds or flow.is_layer7) and kind not in wanted.kinds:
         return False
     return not wanted.endpoint or wanted.endpoint in (flow.source_endpoint, flow.destination_endpoint)

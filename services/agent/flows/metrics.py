@@ -14,8 +14,11 @@ from typing import Any, Final
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.identities import Reserved
 from cilia.errors import Refused, Unavailable
-from cilia.metrics import Metrics, Series
+from cilia.metrics import Histogram, Labels, Metrics, Series
+from cilia.proxy.access_log import Head
+from cilia.selection import ends_of
 from services.agent.config import FlowMetricsConfig
+from services.agent.flows.http.metric_labels import DURATION, http_series_of
 from services.agent.flows.metric_context import Peer, end_of
 from services.agent.flows.metric_labels import (
     DnsTraits,
@@ -26,7 +29,7 @@ from services.agent.flows.metric_labels import (
     icmp_type_of,
     series_of,
 )
-from services.agent.flows.series import End, SeriesTable
+from services.agent.flows.series import End, Key, SeriesTable
 
 log = logging.getLogger(__name__)
 
@@ -49,6 +52,8 @@ METRICS: Final = {
     "dns query": ("hubble_dns_queries_total", "DNS queries in flow events"),
     "dns response": ("hubble_dns_responses_total", "DNS answers in flow events"),
     "dns type": ("hubble_dns_response_types_total", "records in the DNS answers of flow events"),
+    "http request": ("hubble_http_requests_total", "finished HTTP requests"),
+    "http response": ("hubble_http_responses_total", "HTTP responses, with the option http:v1"),
 }
 
 
@@ -73,16 +78,20 @@ class FlowMetrics:
         """Traits, with both ends if there is a context -> the port or DNS name of each flow."""
         self._pending = 0
         self._table = SeriesTable(config.most_series)
+        self._durations = defaultdict[Key, Histogram](Histogram)
+        """Each histogram lives as long as the series of the table that has its key."""
         self._end = lru_cache(TALLIES)(lambda side, fields: end_of(config, side, Peer(*fields)))
-        self._has_context = bool(config.context or config.source_context or config.destination_context)
+        self.has_context = bool(config.context or config.source_context or config.destination_context)
         self._has_ips = "ip" in (*config.source_context, *config.destination_context)
 
     def add(self, _events: object, flows: Sequence[Flow]) -> None:
         """Count flows."""
-        tallies, has_context, has_ips = self._tallies, self._has_context, self._has_ips
+        tallies, has_context, has_ips = self._tallies, self.has_context, self._has_ips
         key: tuple[Any, ...]
         detail: int | str
         for f in flows:
+            if f.http is not None:  # add_requests has counted it
+                continue
             if f.dns is None:
                 detail = f.destination_port
                 key = (  # the fields of Traits; a plain tuple is faster to build
@@ -116,10 +125,21 @@ class FlowMetrics:
         if len(tallies) > TALLIES or self._pending > MAX_PENDING:
             self._label()
 
+    def add_requests(self, head: Head, flow: Flow | None, *, count: int, latencies_us: Sequence[int]) -> None:
+        """Count similar finished requests. ``flow`` names their ends, if there is a context."""
+        peers = [(end.pod, end.owner, end.labels, end.names, end.address) for end in ends_of(flow)] if flow else []
+        for metric, labels, is_reply in http_series_of(head, self._config.options):
+            source, destination = [*map(self._end, SIDES, peers[::-1] if is_reply else peers)] or (End(), End())
+            key = self._table.add(metric, labels, source, destination, count)
+            if metric == DURATION:
+                self._durations[key].observe_all([each / 1e6 for each in latencies_us])
+
     def measure(self, metrics: Metrics) -> None:
         """Show the flows' counters, and those of their bounds."""
         for metric, (name, text) in METRICS.items():
             metrics.counters(name, text, partial(self._read, metric))
+        text = "time from the start of an HTTP request to the start of its response"
+        metrics.histograms("hubble_http_request_duration_seconds", text, self._read_durations)
         metrics.count("flow_series", self._table.counters)
         metrics.gauge("flow_series", "flow metric series with context labels", lambda: len(self._table))
 
@@ -133,6 +153,7 @@ class FlowMetrics:
         """Expire idle open series, and ask which silent pods exist; without an answer all do."""
         self._label()
         self._table.expire()
+        self._prune_durations()
         if not self._table:
             return
         local = {self._end(side, pod).context for pod in self._local() for side in SIDES}
@@ -143,6 +164,14 @@ class FlowMetrics:
             return
         self._label()
         self._table.sweep(dead, local)
+        self._prune_durations()
+
+    def _prune_durations(self) -> None:
+        for key in [key for key in self._durations if key not in self._table]:
+            del self._durations[key]
+
+    def _read_durations(self) -> list[tuple[Labels, Histogram]]:
+        return [(dict(sum(key[1:], ())), histogram) for key, histogram in self._durations.items()]
 
     async def _find_dead(self, doubted: Mapping[str, str]) -> set[str]:
         dead, addresses = set(doubted), sorted(set(doubted.values()) - {""})
@@ -156,7 +185,7 @@ class FlowMetrics:
 
     def _label(self) -> None:
         for key, details in self._tallies.items():
-            if self._has_context:
+            if self.has_context:
                 self._count(key[0], (self._end("source", key[1]), self._end("destination", key[2])), details)
             else:
                 self._count(key, (End(), End()), details)

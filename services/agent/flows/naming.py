@@ -31,6 +31,8 @@ NEXT_HOPS: Final[dict[int, str]] = {
     NextHopKind.POD: "pod",
     NextHopKind.TUNNEL: "overlay",
     NextHopKind.ROUTE: "uplink",
+    NextHopKind.PROXY: "proxy",
+    NextHopKind.RESET: "reset",
 }
 JUDGED: Final = (
     DropReason.POLICY_DENIED,

@@ -55,8 +55,8 @@ class Observers:
         """The node's ring, for observers who listened while they weren't heard."""
         self.agent_run = AgentRun(unix_ns())
         """The run that numbers the flows of ``recent``."""
-        self.unshown_with_dns = unshown
-        """Like ``unshown``, but including DNS events, for the observers that want them."""
+        self.unshown_with_layer7 = unshown
+        """Like ``unshown``, but including DNS and HTTP flows, for the observers that want them."""
         self.wants_records = Wakeup()
         """Set when a stream begins that wants records."""
         self.local: dict[str, Callable[[bytes], None]] = {}
@@ -109,7 +109,7 @@ class Observers:
         if reason := too_costly(wanted):
             raise ValueError(reason)
         former, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
-        unshown = self.unshown_with_dns if wanted.wants_dns else self._unshown
+        unshown = self.unshown_with_layer7 if wanted.wants_layer7 else self._unshown
         since_ns = max(self._unix_ns() - int(max(age, 0) * 1e9), 0)
         if former and now - age <= former.ends:
             stream = former
@@ -143,10 +143,10 @@ class Observers:
         """Take what is to be sent, by stream."""
         if not self._streams:
             return []
-        now, without_dns, with_dns = self._clock(), cache(self._unshown), cache(self.unshown_with_dns)
+        now, of_packets, with_layer7 = self._clock(), cache(self._unshown), cache(self.unshown_with_layer7)
         taken = []
         for name, stream in self.streams().items():
-            unshown = with_dns() if stream.wanted.wants_dns else without_dns()
+            unshown = with_layer7() if stream.wanted.wants_layer7 else of_packets()
             while (batch := stream.take(self._node, now, unshown, self._unix_ns())) is not None:
                 taken.append((name, batch))
         taken += [(name, FlowBatch(self._node, (), is_refused=True)) for name in self._refused]

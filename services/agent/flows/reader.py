@@ -5,6 +5,7 @@ decoded and named only if there is a consumer, and only within a fraction of the
 that policy updates take priority. When the queue is full, events are dropped and counted.
 
 DNS events have a ring of their own, which is drained at the same times. They are dropped first.
+HTTP flows arrive with their names, in a queue of their own.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -20,11 +21,12 @@ from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from cilia.abi.structs import EVENT, Event
 from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.flow_events import Flow, FlowBatch
+from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import Drained
@@ -47,6 +49,8 @@ QUEUE_EVENTS: Final = 32768
 """Events that wait, some 3.4 MB."""
 DNS_QUEUE_EVENTS: Final = QUEUE_EVENTS // 4
 """Length of the queue from which on DNS events are dropped; they take at most 5.2 MB."""
+HTTP_QUEUE_FLOWS: Final = 8192
+"""HTTP flows that wait. The second half of the queue takes only denials and audits."""
 PUBLISH_SECONDS: Final = 0.2
 """Pause between two looks at the ring while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5
@@ -146,9 +150,14 @@ class EventReader:
         self.counters = FlowCounters()
         self.dropped = 0
         """Events that found no room in the queue."""
-        self.dropped_dns = 0
+        self.dropped_dns = self.dropped_http = 0
+        self._http: deque[tuple[Event, Flow]] = deque()
+        self.unreported_http = (0, 0)
+        """HTTP flows that were lost, and those above a limit, before they came here."""
+        self.wait_for_http: Callable[[], Awaitable[None]] | None = None
+        """Waits until the latest requests have been added."""
         if dns:
-            self.observers.unshown_with_dns = partial(self._unshown_with_dns, dns.unreported)
+            self.observers.unshown_with_layer7 = partial(self._unshown_with_layer7, dns.unreported)
 
     async def run(self) -> None:
         """Take events, and hand flows on, until cancelled.
@@ -162,7 +171,7 @@ class EventReader:
             loop.add_reader(ring.fileno(), self.drain)
         try:
             while True:
-                await asyncio.sleep(PUBLISH_SECONDS if self._wanted else IDLE_SECONDS)
+                await asyncio.sleep(PUBLISH_SECONDS if self.is_wanted else IDLE_SECONDS)
                 for _ in range(self._ring.size_bytes // (DRAIN * self._ring.record_size)):
                     if self.drain() < DRAIN:
                         break
@@ -175,13 +184,16 @@ class EventReader:
 
     async def catch_up(self) -> None:
         """Wait until what has happened so far is handed on; in a flood, only for a moment."""
+        if self.wait_for_http:
+            await self.wait_for_http()
         self.drain()
         with suppress(TimeoutError):
             async with asyncio.timeout(2 * PUBLISH_SECONDS):
-                await self._handed_on.wait_until(lambda: not self._queue)
+                await self._handed_on.wait_until(lambda: not (self._queue or self._http))
 
     @property
-    def _wanted(self) -> bool:
+    def is_wanted(self) -> bool:
+        """Whether flows have any consumer."""
         return bool(self._publishes_all or self.sinks or self.observers.streams())
 
     def drain(self) -> int:
@@ -189,7 +201,7 @@ class EventReader:
         drained, dns = self._ring.drain(), self._dns.ring.drain() if self._dns else _NOTHING
         self.counters.events += drained.taken + dns.taken
         count, waiting = max(drained.taken, dns.taken), len(self._queue) * DRAIN
-        if count and self._wanted:
+        if count and self.is_wanted:
             if waiting >= DNS_QUEUE_EVENTS:
                 self.dropped_dns, dns = self.dropped_dns + dns.taken, _NOTHING
             if waiting >= QUEUE_EVENTS:
@@ -198,29 +210,50 @@ class EventReader:
                 self._queue.append((bytes(drained.records), bytes(dns.records)))
         return count
 
+    def add_http(self, flows: Sequence[tuple[Event, Flow]]) -> None:
+        """Queue named HTTP flows. They get their sequence numbers when they are handed on."""
+        for event, flow in flows:
+            limit = HTTP_QUEUE_FLOWS // 2 if flow.verdict is FlowVerdict.FORWARDED else HTTP_QUEUE_FLOWS
+            if len(self._http) < limit:
+                self._http.append((event, flow))
+            else:
+                self.dropped_http += 1
+
     async def hand_on(self) -> None:
         """Name what is queued, and send what observers want of it."""
         dns_names, covered = None, 0
-        while self._queue:
-            if not covered:  # DNS caches must be read after the events that they name
-                dns_names, covered = self._dns and DnsNames(self._dns.learnt), len(self._queue)
-            covered -= 1
+        while self._queue or self._http:
             began = time.thread_time()  # waiting for names is no work
-            clock = UnixClock.now()
-            events, flows = await self._decode(*self._queue[0], clock)
-            if dns_names:
-                dns_names.add(events, flows, clock)
-            self._queue.popleft()
+            events, flows = list[Event](), list[Flow]()
+            if self._queue:
+                if not covered:  # DNS caches must be read after the events that they name
+                    dns_names, covered = self._dns and DnsNames(self._dns.learnt), len(self._queue)
+                covered -= 1
+                clock = UnixClock.now()
+                events, flows = await self._decode(*self._queue[0], clock)
+                if dns_names:
+                    dns_names.add(events, flows, clock)
+                self._queue.popleft()
+            if self._http:
+                events, flows = self._merge_http(events, flows)
             for sink in self.sinks:
                 sink(events, flows)
             if self._publishes_all:
-                await self._publish_all([flow for flow in flows if flow.dns is None])
+                await self._publish_all([flow for flow in flows if not flow.is_layer7])
             await in_steps(self.observers.offer(flows))
             await self._send_batches()
             rest = (time.thread_time() - began) * (1 / self._share - 1)
-            await asyncio.sleep(rest if self._queue else 0)
+            await asyncio.sleep(rest if self._queue or self._http else 0)
         await in_steps(self.observers.offer(()))
         await self._send_batches()
+
+    def _merge_http(self, events: list[Event], flows: list[Flow]) -> tuple[list[Event], list[Flow]]:
+        """Add waiting HTTP flows to a batch, and number all flows in the order of their times."""
+        added = [self._http.popleft() for _ in range(min(DRAIN, len(self._http)))]
+        sequences = [*(flow.sequence for flow in flows), *itertools.islice(self._sequences, len(added))]
+        merged = sorted((*zip(events, flows, strict=True), *added), key=lambda pair: pair[1].time_ns)
+        numbered = zip(merged, sequences, strict=True)
+        return [event for event, _ in merged], [replace(flow, sequence=sequence) for (_, flow), sequence in numbered]
 
     async def name(self, events: Sequence[Event]) -> list[Flow]:
         """Return events as flows that have no place in the ring."""
@@ -230,7 +263,7 @@ class EventReader:
             DnsNames(self._dns.learnt).add(events, flows, clock)
         return flows
 
-    async def _decode(self, packed: bytes, packed_dns: bytes, clock: UnixClock) -> tuple[Sequence[Event], list[Flow]]:
+    async def _decode(self, packed: bytes, packed_dns: bytes, clock: UnixClock) -> tuple[list[Event], list[Flow]]:
         """Return the events of both rings in the order of their times, and their flows."""
         if not packed_dns:
             return await self._namer.name(packed, self._sequences, clock)
@@ -244,9 +277,10 @@ class EventReader:
     def _unshown(self) -> tuple[int, int]:
         return self.dropped + self._unreported.lost(), self._unreported.limited()
 
-    def _unshown_with_dns(self, dns: Unreported) -> tuple[int, int]:
+    def _unshown_with_layer7(self, dns: Unreported) -> tuple[int, int]:
         lost, limited = self._unshown()
-        return lost + self.dropped_dns + dns.lost(), limited + dns.limited()
+        lost += self.dropped_dns + dns.lost() + self.dropped_http + self.unreported_http[0]
+        return lost, limited + dns.limited() + self.unreported_http[1]
 
     def status(self) -> LoopStatus:
         """Return how many events were not shown, and why."""

@@ -108,12 +108,16 @@ class SeriesTable:
     def __len__(self) -> int:
         return len(self._named) + len(self._open_named.counts)
 
-    def add(self, metric: str, labels: Pairs, source: End, destination: End, count: int) -> None:
-        """Count flows."""
+    def __contains__(self, key: Key) -> bool:
+        return key in self._plain or key in self._named or key in self._open_named.counts
+
+    def add(self, metric: str, labels: Pairs, source: End, destination: End, count: int) -> Key:
+        """Count flows, and return the series that has counted them."""
+        key: Key = metric, labels, source.context, destination.context
         if source.is_open or destination.is_open:
-            if self._open_named.add((metric, labels, source.context, destination.context), count):
+            if self._open_named.add(key, count):
                 self._witness(source, destination)
-                return
+                return key
             self.counters.folded += count
             source, destination = source.closed(), destination.closed()
         if source.context or destination.context:
@@ -121,10 +125,11 @@ class SeriesTable:
             if key in self._named or len(self._named) < self._limit:
                 self._named[key] = self._named.get(key, 0) + count
                 self._witness(source, destination)
-                return
+                return key
             self.counters.refused += count
         key = metric, labels, (), ()
         self._plain[key] = self._plain.get(key, 0) + count
+        return key
 
     def add_open(
         self, metric: str, labels: Pairs, source: End, destination: End, *, label: str, counts: Mapping[object, int]

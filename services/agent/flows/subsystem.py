@@ -23,6 +23,7 @@ from services.agent.conntrack.subsystem import ConntrackSubsystem
 from services.agent.endpoint.store import Endpoints
 from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.export import FlowExport
+from services.agent.flows.http.requests import Consumers
 from services.agent.flows.lookups import Lookup
 from services.agent.flows.metric_context import Peer
 from services.agent.flows.metrics import FlowMetrics
@@ -92,8 +93,13 @@ class FlowSubsystem(Subsystem):
         self._metrics = FlowMetrics(
             config.flow_metrics, lambda: (Peer(pod.full_name, pod.owner) for pod in endpoints), node.directory.pods_at
         )
-        if config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint):
+        self._has_metrics = config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint)
+        if self._has_metrics:
             self._reader.sinks.append(self._metrics.add)
+
+    def request_consumers(self) -> Consumers:
+        """Return the consumers of the requests in Envoy's access log."""
+        return Consumers(self._reader, self.request_sinks, self._metrics if self._has_metrics else None)
 
     def node_labels(self) -> tuple[str, ...]:
         """Return this node's labels, as the relay adds them to flows."""
@@ -113,7 +119,8 @@ class FlowSubsystem(Subsystem):
         self._recent.add(flows)
         if self._records:
             for event, flow in zip(events, flows, strict=True):
-                self._distinct.add(event, flow)
+                if flow.http is None:  # requests are counted through request_sinks
+                    self._distinct.add(event, flow)
 
     def calls(self) -> Calls:
         """Return the calls that tell the latest flows, and how many there were."""
@@ -144,7 +151,11 @@ class FlowSubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Show counters of events and of distinct flows."""
         self._metrics.measure(metrics)
-        measure_loss(metrics, "observer_events_queue", lambda: self._reader.dropped + self._reader.dropped_dns)
+        measure_loss(
+            metrics,
+            "observer_events_queue",
+            lambda: self._reader.dropped + self._reader.dropped_dns + self._reader.dropped_http,
+        )
         metrics.count("flows", self._reader.counters)
         metrics.count("distinct_flows", self._distinct.counters)
         text = "distinct flows in the agent's table"

@@ -48,7 +48,7 @@ async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics, *, clu
     archive = FlowArchive(directory, config.retention(config.flows_mebibytes))
     recorder = TimelineRecorder(bus, directory, config.retention(config.timeline_mebibytes))
     options = Options(barred=frozenset(map(ip_network, config.barred)), cluster=cluster)
-    wanted = ObserveFlows(rate=config.rate, records_seconds=config.records_seconds).with_dns()
+    wanted = ObserveFlows(rate=config.rate, records_seconds=config.records_seconds).with_layer7()
     _measure(metrics, archive, recorder)
     own: Calls = {
         "flows": (RecallFlows, partial(_recall, archive, recorder)),

@@ -31,6 +31,8 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
     """
     dns: bool = False
     """Also export the DNS queries and answers that match the filters."""
+    http: bool = False
+    """Also export the HTTP and TLS flows that match the filters."""
     rate: int = 1000
     """Maximum number of flows per second that each node sends for the export."""
     timeout_seconds: float = 5.0
@@ -59,6 +61,7 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
         """Interest that is announced to agents."""
         excluded = () if self.exclude == FlowFilter() else (self.exclude,)
         wanted = ObserveFlows((self.filter,), rate=self.rate, excluded=excluded)
+        wanted = wanted.with_http() if self.http else wanted
         return wanted.with_dns() if self.dns else wanted
 
 

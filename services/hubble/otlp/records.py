@@ -7,11 +7,12 @@ from msgspec import json
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_NUMBER_WARN, LogRecord
 
-from cilia.contracts.flow_events import Flow, FlowVerdict
+from cilia.contracts.flow_events import HTTP, Flow, FlowVerdict, HttpDetails
 from cilia.contracts.names import in_cluster, workload_of
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.hubble.dns import summary_of
 from cilia.hubble.events import main_event
+from cilia.hubble.http import http_summary
 from cilia.selection import ends_of
 
 EVENT: Final = "cilia.flow"
@@ -33,6 +34,8 @@ def record_of(flow: Flow, observed_ns: int) -> LogRecord:
     )
     ends = " -> ".join(in_cluster(end.cluster, end.pod) or end.address for end in ends_of(flow))
     packet = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else flow.protocol
+    if flow.http:
+        packet = http_summary(flow.http, is_response=flow.is_reply)
     record.body.string_value = f"{ends} {packet} {flow.verdict} {flow.reason}".rstrip()
     record.attributes.add(key="cilia.flow.is_reply").value.bool_value = flow.is_reply
     if flow.encrypted:
@@ -61,6 +64,19 @@ def request_of(records: Iterable[LogRecord], cluster: str) -> bytes:
     return request.SerializeToString()
 
 
+def _http_attributes(http: HttpDetails) -> Iterator[tuple[str, str | int | tuple[str, ...]]]:
+    yield "network.protocol.name", http.layer
+    yield "network.protocol.version", http.protocol.partition("/")[2]
+    yield "tls.client.server_name", http.server_name
+    yield "http.request.method", http.method
+    yield "http.response.status_code", http.status
+    yield "url.full", http.url if http.layer == HTTP else ""
+    yield "url.path", http.path
+    yield "cilia.http.latency_us", http.latency_us
+    for name, value in http.headers:
+        yield f"http.request.header.{name}", (value,)
+
+
 def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] | None]]:
     yield "k8s.node.name", flow.node
     yield "network.transport", flow.protocol
@@ -75,6 +91,8 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
         yield "dns.answers", flow.dns.ips
         for field in ("qtype", "rcode", "cnames", "rrtypes", "ttl", "latency_us"):
             yield f"cilia.dns.{field}", getattr(flow.dns, field)
+    if flow.http:
+        yield from _http_attributes(flow.http)
     for side, end in zip(("source", "destination"), ends_of(flow), strict=True):
         namespace, _, name = end.pod.partition("/")
         yield f"{side}.address", end.address

@@ -83,7 +83,7 @@ def read_filter(text: str, cluster: str = "", rows: str = "flows") -> Choice:
     if not values_of(terms, "type") and not values_of(terms, "reply"):
         arguments.terms = [*terms, _NO_TRACES]
     choice = Choice(
-        wanted_flows(arguments, cluster).with_dns(),
+        wanted_flows(arguments, cluster).with_layer7(),
         is_recorded=all(term.subject in RECORDED and term.option != "--from-port" for term in terms),
         is_one_sided=any(len(set(values_of(terms, subject))) == 1 for subject in ("node", "traffic-direction")),
         is_joined=rows == "connections",
@@ -102,7 +102,7 @@ def _with_context(choice: Choice, terms: list[Term], cluster: str) -> Choice:
         kept = [term for term in terms if term.subject not in OUTCOME or term.subject == "type"]
         if values_of(terms, "type"):
             kept.append(Term("type", "", "verdict"))
-        wanted = flows_of(kept).with_dns()
+        wanted = flows_of(kept).with_layer7()
     shared = [term for term in terms if term.subject not in (*OUTCOME, "service")]
     return choice._replace(
         wanted=wanted,

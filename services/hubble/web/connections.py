@@ -29,7 +29,7 @@ _SEVERITY: Final = {FlowVerdict.FORWARDED: 0, FlowVerdict.AUDIT: 1, FlowVerdict.
 def is_attempt(flow: Flow) -> bool:
     """Return True if a flow is a verdict or a drop of a packet from the client."""
     is_decision = flow.kind in (FlowKind.VERDICT, FlowKind.DROP)
-    return is_decision and bool(flow.source) and not (flow.is_reply or flow.icmp_error or flow.dns)
+    return is_decision and bool(flow.source) and not (flow.is_reply or flow.icmp_error or flow.is_layer7)
 
 
 def comes_from_another_node(flow: Flow) -> bool:
@@ -91,7 +91,7 @@ def _decision(flow: Flow) -> tuple[object, ...]:
 
 
 class Connections:
-    """The latest connections. Traces, replies and DNS messages are never joined."""
+    """The latest connections. Traces, replies and L7 messages are never joined."""
 
     def __init__(self) -> None:
         self._numbers = itertools.count()

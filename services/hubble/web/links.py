@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.traffic import Pair, goes_on_to_a_pod, named_pair_of, pair_of
-from services.hubble.web.messages import Link
-from services.hubble.web.rows import cause_of, kind_of, port_of, question_of
+from services.hubble.web.messages import Link, Question
+from services.hubble.web.rows import cause_of, kind_of, packet_of, port_of, question_of
 
 MAX_LINKS: Final = 5000
 MAX_PORTS: Final = 16
@@ -24,6 +24,11 @@ WEIGHT_NS: Final = 10**9
 """Time for which an audit or a drop outweighs a consent, such as the receiver's that follows."""
 
 Key = tuple[str, str, str]
+
+
+def _request_in(question: Question | None) -> Question | None:
+    """Return a question without its pods, which differ between the flows of one link."""
+    return question and replace(question, source="", destination="")
 
 
 class Links:
@@ -59,7 +64,7 @@ class Links:
             return
         latest_ns, link = self._links.get(key) or (-1, Link(*key, flow.verdict, "", 0, 0, None))
         is_drop, is_verdict = flow.kind is FlowKind.DROP, flow.kind is FlowKind.VERDICT
-        is_judged = is_drop or is_verdict or flow.dns is not None
+        is_judged = is_drop or is_verdict or flow.is_layer7
         seen_ns = min(flow.time_ns, self._unix_ns())
         time_ns = seen_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_judged else 0
         has_traffic = flow.kind is not FlowKind.RECORD or flow.bytes > 0
@@ -86,13 +91,15 @@ class Links:
         return [*changed.values()]
 
     def _is_on_map(self, flow: Flow, *, goes_on: bool) -> bool:
-        """Tell whether a flow counts. An allowed DNS query does only if it was denied before."""
+        """Tell whether a flow counts. An allowed message does only if it was denied before."""
         is_forwarded = flow.verdict is FlowVerdict.FORWARDED
-        if flow.dns is None:
+        if not flow.is_layer7:
             return not (goes_on and is_forwarded)
         if not is_forwarded:
             return flow.direction is not None
-        _, link = self._links.get((*named_pair_of(flow), DNS_PORT), (0, None))
+        _, link = self._links.get((*named_pair_of(flow), packet_of(flow) if flow.http else DNS_PORT), (0, None))
+        if flow.dns is None:
+            return bool(link and link.question and _request_in(link.question) == _request_in(question_of(flow)))
         return bool(link and link.question and link.question.query == flow.dns.query)
 
     def _place(self, flow: Flow) -> Key | None:
@@ -100,7 +107,7 @@ class Links:
         if named != pair and (named[1] in self._names or len(self._names) < MAX_NAMES):
             self._names.add(named[1])
             pair = named
-        key = (*pair, DNS_PORT if flow.dns else port_of(flow))
+        key = (*pair, packet_of(flow) if flow.http else DNS_PORT if flow.dns else port_of(flow))
         if key not in self._links and self._ports[pair] >= MAX_PORTS:
             key = (*pair, OTHER_PORTS)
         if key not in self._links:

@@ -15,7 +15,7 @@ from cilia.commands.observe.words import (
     name_port,
     with_port,
 )
-from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.contracts.flow_events import TLS, Flow, FlowKind, FlowVerdict
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import policy_name
 from cilia.hubble.events import events_of
@@ -37,7 +37,7 @@ def row_of(number: int, flow: Flow, reports: Sequence[Flow] = ()) -> Row:
         source=source,
         destination=destination,
         port=port_of(flow),
-        packet=("DNS answer" if flow.is_reply else "DNS query") if flow.dns else describe_packet(flow),
+        packet=packet_of(flow),
         verdict=flow.verdict,
         side=flow.direction or "",
         cause=cause_of(flow),
@@ -50,8 +50,17 @@ def row_of(number: int, flow: Flow, reports: Sequence[Flow] = ()) -> Row:
     )
 
 
+def packet_of(flow: Flow) -> str:
+    """Return the kind of a flow's packet or message."""
+    if flow.http:
+        return "TLS hello" if flow.http.layer == TLS else "HTTP response" if flow.is_reply else "HTTP request"
+    return ("DNS answer" if flow.is_reply else "DNS query") if flow.dns else describe_packet(flow)
+
+
 def _decisions(flow: Flow) -> list[Decision]:
     """Return what a flow's node decided. It checks both sides if both pods are local."""
+    if flow.http:
+        return [] if flow.is_reply else [Decision(flow.direction or "", flow.node, flow.verdict, cause_of(flow))]
     is_local = bool(flow.source_id and flow.destination_id)
     if flow.verdict is FlowVerdict.AUDIT and is_local and not flow.next_hop:  # an older agent does not report the side
         return [Decision("", flow.node, flow.verdict, cause_of(flow))]
@@ -84,7 +93,7 @@ def cause_of(flow: Flow) -> str:
     if flow.totals:
         return _cut(describe_verdict(flow))
     cause = describe_cause(flow) if flow.direction else flow.reason
-    return _cut(": ".join(filter(None, (describe_packet(flow), cause))) if flow.dns else cause)
+    return _cut(": ".join(filter(None, (describe_packet(flow), cause))) if flow.is_layer7 else cause)
 
 
 def question_of(flow: Flow) -> Question | None:

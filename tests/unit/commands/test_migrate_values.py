@@ -134,14 +134,14 @@ def test_wireguard_options_without_a_counterpart_are_reported() -> None:
 
 def test_flow_metrics_are_converted_and_each_lost_option_is_named() -> None:
     lost = ["dns:ignoreAAAA", "tcp:sourceContext=ip", "icmp:labelsContext=source_ip", "drop:sourceEgressContext=pod"]
-    given = ["policy:sourceContext=app|pod", "flows-to-world:port", *lost, "httpV2:labelsContext=source_pod"]
+    given = ["policy:sourceContext=app|pod", "flows-to-world:port", *lost, "httpV2", "kafka:labelsContext=source_pod"]
     result = converted(f"hubble.metrics.enabled: {given}")
     assert {key: value for key, value in result.values["agent"]["settings"].items() if "flow" in key} == {
         "flow_metrics.source_context": ["app", "pod"],
         "flow_metrics.options": ["flows-to-world:port", "policy:match"],
     }
     detail = result.findings["hubble.metrics.enabled"].detail
-    assert f"not exported: httpV2; these options are not converted: {', '.join(lost)};" in detail
+    assert f"not exported: kafka; these options are not converted: {', '.join(lost)};" in detail
 
 
 def test_the_export_is_converted_from_values_and_from_the_config_map() -> None:

@@ -14,6 +14,8 @@ const EXAMPLES = {
   "--ip 10.0.0.0/8": "an address or a network",
   "--to-fqdn *.example.com": "external servers with such a DNS name",
   "--protocol dns": "DNS queries and answers",
+  "--protocol http": "HTTP requests and responses",
+  "--http-status 5+": "HTTP responses with a server error",
   "--to-port 53 --protocol udp": "all options must match",
   "--to-cluster paris": "pods in this cluster of the mesh",
   "--identity world": "or host, remote-node, or a numeric identity",

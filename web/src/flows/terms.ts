@@ -62,6 +62,8 @@ export function nameTerm(side: Side, party: Party): Term | undefined {
 export function portTerm(side: Side, port: string): Term | undefined {
   if (port.includes("/")) return [`${side}-port`, port];
   if (port === "DNS query") return ["--protocol", "dns"];
+  if (port === "HTTP request") return ["--protocol", "http"];
+  if (port === "TLS hello") return ["--protocol", "tls"];
   return port && port !== "others" ? ["--protocol", port.toLowerCase()] : undefined;
 }
 

@@ -83,7 +83,7 @@ class Pushdown:
 
 def _matcher(wanted: FlowFilter | PeerFilter) -> Callable[[Any], bool]:
     if isinstance(wanted, FlowFilter):
-        return Selection(ObserveFlows((wanted,)).with_dns()).matches
+        return Selection(ObserveFlows((wanted,)).with_layer7()).matches
     selection = PeerSelection(wanted)
     return lambda peer: selection.matches(End(port=0, **peer._asdict()))
 

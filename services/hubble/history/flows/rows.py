@@ -49,8 +49,8 @@ CREATE TRIGGER IF NOT EXISTS unused AFTER UPDATE ON terms WHEN new.uses = 0 BEGI
     DELETE FROM terms WHERE id = new.id;
 END;
 """
-IS_DNS: Final = 2
-"""``is_record`` of a DNS flow. Older versions then leave it out of queries for packets."""
+IS_LAYER7: Final = 2
+"""``is_record`` of a DNS or HTTP flow. Older versions then leave it out of queries for packets."""
 CONTEXTS: Final = "terms WHERE json >= '{'"
 PEERS: Final = "terms WHERE json < '{'"
 """Kinds of terms: objects and arrays."""
@@ -93,6 +93,8 @@ def encode_terms(flow: Flow) -> tuple[str, str, str]:
     context = replace(flow, time_ns=0, source_port=0, destination_port=0, sequence=0, bytes=0, totals=None)
     if flow.dns:
         context = replace(context, dns=replace(flow.dns, ttl=0, latency_us=0))
+    if flow.http:
+        context = replace(context, http=replace(flow.http, latency_us=0))
     source_labels = _with_owner(flow.source_labels, flow.source_owner)
     destination_labels = _with_owner(flow.destination_labels, flow.destination_owner)
     return (
@@ -123,6 +125,8 @@ def encode_numbers(flow: Flow, place: int) -> str:
     totals = flow.totals and msgspec.structs.astuple(flow.totals)
     if flow.dns:  # it has no totals, and older versions could not read a further element
         totals = (flow.dns.ttl, flow.dns.latency_us, 0, 0, 0, False)
+    elif flow.http:
+        totals = (0, flow.http.latency_us, 0, 0, 0, False)
     return to_json((place - flow.time_ns, flow.sequence, flow.bytes, totals))
 
 
@@ -131,6 +135,8 @@ def decode_flow(row: Row, context: Flow, source: Peer, destination: Peer) -> Flo
     shift, sequence, size, totals = _decode_numbers(row.numbers)
     if context.dns and totals:
         context, totals = replace(context, dns=replace(context.dns, ttl=totals[0], latency_us=totals[1])), None
+    if context.http and totals:
+        context, totals = replace(context, http=replace(context.http, latency_us=totals[1])), None
     return replace(
         between(context, source, destination),
         time_ns=row.place - shift,

@@ -20,7 +20,7 @@ from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select
 from services.hubble.history.flows.completeness import read_gaps, read_whole_nodes
 from services.hubble.history.flows.pages import period_of
 from services.hubble.history.flows.pushdown import Pushdown
-from services.hubble.history.flows.rows import CONTEXTS, IS_DNS, PEERS, Row, decode_flow, decode_term
+from services.hubble.history.flows.rows import CONTEXTS, IS_LAYER7, PEERS, Row, decode_flow, decode_term
 from services.hubble.history.flows.writing import Placed
 
 PAGE_SECONDS: Final = 1.0
@@ -115,8 +115,8 @@ class Search:
         window = "flows WHERE place BETWEEN {} AND {}".format(*(start, end)[:: self._step])
         if not self._request.wanted.records_seconds:
             window += " AND is_record != 1"
-        if not self._request.wanted.wants_dns:
-            window += f" AND is_record != {IS_DNS}"
+        if not self._request.wanted.wants_layer7:
+            window += f" AND is_record != {IS_LAYER7}"
         if self._request.wanted.nodes:
             window += f" AND node IN ({','.join(map(str, self._nodes))})"
         condition = self._pushdown.condition(cache(partial(self._terms_in, window, size)))

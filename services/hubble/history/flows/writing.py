@@ -10,7 +10,7 @@ from cilia.contracts.flow_events import Flow, FlowKind
 from services.hubble.history.config import Retention
 from services.hubble.history.database import excess_bytes, find_cut, scalar, select, to_json
 from services.hubble.history.flows.completeness import forget_before
-from services.hubble.history.flows.rows import IS_DNS, TERM_BYTES, encode_numbers, encode_terms
+from services.hubble.history.flows.rows import IS_LAYER7, TERM_BYTES, encode_numbers, encode_terms
 
 ROWS: Final = 2000
 """Rows of one statement, which takes 32,766 values at most."""
@@ -79,7 +79,7 @@ def _insert(sql: Connection, flows: Sequence[Placed]) -> None:
             place,
             serial,
             nodes[flow.node],
-            IS_DNS if flow.dns else flow.kind is FlowKind.RECORD,
+            IS_LAYER7 if flow.is_layer7 else flow.kind is FlowKind.RECORD,
             *map(terms.get, own),
         )
         values += flow.source_port, flow.destination_port, ROW_BYTES + len(numbers), numbers

@@ -16,6 +16,7 @@ from cilia.contracts.flow_events import (
     FlowFilter,
     FlowKind,
     FlowVerdict,
+    HttpDetails,
     ObserveFlows,
     PeerFilter,
     PolicyMatch,
@@ -117,12 +118,15 @@ def test_every_field_comes_back() -> None:
     values |= {"source": "fd00::1", "destination": "fd00::2", "bytes": 1 << 48, "names_expired_ns": NOW}
     values |= {"match": PolicyMatch.L3_L4, "egress": EgressVerdict("a/b", PolicyMatch.ALL, ("a/c",), True, True)}
     values["dns"] = DnsDetails("a.test", "A", 1, ("::1",), ("b.test",), ("A",), 2, 3, True)
+    values["http"] = HttpDetails("https", "GET", "a", "/b", "c", "HTTP/2", 200, 9, (("d", "e"),), "f", True)
     for number, field in enumerate(msgspec.structs.fields(Flow)[4:], start=1):
         by_type = {int: number, bool: True, str: f"'\"\0ü{number}", tuple[str, ...]: (str(number), "\\")}
         values[field.name] = values.get(field.name) or by_type[field.type]
-    flows = [flow(1, **values | {"dns": None}), flow(2, sequence=2**64 - 1), flow(3, **values | {"totals": None})]
+    exclusive = dict.fromkeys(("totals", "dns", "http"))
+    flows = [flow(at, **values | exclusive | {name: values[name]}) for at, name in enumerate(exclusive, 1)]
+    flows.append(flow(4, sequence=2**64 - 1))
     with in_memory(flows) as sql:
-        assert joined(pages(sql, replace(ALL, wanted=ALL.wanted.with_dns()))) == flows
+        assert joined(pages(sql, replace(ALL, wanted=ALL.wanted.with_layer7()))) == flows
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,1 @@
+"""HTTP and TLS flows, from Envoy's access log."""

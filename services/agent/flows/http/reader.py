@@ -1,0 +1,62 @@
+"""The loop that reads Envoy's access log while the node has a proxy directory."""
+
+import asyncio
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from cilia.proxy.access_log import FLUSH_MILLISECONDS
+from cilia.proxy.files import ACCESS_LOG, STATE_FILE
+from services.agent.flows.http.pipe import LogPipe
+from services.agent.flows.http.requests import RequestFlows
+from services.agent.flows.http.secret_headers import SecretHeaders
+
+CHECK_SECONDS: Final = 1.0
+"""Interval at which the loop checks whether the directory and the pipe exist."""
+BURST_SECONDS: Final = 1.0
+"""Pauses that the loop may owe before it takes one, so that a burst does not fill the pipe."""
+
+
+class LogReader:
+    """Passes the lines of the pipe to ``requests``. ``run`` goes to the supervisor.
+
+    Args:
+        share: Fraction of a CPU core that it uses at most.
+    """
+
+    def __init__(self, directory: Path, requests: RequestFlows, *, share: float) -> None:
+        self._directory = directory
+        self._requests = requests
+        self._share = share
+        self._secret_headers = SecretHeaders(directory / STATE_FILE)
+        self.problem = ""
+
+    async def run(self) -> None:
+        """Read until cancelled."""
+        while True:
+            self.problem = ""
+            try:
+                if self._directory.exists():
+                    with closing(LogPipe(self._directory / ACCESS_LOG)) as pipe:
+                        await self._read(pipe)
+            except OSError as error:
+                self.problem = f"failed to read Envoy's access log, so there are no HTTP flows; will retry: {error}"
+            await asyncio.sleep(CHECK_SECONDS)
+
+    async def catch_up(self) -> None:
+        """Give a running Envoy the time to log the requests that have ended."""
+        if (self._directory / STATE_FILE).exists():
+            await asyncio.sleep(1.5 * FLUSH_MILLISECONDS / 1000)
+
+    async def _read(self, pipe: LogPipe) -> None:
+        rested = 0.0
+        while not pipe.is_removed:
+            await pipe.wait(CHECK_SECONDS)
+            if lines := pipe.read():
+                began = time.thread_time()
+                await self._requests.add(lines, self._secret_headers.names())
+                # The time includes other tasks that ran while names were fetched.
+                owed = min((time.thread_time() - began) / self._share, BURST_SECONDS)
+                rested = max(rested, time.monotonic()) + owed
+                await asyncio.sleep(max(rested - BURST_SECONDS - time.monotonic(), 0))
