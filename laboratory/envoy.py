@@ -3,17 +3,15 @@
 They are not on PATH, so that only a test that asks for Envoy has it.
 """
 
-import os
 import shutil
 from pathlib import Path
 from typing import Final
 
 from cilia.errors import Failure
+from laboratory.kubernetes.binaries import CACHE
 
 ENVOY_VERSION: Final = "1.40.2"
 GRPCURL_VERSION: Final = "1.9.3"
-_CACHE: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "cilia")
-ENVOY: Final = _CACHE / f"envoy-{ENVOY_VERSION}/envoy/_bin/envoy"
 
 
 class NotInstalled(Failure):
@@ -22,12 +20,12 @@ class NotInstalled(Failure):
 
 def envoy_path() -> Path:
     """Return the path of Envoy. Raises NotInstalled."""
-    return _installed(ENVOY)
+    return _installed(CACHE / f"envoy-{ENVOY_VERSION}/envoy/_bin/envoy")
 
 
 def grpcurl_path() -> Path:
     """Return the path of grpcurl. Raises NotInstalled."""
-    return _installed(Path(shutil.which("grpcurl") or _CACHE / f"grpcurl-{GRPCURL_VERSION}/bin/grpcurl"))
+    return _installed(Path(shutil.which("grpcurl") or CACHE / f"grpcurl-{GRPCURL_VERSION}/bin/grpcurl"))
 
 
 def _installed(path: Path) -> Path:

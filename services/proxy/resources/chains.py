@@ -1,0 +1,112 @@
+"""Filter chains: the ways in which Envoy handles a connection."""
+
+from typing import Final
+
+from cilia.contracts.layer7 import Layer7Rule, TlsContext, Unmatched
+from cilia.proxy.access_log import Action, http_log_fields, route_name, tls_log_fields
+from cilia.proxy.precedence import expects_tls
+from services.proxy.resources import clusters, protocols, tls
+from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NEVER, Message, digest, extension
+from services.proxy.resources.routes import CONNECTION_STATE
+from services.proxy.resources.translation import Translation
+
+_CLIENT_NAME: Final = "%REQUESTED_SERVER_NAME%"
+_SENT_NAME: Final = "envoy.network.upstream_server_name"
+_VERIFIED_NAME: Final = "envoy.network.upstream_subject_alt_names"
+_NOT_WEBSOCKET: Final = r"(?i)[^w].*|.{0,8}|.{10,}"
+
+_CONNECTION_MANAGER: Final[Message] = {
+    "stat_prefix": "http",
+    "http_filters": [extension("filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False)],
+    "common_http_protocol_options": protocols.HTTP,
+    "http_protocol_options": protocols.HTTP1
+    | {
+        "accept_http_10": True,
+        "default_host_for_http_10": "localhost",
+        # Another protocol could carry requests past the rules. Ignoring the offer is valid HTTP.
+        "ignore_http_11_upgrade": [{"safe_regex": {"regex": _NOT_WEBSOCKET}}],
+    },
+    "http2_protocol_options": protocols.HTTP2,
+    "upgrade_configs": [{"upgrade_type": "websocket"}, {"upgrade_type": "CONNECT"}],
+    "max_request_headers_kb": protocols.MAX_HEADER_KIB,
+    "stream_idle_timeout": NEVER,
+    "server_header_transformation": "PASS_THROUGH",
+    "generate_request_id": False,
+    "proxy_100_continue": True,
+    "normalize_path": True,
+    "merge_slashes": True,
+    "path_with_escaped_slashes_action": "UNESCAPE_AND_REDIRECT",
+}
+
+
+def rule_chain(translation: Translation, rule: Layer7Rule) -> Message:
+    """Return the chain for the connections that match this rule first. Raises BadSecret."""
+    if rule.http:
+        return http_chain(translation, rule.terminating, checks_name=bool(rule.server_names))
+    name = translation.name("tcp", rule.server_names, rule.terminating, rule.originating)
+    upstream = tls.originate(translation, rule.originating) if rule.originating else None
+    chain = _tcp_chain(translation, name, clusters.VERDICT_FORMAT)
+    if rule.terminating:
+        chain["transport_socket"] = tls.terminate(translation, rule.terminating, is_http=False)
+    if upstream:  # Without a name from the client, the certificate must have the server's address.
+        address = _state(_VERIFIED_NAME, "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%")
+        chain["filters"].insert(0, _state_filter([address, *_forward_name()]))
+    translation.add(CLUSTER, clusters.tcp_cluster(name, route_name(Action.ALLOW, rule.cookie), upstream))
+    return chain
+
+
+def http_chain(translation: Translation, terminating: TlsContext | None, *, checks_name: bool) -> Message:
+    """Return a chain that applies the listener's routes. Raises BadSecret.
+
+    Args:
+        checks_name: A rule allowed the client's server name. Originated TLS then uses that name,
+            because the client could put any other into Host.
+    """
+    manager = extension(
+        "filters.network.http_connection_manager.v3.HttpConnectionManager",
+        rds={"route_config_name": translation.name("routes"), "config_source": FROM_SUPERVISOR},
+        **_CONNECTION_MANAGER,
+        **http_log_fields(translation.listener, translation.log, translation.directory, is_tls=bool(terminating)),
+    )
+    chain: Message = {"name": translation.name("http", terminating, checks_name), "filters": [manager]}
+    if any(map(expects_tls, translation.listener.policy.rules)):
+        scope = _state(CONNECTION_STATE, f"{digest(terminating)}/{_CLIENT_NAME}") | {"factory_key": "envoy.string"}
+        chain["filters"].insert(0, _state_filter([scope, *(_forward_name() if checks_name else ())]))
+    if terminating:
+        chain["transport_socket"] = tls.terminate(translation, terminating, is_http=True)
+    return chain
+
+
+def unmatched_chain(translation: Translation) -> Message:
+    """Return the chain for the connections that no rule applies to."""
+    unmatched = translation.listener.policy.unmatched
+    if unmatched == Unmatched.DENY:
+        return closing_chain(translation)
+    cluster = clusters.tcp_cluster(translation.name("unmatched"), route_name(Action(unmatched)))
+    return _tcp_chain(translation, translation.add(CLUSTER, cluster), clusters.VERDICT_FORMAT)
+
+
+def closing_chain(translation: Translation) -> Message:
+    """Return a chain that logs a denial and closes the connection. The server sees nothing."""
+    return _tcp_chain(translation, clusters.CLOSED, route_name(Action.DENY))
+
+
+def _tcp_chain(translation: Translation, cluster: str, verdict: str) -> Message:
+    log = tls_log_fields(translation.listener, translation.log, translation.directory, route=verdict)
+    proxy = extension(
+        "filters.network.tcp_proxy.v3.TcpProxy", stat_prefix="tcp", cluster=cluster, idle_timeout=NEVER, **log
+    )
+    return {"name": cluster, "filters": [proxy]}
+
+
+def _forward_name() -> list[Message]:
+    return [_state(_SENT_NAME, _CLIENT_NAME), _state(_VERIFIED_NAME, _CLIENT_NAME)]
+
+
+def _state(key: str, text: str) -> Message:
+    value = {"text_format_source": {"inline_string": text}, "omit_empty_values": True}
+    return {"object_key": key, "format_string": value, "skip_if_empty": True}
+
+
+def _state_filter(values: list[Message]) -> Message:
+    return extension("filters.network.set_filter_state.v3.Config", on_new_connection=values)

@@ -1,0 +1,56 @@
+"""Envoy's connections to servers."""
+
+import socket
+from typing import Final
+
+from services.proxy.resources import protocols
+from services.proxy.resources.messages import Message, typed
+
+PLAIN: Final = "http"
+CLOSED: Final = "closed"
+"""A cluster without hosts. A connection that is sent there is logged and closed."""
+VERDICT_FORMAT: Final = "%CLUSTER_METADATA(cilia:verdict)%"
+_IP_BIND_ADDRESS_NO_PORT: Final = 24
+"""Defers the choice of a port to connect(2), which can reuse a port for another server."""
+_OPTIONS: Final = "upstreams.http.v3.HttpProtocolOptions"
+_NO_LIMITS: Final = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), (1 << 32) - 1)
+
+
+def http_cluster(name: str, transport: Message | None = None) -> Message:
+    """Return a cluster that speaks the client's version of HTTP."""
+    options = typed(
+        _OPTIONS,
+        common_http_protocol_options=protocols.HTTP | {"max_response_headers_kb": protocols.MAX_HEADER_KIB},
+        use_downstream_protocol_config={
+            "http_protocol_options": protocols.HTTP1,
+            "http2_protocol_options": protocols.HTTP2,
+        },
+    )
+    if transport:  # Host is the server's name, unless the filter chain has set one.
+        options["upstream_http_protocol_options"] = {"auto_sni": True, "auto_san_validation": True}
+    return _cluster(name, transport) | {
+        "connection_pool_per_downstream_connection": True,
+        "typed_extension_protocol_options": {f"envoy.extensions.{_OPTIONS}": options},
+    }
+
+
+def tcp_cluster(name: str, verdict: str, transport: Message | None = None) -> Message:
+    """Return a cluster whose connections are logged with a verdict."""
+    return _cluster(name, transport) | {"metadata": {"filter_metadata": {"cilia": {"verdict": verdict}}}}
+
+
+def _cluster(name: str, transport: Message | None) -> Message:
+    late_port = protocols.socket_option(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
+    return {
+        "name": name,
+        "type": "ORIGINAL_DST",
+        "lb_policy": "CLUSTER_PROVIDED",
+        "connect_timeout": "130s",  # as long as Linux repeats a SYN
+        "cleanup_interval": "60s",
+        "circuit_breakers": {"thresholds": [_NO_LIMITS]},
+        "upstream_bind_config": {
+            "source_address": {"address": "0.0.0.0", "port_value": 0},  # original_src replaces it
+            "socket_options": [late_port, *protocols.KEEPALIVE],
+        },
+        **({"transport_socket": transport} if transport else {}),
+    }

@@ -1,0 +1,102 @@
+"""A listener's sockets, and the choice of a filter chain for each connection."""
+
+from itertools import groupby
+from pathlib import Path
+from typing import Final
+
+from cilia.contracts.layer7 import Layer7Rule
+from cilia.proxy.credentials import BadSecret
+from cilia.proxy.files import TO_POD_MARK, Listener, ProxySettings, Secrets
+from cilia.proxy.precedence import connection_order, expects_tls
+from services.proxy.resources import chains, protocols, tls
+from services.proxy.resources.messages import LISTENER, NEVER, ROUTES, Message, Resources, extension
+from services.proxy.resources.routes import route_configuration
+from services.proxy.resources.translation import Translation
+
+_ANY_ADDRESS: Final = {4: "0.0.0.0", 6: "::"}
+_NAMES_PER_EXPRESSION: Final = 100
+
+
+def listener_name(listener_id: int) -> str:
+    """Return the name of a listener's resource."""
+    return str(listener_id)
+
+
+def resources_for(
+    listener: Listener, *, port: int, settings: ProxySettings, secrets: Secrets, directory: Path
+) -> tuple[Resources, tuple[str, ...]]:
+    """Return a listener's resources, and its problems as sentences for ``cilia status``.
+
+    The listener has one socket for each IP version, at the wildcard address and ``port``.
+    """
+    translation = Translation(listener, secrets, settings.log, directory)
+    first, *others = (
+        {"address": {"socket_address": {"address": _ANY_ADDRESS[version], "port_value": port}}}
+        for version in sorted(settings.versions)
+    )
+    filters = [
+        extension("filters.listener.original_dst.v3.OriginalDst"),
+        extension("filters.listener.original_src.v3.OriginalSrc", mark=0 if listener.egress else TO_POD_MARK),
+    ]
+    if any(map(expects_tls, listener.policy.rules)):
+        filters.append(extension("filters.listener.tls_inspector.v3.TlsInspector"))
+    resource = {
+        "name": listener_name(listener.id),
+        **first,
+        "additional_addresses": others,
+        "transparent": True,
+        "enable_reuse_port": False,
+        "socket_options": protocols.KEEPALIVE,
+        "listener_filters": filters,
+        "listener_filters_timeout": NEVER,
+        **_filter_chains(translation),
+    }
+    if settings.workers > 1:  # With one socket, the first worker to wake would accept a whole burst.
+        resource["connection_balance_config"] = {"exact_balance": {}}
+    translation.add(LISTENER, resource)
+    translation.add(ROUTES, route_configuration(translation))
+    return translation.resources, tuple(sorted(translation.problems))
+
+
+def _filter_chains(translation: Translation) -> Message:
+    # The HTTP chain exists even if no rule selects it, so Envoy always subscribes to the routes.
+    plain = chains.http_chain(translation, None, checks_name=False)
+    by_name = {plain["name"]: plain}
+
+    def select(chain: Message) -> Message:
+        by_name[chain["name"]] = chain
+        name = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain["name"]}
+        return {"action": {"name": "chain", "typed_config": name}}
+
+    policy = translation.listener.policy
+    has_tls = any(map(expects_tls, policy.rules))
+    matchers = []
+    for rule, candidates in groupby(connection_order(policy), key=lambda each: each[0]):
+        try:
+            choice = select(chains.rule_chain(translation, rule))
+        except BadSecret as error:
+            translation.report(error)
+            choice = select(chains.closing_chain(translation))
+        matchers += [{"predicate": each, "on_match": choice} for each in _conditions(rule, [n for _, n in candidates])]
+        if not has_tls:  # The first rule takes every connection.
+            break
+    matcher: Message = {"matcher_list": {"matchers": matchers}} if matchers else {}
+    if has_tls or not matchers:
+        matcher["on_no_match"] = select(chains.unmatched_chain(translation))
+    return {"filter_chains": [by_name[name] for name in sorted(by_name)], "filter_chain_matcher": matcher}
+
+
+def _conditions(rule: Layer7Rule, names: list[str]) -> list[Message]:
+    if rule.server_names:
+        parts = (names[start : start + _NAMES_PER_EXPRESSION] for start in range(0, len(names), _NAMES_PER_EXPRESSION))
+        return [_condition("ServerNameInput", tls.name_expression(part)) for part in parts]
+    return [_condition("TransportProtocolInput", "tls" if rule.terminating else "raw_buffer" if rule.http else ".*")]
+
+
+def _condition(source: str, expression: str) -> Message:
+    return {
+        "single_predicate": {
+            "input": extension(f"matching.common_inputs.network.v3.{source}"),
+            "value_match": {"safe_regex": {"google_re2": {}, "regex": expression}},
+        }
+    }
