@@ -12,6 +12,7 @@ from laboratory.kubernetes.binaries import CACHE
 
 ENVOY_VERSION: Final = "1.40.2"
 GRPCURL_VERSION: Final = "1.9.3"
+ENVOY: Final = CACHE / f"envoy-{ENVOY_VERSION}/envoy/_bin/envoy"
 
 
 class NotInstalled(Failure):
@@ -20,7 +21,7 @@ class NotInstalled(Failure):
 
 def envoy_path() -> Path:
     """Return the path of Envoy. Raises NotInstalled."""
-    return _installed(CACHE / f"envoy-{ENVOY_VERSION}/envoy/_bin/envoy")
+    return _installed(ENVOY)
 
 
 def grpcurl_path() -> Path:

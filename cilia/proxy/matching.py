@@ -71,6 +71,8 @@ def _match_connection(policy: Layer7, first: Layer7Rule, request: Request, secre
     if not first.http:
         _check_origination(first.originating, secrets)
         return Match(first)
+    if first.server_names and not first.terminating:
+        return Match(reason="HTTP rules with serverNames need terminatingTLS", is_refused=True)
     if request.method != "CONNECT" and (problem := path_problem(request.path)):
         return Match(reason=problem, is_refused=True)
     headers = _headers(request, scheme="https" if first.terminating else "http")

@@ -9,7 +9,7 @@ _UNRESERVED: Final = string.ascii_letters + string.digits + "-._~"
 _UNESCAPED: Final = "!$%&'()*+,/:;=@[]"
 _ESCAPE: Final = re.compile(r"%([0-9a-fA-F]{2})")
 _ESCAPED_SLASH: Final = re.compile(r"%2f|%5c", re.IGNORECASE)
-_INVALID: Final = re.compile(r"[\x00-\x20\x7f#]|^[^?]*%00")
+_INVALID: Final = re.compile(r"[^!-~]|#|^[^?]*%00")
 
 
 def normalise_path(target: str) -> str:

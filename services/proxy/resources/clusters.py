@@ -12,15 +12,22 @@ CLOSED: Final = "closed"
 VERDICT_FORMAT: Final = "%CLUSTER_METADATA(cilia:verdict)%"
 _IP_BIND_ADDRESS_NO_PORT: Final = 24
 """Defers the choice of a port to connect(2), which can reuse a port for another server."""
+_POOL_IDLE: Final = "1s"
+"""Below the usual keep-alive timeouts, because a request fails if it crosses the server's FIN."""
 _OPTIONS: Final = "upstreams.http.v3.HttpProtocolOptions"
 _NO_LIMITS: Final = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), (1 << 32) - 1)
 
 
 def http_cluster(name: str, transport: Message | None = None) -> Message:
-    """Return a cluster that speaks the client's version of HTTP."""
+    """Return a cluster that speaks the client's version of HTTP.
+
+    Each client address has its own connection pool. A pool for each client connection would flood
+    the server, because Envoy leaves a pool's connections open when the client closes.
+    """
+    limits = {"idle_timeout": _POOL_IDLE, "max_response_headers_kb": protocols.MAX_HEADER_KIB}
     options = typed(
         _OPTIONS,
-        common_http_protocol_options=protocols.HTTP | {"max_response_headers_kb": protocols.MAX_HEADER_KIB},
+        common_http_protocol_options=protocols.HTTP | limits,
         use_downstream_protocol_config={
             "http_protocol_options": protocols.HTTP1,
             "http2_protocol_options": protocols.HTTP2,
@@ -29,7 +36,6 @@ def http_cluster(name: str, transport: Message | None = None) -> Message:
     if transport:  # Host is the server's name, unless the filter chain has set one.
         options["upstream_http_protocol_options"] = {"auto_sni": True, "auto_san_validation": True}
     return _cluster(name, transport) | {
-        "connection_pool_per_downstream_connection": True,
         "typed_extension_protocol_options": {f"envoy.extensions.{_OPTIONS}": options},
     }
 

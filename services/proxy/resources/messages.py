@@ -25,6 +25,7 @@ _MODULES: Final = (
     "config.listener.v3.listener",
     "config.route.v3.route",
     "extensions.access_loggers.file.v3.file",
+    "extensions.filters.http.lua.v3.lua",
     "extensions.filters.http.router.v3.router",
     "extensions.filters.listener.original_dst.v3.original_dst",
     "extensions.filters.listener.original_src.v3.original_src",

@@ -26,7 +26,6 @@ KEEPALIVE: Final = [
 HTTP: Final[Message] = {"idle_timeout": NEVER, "max_headers_count": MAX_HEADERS}
 HTTP1: Final[Message] = {
     "enable_trailers": True,
-    "allow_custom_methods": True,
     "header_key_format": {
         "stateful_formatter": extension(
             "http.header_formatters.preserve_case.v3.PreserveCaseFormatterConfig", forward_reason_phrase=True

@@ -9,6 +9,8 @@ from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NEVER, M
 _SUPERVISOR: Final = "supervisor"
 _RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 30,  # the policy component has its own limit
+    # Otherwise one allowed value of a repeated header would let the other values pass.
+    "envoy.reloadable_features.match_headers_individually": False,
 }
 
 
