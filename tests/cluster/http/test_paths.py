@@ -1,0 +1,120 @@
+"""Rules hold on every path between a client and a server, in both address families."""
+
+import json
+import subprocess
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+
+from laboratory.balancing.control import Services
+from laboratory.balancing.manifests import service
+from tests.cluster.http import CLUSTER_CONFIG
+from tests.cluster.http.web import PORT, PUBLIC, assert_filtered, connect, policy, status
+
+pytestmark = pytest.mark.cluster
+_THROUGH_STACK = (*CLUSTER_CONFIG.agent_settings, ("host-routing", "stack"))
+CLUSTER_CONFIGS = {
+    "overlay": CLUSTER_CONFIG,
+    "native": replace(CLUSTER_CONFIG, routing="native"),
+    "stack": replace(CLUSTER_CONFIG, routing="native", agent_settings=_THROUGH_STACK),
+}
+ANYBODY = {}
+
+
+@pytest.fixture
+def expose(cluster, policies):
+    """Return a function that creates the Service `web`, and returns its cluster IPs."""
+
+    def apply(mode="snat"):
+        ports = [{"port": 80, "targetPort": PORT, "nodePort": 31080}]
+        Services(cluster).apply(service(annotations={"forwarding-mode": mode}, type="NodePort", ports=ports))
+        return json.loads(policies.cilia("service", "get", "shop/web", "-o", "json").stdout)["cluster_ips"]
+
+    yield apply
+    Services(cluster).delete_all()
+
+
+@pytest.fixture
+def clients(cluster, client):
+    return client, cluster.pod("node2", "shop", "neighbour", {"app": "client"})
+
+
+@pytest.mark.parametrize("directions", [["ingress"], ["egress"], ["ingress", "egress"]], ids="+".join)
+def test_the_server_sees_the_client_directly_and_behind_a_service(policies, clients, server, seen, expose, directions):
+    policies.apply("".join(policy(direction, PUBLIC) for direction in directions))
+    for addresses, port in ((server.addresses, PORT), (expose(), 80)):
+        for pod in clients:
+            for own, address in zip(pod.addresses, addresses, strict=True):
+                assert_filtered(pod, address, port)
+                assert [(each.source, each.path) for each in seen] == [(own, "/public")]
+                seen.clear()
+
+
+def test_a_request_needs_the_consent_of_both_ends(policies, clients, server, seen):
+    policies.apply(policy("egress", {"path": "/(a|b)"}) + policy("ingress", {"path": "/(b|c)"}))
+    for pod in clients:
+        assert [status(pod, server.ipv4, path) for path in ("/a", "/b", "/c")] == [403, 200, 403]
+    policies.apply(policy("ingress", port=1))
+    assert [status(pod, server.ipv4, "/b", seconds=0.3) for pod in clients] == ["dropped"] * 2
+    assert len(seen) == 2
+
+
+def test_requests_to_the_world_are_masqueraded_and_those_to_nodes_arrive(cluster, policies, client, serve):
+    policies.apply(policy("egress", PUBLIC, peers=ANYBODY))
+    world = cluster.external_host()
+    for host in (cluster.host("node1"), cluster.host("node2"), world):
+        seen = serve(host)
+        for address in host.addresses:
+            assert_filtered(client, address)
+    assert tuple(each.source for each in seen) == cluster.host("node1").addresses
+
+
+@pytest.mark.parametrize("mode", ["snat", "dsr"])
+def test_clients_of_a_node_port_are_reset_and_then_filtered(cluster, policies, seen, expose, mode):
+    expose(mode)
+    world, addresses = cluster.external_host(), cluster.host("node1").addresses + cluster.host("node2").addresses
+    with ExitStack() as stack:
+        earlier = [stack.enter_context(connect(world, address, 31080)) for address in addresses]
+        policies.apply(policy("ingress", PUBLIC, peers={"fromEntities": ["world"]}))
+        for connection in earlier:
+            with pytest.raises(ConnectionResetError):
+                connection.status("/admin")
+    for address in addresses:
+        assert_filtered(world, address, 31080)
+    assert tuple(each.source for each in seen[2:]) == world.addresses
+
+
+def test_only_the_own_node_bypasses_the_rules(cluster, policies, server, seen):
+    policies.apply(policy("ingress", PUBLIC, peers=ANYBODY))
+    for address in server.addresses:
+        assert_filtered(cluster.host("node1"), address)
+        assert status(cluster.host("node2"), address, "/healthz") == 200
+
+
+@pytest.mark.parametrize("direction", ["ingress", "egress"])
+def test_connections_are_reset_when_they_would_enter_or_leave_envoy(policies, clients, server, seen, expose, direction):
+    targets = [(address, PORT) for address in server.addresses] + [(address, 80) for address in expose()]
+    for change in (lambda: policies.apply(policy(direction, PUBLIC)), policies.delete_all):
+        with ExitStack() as stack:
+            connections = [stack.enter_context(connect(pod, *target)) for pod in clients for target in targets]
+            assert {each.status() for each in connections} == {200}
+            change()
+            for connection in connections:
+                with pytest.raises(ConnectionResetError):
+                    connection.status("/admin")
+    assert {each.path for each in seen} == {"/public"}
+
+
+def test_envoy_learns_a_smaller_mtu_from_a_router(cluster, policies, client, serve):
+    world = cluster.external_host()
+    serve(world)
+    policies.apply(policy("egress", PUBLIC, peers=ANYBODY))
+    command = ["ip", "-n", cluster.layout.hub, "link", "set", "to-world", "mtu"]
+    subprocess.run([*command, "1300"], check=True)
+    try:
+        for address in world.addresses:
+            with connect(client, address) as connection:  # the response to HEAD fits into the link
+                assert connection.status(headers={"X-Padding": "x" * 1330}, method="HEAD") == 200
+    finally:
+        subprocess.run([*command, "1500"], check=True)

@@ -1,0 +1,124 @@
+"""How HTTP rules combine with other rules, and how they change."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from cilia.contracts.agent import AuditEndpoint, LocalEndpoint
+from cilia.contracts.labels import SERVICE_ACCOUNT
+from laboratory.wait import block_until
+from tests.cluster.http.web import PORT, PUBLIC, connect, policy, status
+from tests.unit.policy import corpus
+
+pytestmark = pytest.mark.cluster
+both_directions = pytest.mark.parametrize("direction", ["ingress", "egress"])
+
+
+@both_directions
+def test_a_changed_rule_holds_from_the_next_request_of_a_connection(policies, client, server, seen, direction):
+    policies.apply(policy(direction, {"path": "/a"}))
+    with connect(client, server.ipv4) as connection:
+        for text, expected in (
+            (policy(direction, {"path": "/b"}), [403, 200]),
+            (policy(direction, {"path": "/a"}, name="second"), [200, 200]),
+            (policy(direction, port=1), [200, 403]),
+        ):
+            policies.apply(text)
+            assert [connection.status("/a"), connection.status("/b")] == expected
+    assert len({each.port for each in seen}) == 1
+
+
+@both_directions
+def test_a_plain_allow_and_a_deny_rule_both_win(policies, client, server, seen, direction):
+    policies.apply(policy(direction, PUBLIC) + policy(direction, name="plain"))
+    assert status(client, server.ipv4, "/admin") == 200
+    policies.apply(policy(direction, name="plain").replace(f'"{direction}": [', f'"{direction}Deny": ['))
+    assert status(client, server.ipv4, seconds=0.3) == "dropped"
+
+
+def test_port_ranges_and_rules_for_any_peer_add_up(policies, client, server, seen, serve):
+    serve(server, PORT + 1)
+    ranged = policy("ingress", {"path": "/a"}, ports=[{"port": "8000", "endPort": 8100, "protocol": "TCP"}])
+    policies.apply(ranged + policy("ingress", {"path": "/b"}, peers={}, name="anybody"))
+    found = [status(client, server.ipv4, path, port=port) for port in (PORT, PORT + 1) for path in ("/a", "/b")]
+    assert found == [200, 200, 200, 403]
+
+
+@pytest.mark.parametrize(
+    "mode", [{"annotations": {"cilia.io/audit": "true"}}, {"spec": {"enableDefaultDeny": {"ingress": False}}}]
+)
+def test_a_rule_that_only_observes_is_enforced_later_on_the_same_connection(policies, client, server, seen, mode):
+    policies.apply(policy("ingress", PUBLIC, **mode))
+    with connect(client, server.ipv4) as connection:
+        assert connection.status("/admin") == 200
+        policies.apply(policy("ingress", PUBLIC))
+        assert connection.status("/admin") == 403
+
+
+def test_audit_mode_of_one_endpoint_leaves_its_siblings_enforced(cluster, policies, client, server, seen):
+    sibling = cluster.pod("node1", "shop", "sibling", {"app": "client"})
+    policies.apply(policy("egress", PUBLIC))
+    cluster.agent_call("node1", "endpoint-audit", AuditEndpoint(client.reference, True), LocalEndpoint)
+    block_until(lambda: status(client, server.ipv4, "/admin") == 200)
+    assert status(sibling, server.ipv4, "/admin") == 403
+
+
+def test_the_first_request_of_a_new_identity_or_a_reused_address_gets_its_own_verdict(cluster, policies, serve):
+    guests = {"fromEndpoints": [{"matchLabels": {"app": "guest"}}]}
+    policies.apply(policy("ingress", {}) + policy("ingress", PUBLIC, peers=guests, name="guests"))
+    addresses = ()
+    for number, (app, expected) in enumerate([("client", 200), ("guest", 403)] * 2):
+        server = cluster.pod("node2", "shop", f"web{number}", {"app": "web", "version": str(number)})
+        serve(server)
+        pod = cluster.pod("node1", "shop", f"pod{number}", {"app": app, "version": str(number)}, addresses=addresses)
+        assert status(pod, server.ipv4, "/admin") == expected
+        addresses = pod.addresses
+        cluster.pods.pop().delete()
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+@pytest.mark.parametrize("directions", [["ingress"], ["egress"], ["ingress", "egress"]], ids="+".join)
+def test_a_client_may_use_the_same_ports_as_envoy(cluster, policies, server, seen, node, directions):
+    """Each connection takes the port of the previous upstream connection, and others collide by chance."""
+    client = cluster.pod(node, "shop", "client", {"app": "client"})
+    policies.apply("".join(policy(direction, PUBLIC) for direction in directions))
+    with ExitStack() as stack:
+        connections = {}
+        for number in range(300):
+            port = seen[-1].port if seen and seen[-1].port not in connections else 40000 + number
+            connections[port] = stack.enter_context(connect(client, server.ipv4, source_port=port))
+            assert connections[port].status() == 200, number
+        for connection in connections.values():
+            assert [connection.status("/admin"), connection.status()] == [403, 200]
+            connection.close()
+
+
+GET_PUBLIC = {("GET", "/public"): 200, ("GET", "/public/x"): 403, ("POST", "/public"): 403}
+EXAMPLES = {
+    "l7/http/simple/l7.yaml": ({"env": "prod"}, {"app": "service"}, 80, GET_PUBLIC),
+    "l7/http/http.yaml": ({}, {"app": "myService"}, 80, {("GET", "/path1"): 200, ("PUT", "/path2"): 403}),
+    "l7/http/l7_multi.yaml": ({"env": "prod"}, {"app": "other"}, 80, {("POST", "/"): 403}),
+    "getting-started/l7-policy.yaml": ({"id": "goodclient"}, {"id": "web-server"}, 8181, GET_PUBLIC),
+    "getting-started/cilium_dkr_demo_l7-policy-230817.yaml": ({"id": "app2"}, {"id": "app1"}, 80, GET_PUBLIC),
+    "kubernetes/serviceaccount/serviceaccount-policy.yaml": (
+        {SERVICE_ACCOUNT: "luke"},
+        {SERVICE_ACCOUNT: "leia"},
+        80,
+        GET_PUBLIC,
+    ),
+}
+WITH_HEADERS = {
+    "l7/http/http.yaml": ("/path2", "PUT", {"X-My-Header": "true"}),
+    "l7/http/l7_multi.yaml": ("/", "POST", {"Host": "external-service.org"}),
+}
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_an_example_of_cilium(cluster, policies, serve, example):
+    of_client, of_server, port, expected = EXAMPLES[example]
+    policies.apply((corpus.directory() / "cilium-policies" / example).read_text())
+    client, server = cluster.pod("node1", "default", "a", of_client), cluster.pod("node2", "default", "b", of_server)
+    serve(server, port)
+    with connect(client, server.ipv4, port) as connection:
+        assert {(method, path): connection.status(path, method) for method, path in expected} == expected
+        assert connection.status(*WITH_HEADERS.get(example, ())) == 200
