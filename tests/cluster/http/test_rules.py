@@ -79,7 +79,7 @@ def test_the_first_request_of_a_new_identity_or_a_reused_address_gets_its_own_ve
 @pytest.mark.parametrize("node", ["node1", "node2"])
 @pytest.mark.parametrize("directions", [["ingress"], ["egress"], ["ingress", "egress"]], ids="+".join)
 def test_a_client_may_use_the_same_ports_as_envoy(cluster, policies, server, seen, node, directions):
-    """Each connection takes the port of the previous upstream connection, and others collide by chance."""
+    """Each connection takes the port of the last upstream connection; others collide by chance."""
     client = cluster.pod(node, "shop", "client", {"app": "client"})
     policies.apply("".join(policy(direction, PUBLIC) for direction in directions))
     with ExitStack() as stack:

@@ -1,0 +1,146 @@
+"""The programs' side of HTTP and TLS rules: the choice of a listener, steering and resets."""
+
+from contextlib import closing
+from zlib import crc32
+
+import pytest
+from scapy.layers.inet import TCP
+from scapy.layers.l2 import Ether
+
+from cilia.abi import maps
+from cilia.abi.enums import ProxyLink
+from cilia.abi.structs import HandshakeKey, HttpProxy
+from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule
+from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
+from cilia.datapath.programs import skb_context
+from services.agent.policy.automaton_maps import AutomatonMaps
+from services.agent.proxy.listeners import ListenerTable
+from services.agent.proxy.names import find_combinations, name_lists
+from tests.bpf.datapath.packets import tcp
+from tests.bpf.datapath.rig import TC_ACT_SHOT, WORLD, Pod, mapped
+from tests.bpf.dns.scene import ALLOW, DENY, dns_rule, plain
+
+MAC, LINK, OWN_NETNS = bytes.fromhex("02dd00000002"), "uplink", 0xFFFF_FFFF
+
+
+def rule(path, *fqdns, peers=0):
+    return Layer7Rule(7, peers or crc32(repr(fqdns).encode()), (HttpRule(path=path),), fqdns=fqdns)
+
+
+class Envoy:
+    def __init__(self, scene):
+        self.scene, self.table = scene, ListenerTable()
+
+    def entries(self, *rules, egress=True, needs_authentication=False):
+        policy = Layer7(rules)
+        entries = {PolicyKey(egress, 0, PROXY_PROTOCOL, 80, 16): PolicyEntry(needs_authentication, 0, 7, layer7=policy)}
+        lists = name_lists(policy)
+        redirects = self.table.assign(1, entries, {lists: find_combinations(lists)})
+        with closing(AutomatonMaps(self.scene.node.objects)) as automata:
+            for each in redirects.automata.items():
+                automata.write(*each)
+        return redirects.entries
+
+    def fate(self, client, server, flags="A", port=40000):
+        frame = self.scene.run(tcp(client, server, port, 80, flags), client)
+        if not frame:
+            return "dropped"
+        return "reset" if Ether(frame)[TCP].flags.R else "envoy" if frame[:6] == MAC else "direct"
+
+    def send(self, frame):
+        """Run a frame of Envoy, again as the pod's if the programs say so. Return what leaves."""
+        node = self.scene.node
+        ran = node.run("from_pod", frame, LINK)
+        if mark := int.from_bytes(ran.context[8:12], "little"):
+            with node.namespace.inside():
+                context = skb_context(ifindex=node.devices[self.scene.client.device], mark=mark)
+                ran = node.objects.program("from_pod").test_run(ran.packet, context)
+        return None if ran.retval == TC_ACT_SHOT else ran.packet
+
+    def accept(self, client, server, port=40000):
+        """Open a connection, and return the paths of its listener."""
+        if self.fate(client, server, "S", port) != "envoy":
+            return []
+        assert self.send(tcp(server, client, 80, port))
+        with self.scene.node.objects.map(maps.HANDSHAKES) as handshakes:
+            number = handshakes.lookup(HandshakeKey(mapped(client.address), mapped(server.address), port, 80))
+        (listener,) = (each for each in self.table.listeners() if each.id == number)
+        return [each.http[0].path for each in listener.policy.rules]
+
+
+@pytest.fixture
+def envoy(scene):
+    with scene.node.objects.map(maps.HTTP_PROXY) as link:
+        link.update(0, HttpProxy(scene.node.devices[LINK], OWN_NETNS, MAC))
+        yield Envoy(scene)
+        link.update(0, HttpProxy(0, 0, bytes(6)))
+
+
+@pytest.mark.parametrize("egress", [True, False])
+def test_a_connection_stays_with_its_listener_or_is_reset(scene, envoy, egress):
+    client, server = (scene.client, scene.server) if egress else (scene.server, scene.client)
+    scene.enforce(envoy.entries(rule("/a"), egress=egress))
+    assert envoy.accept(client, server) == ["/a"]
+    assert scene.run(tcp(server, client, 80, 40000, "A"), server) is None, "only Envoy may answer"
+    assert envoy.fate(client, server, port=40001) == "reset", "first seen mid-stream"
+    scene.enforce(envoy.entries(rule("/b"), egress=egress), plain(DENY, 6, 1))
+    assert envoy.fate(client, server) == "envoy"
+    scene.enforce(envoy.entries(rule("/b", peers=2), egress=egress))
+    assert [envoy.fate(client, server) for _ in range(2)] == ["reset"] * 2
+
+
+def test_a_forged_syn_does_not_revive_a_connection_to_a_former_listener(scene, envoy):
+    scene.enforce(envoy.entries(rule("/.*")))
+    assert envoy.accept(scene.client, scene.server)
+    scene.enforce(envoy.entries(rule("/a", peers=2)))
+    fates = [envoy.fate(scene.client, scene.server, flags) for flags in "ASAA"]
+    assert fates == ["reset", "envoy", "dropped", "dropped"]
+
+
+def test_the_pod_cannot_use_the_connection_that_envoy_opened_for_it(scene, envoy):
+    client, server = scene.client, scene.server
+    scene.enforce(envoy.entries(rule("/a")))
+    assert envoy.send(tcp(client, server, 2000, 80))[:6] != MAC
+    assert scene.run(tcp(server, client, 80, 2000), server)[:6] == MAC
+    assert [envoy.fate(client, server, flags, 2000) for flags in "AS"] == ["dropped", "envoy"]
+    assert Ether(envoy.send(tcp(client, server, 2000, 80, "A")))[TCP].sport == 2000
+
+
+def test_envoy_reaches_only_what_has_rules_for_it(scene, envoy):
+    to_pod = bytes([ProxyLink.TO_POD_MAC]) + tcp(scene.server, scene.client, 2000, 80)[1:]
+    scene.enforce(envoy.entries(rule("/a")))
+    assert envoy.send(tcp(scene.client, scene.server, 2000, 81)) is None
+    assert Ether(envoy.send(to_pod))[TCP].flags.R
+    scene.enforce(envoy.entries(rule("/a"), egress=False))
+    assert envoy.send(to_pod)[:6] == scene.client.mac
+
+
+@pytest.mark.parametrize(("other", "fate"), [(ALLOW, "direct"), (DENY, "dropped")])
+def test_other_rules_win(scene, envoy, other, fate):
+    scene.enforce(envoy.entries(rule("/a")), plain(other))
+    assert envoy.fate(scene.client, scene.server, "S") == fate
+
+
+def test_a_peer_without_authentication_does_not_reach_envoy(scene, envoy):
+    scene.enforce(envoy.entries(rule("/a"), needs_authentication=True))
+    assert envoy.fate(scene.client, scene.server, "S") == "dropped"
+
+
+def test_without_envoy_a_connection_is_refused(scene):
+    absent = Envoy(scene)
+    scene.enforce(absent.entries(rule("/a")))
+    assert absent.fate(scene.client, scene.server, "S") == "reset"
+
+
+def test_an_address_has_the_rules_of_all_its_names_and_keeps_them_when_they_expire(scene, envoy):
+    rules = envoy.entries(rule("/a", "a.test"), rule("/all", "*.test"), rule("/b", "b.example"))
+    scene.enforce(dns_rule("*"), rules)
+    client, servers = scene.client, [Pod(scene.address(number), WORLD) for number in range(4)]
+    assert not envoy.accept(client, servers[0])
+    for name, *numbers in (("a.test", 0), ("other.test", 1, 2), ("b.example", 2), ("unlisted.example", 3)):
+        scene.learn(name, *numbers)
+    assert [envoy.accept(client, each) for each in servers] == [["/a", "/all"], ["/all"], ["/all", "/b"], []]
+    scene.forget()
+    scene.enforce(rules)
+    assert [envoy.fate(client, servers[2]), envoy.fate(client, servers[2], "S", 40001)] == ["envoy", "dropped"]
+    assert envoy.send(tcp(client, servers[2], 2000, 80))
