@@ -43,6 +43,8 @@ class RegisterNode(NodeMessage, frozen=True):
     """Name of the Kubernetes Node; empty if the node is not part of Kubernetes."""
     routing: str = ""
     """Routing mode, in the format of :attr:`~.tables.Node.routing`."""
+    has_envoy: bool = False
+    """The agent enforces HTTP and TLS rules, and has found the Envoy program."""
 
     @property
     def signer(self) -> NodeName:

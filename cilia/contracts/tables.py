@@ -60,6 +60,8 @@ class Node(Row, frozen=True):
     routing: str = ""
     """Routing mode: ``native`` or ``vxlan:<port>``; empty if the agent does not report it."""
     wireguard: tuple[WireguardKey, ...] = ()
+    has_envoy: bool = False
+    """The agent enforces HTTP and TLS rules, and has found the Envoy program."""
 
     @property
     def gateways(self) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ from cilia.migration.annotations import Result
 from cilia.migration.fields import text_at
 from cilia.policy.language.documents import Field
 
-_NO_ENVOY: Final = "no traffic passes through Envoy, so its listeners and routes have no effect"
+_NO_ENVOY: Final = "Envoy only enforces policies, so its listeners and routes have no effect"
 _EFFECTS: Final = {
     "CiliumBGPPeeringPolicy": "its BGP sessions do not start; convert it to a CiliumBGPClusterConfig",
     "CiliumClusterwideEnvoyConfig": _NO_ENVOY,

@@ -12,9 +12,11 @@ from cilia.migration.fields import child, list_at, source_of, subject_of, text_a
 from cilia.migration.kinds import check_unparsed, group_of, is_cilium_class
 from cilia.migration.services import check_service
 from cilia.migration.variables import describe_unresolved
+from cilia.policy.engine.secret_scope import find_foreign_secret
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language import parse as policies
 from cilia.policy.language.documents import Field, describe_enforced_part
+from cilia.policy.language.name_warnings import ONLY_TCP
 from cilia.policy.language.warnings import NO_EXEMPTION, policy_warnings
 
 _GROUPS: Final = ("", "cilium.io", "discovery.k8s.io", "networking.k8s.io")
@@ -78,6 +80,12 @@ def _check_policy(at: Field) -> Iterator[Result]:
         yield Support.DIFFERENT, "authentication needs WireGuard encryption, and uses no SPIRE or handshake", at
     if any(rule.dns and EVERY_NAME not in rule.dns for rule in rules):
         yield Support.DIFFERENT, "denied DNS queries get NXDOMAIN, unless the agent's setting dns.denial is refused", at
+    if parsed.policy.has_layer7:
+        yield Support.DIFFERENT, "HTTP and TLS rules need Envoy on the nodes; it adds no retries or timeouts", at
+    for secret in dict.fromkeys(find_foreign_secret(parsed.key, rule, frozenset()) for rule in rules):
+        if secret is not None:
+            advice = f"the policy component's setting shared_secret_namespaces lists {secret.namespace}"
+            yield Support.DIFFERENT, f"the rule with the secret {secret} allows nothing unless {advice}", at
     for key, inner in (*walk(child(at, "spec")), *walk(child(at, "specs"))):
         if key == "ipBlock":
             yield Support.DIFFERENT, f"the ipBlock {text_at(inner, 'cidr')} also matches nodes and pods in it", inner
@@ -107,7 +115,7 @@ def _check_balancing(at: Field) -> Iterator[Result]:
 
 def _warning(text: str, at: Field) -> Result:
     """Classify a parser's warning. Cilium reads null, empty fields and idle names as Cilia does."""
-    if text.endswith(NO_EXEMPTION):
+    if text.endswith((NO_EXEMPTION, ONLY_TCP)):
         return Support.DIFFERENT, text, at
     is_same = any(each in text for each in (" has no value (null) ", " is empty, so ", " never matches, because "))
     return Support.UNCHANGED if is_same else Support.UNSUPPORTED, text, at

@@ -208,7 +208,7 @@ class Grants:
     async def _enter(self, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Register a node that has no row; None if another registration or grant came first."""
         cidrs = self._further(request, (), lost)
-        row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs)
+        row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs, has_envoy=request.has_envoy)
         row = msgspec.structs.replace(row, in_kubernetes=request.in_kubernetes, routing=request.routing)
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
@@ -233,6 +233,7 @@ class Grants:
             pod_cidrs=cidrs,
             in_kubernetes=request.in_kubernetes,
             routing=request.routing,
+            has_envoy=request.has_envoy,
             # Keys were accepted for one address. The new address may belong to another node.
             wireguard=found.row.wireguard if request.ipv4 == found.row.ipv4 else (),
         )

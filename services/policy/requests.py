@@ -57,6 +57,8 @@ class Requests:
     stored: Collection[str]
     """Keys of all policies, a live view."""
     check_together: CheckTogether | None = None
+    admit_layer7: Callable[[ReadPolicies, bool], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
+    """See :func:`services.policy.changes.layer7.admit_layer7`."""
 
     @property
     def calls(self) -> Calls:
@@ -122,7 +124,9 @@ class Requests:
         edited = [self.store.known[key].row for key in request.based_on if key in self.store.known]
         read = await asyncio.to_thread(self.parse, request, edited)
         found = await check_encryption(self.store, read, is_forced=request.allow_unenforced)
-        return replace(read, warnings={key: texts + found.get(key, ()) for key, texts in read.warnings.items()})
+        more = await self.admit_layer7(read, request.allow_unenforced) if self.admit_layer7 else {}
+        warnings = {key: texts + found.get(key, ()) + more.get(key, ()) for key, texts in read.warnings.items()}
+        return replace(read, warnings=warnings)
 
     async def delete(self, request: DeletePolicies) -> PoliciesChanged:
         """Remove policies, all or none."""

@@ -21,6 +21,7 @@ from cilia.owner.unreadable import measure_unreadable
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.capacity import Admission, MapCapacities
 from services.policy.changes.dns_rules import check_dns_rules
+from services.policy.changes.layer7 import admit_layer7
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.changes.store import Store
 from services.policy.config import Config
@@ -70,9 +71,8 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         measure(metrics, lambda: newest.progress, propagation)
         measure_unreadable(metrics, informer.unreadable)
         metrics.count("policy", resolver.counters)
-        requests = Requests(
-            store, parse, history, waiter, informer.explain, informer.stored.keys(), partial(check_dns_rules, informer)
-        )
+        checks = partial(check_dns_rules, informer), partial(admit_layer7, informer)
+        requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys(), *checks)
         owner = Owner(
             resources=resources,
             unreadable=informer.unreadable,

@@ -67,8 +67,8 @@ POLICIES = {
         "11.0.0.0/16",
     ),
     "two kinds of peers at once": (RULE + 'fromCIDR: ["10.0.0.0/8"]\n    fromEntities: [all]', "spec.ingress[0]"),
-    "HTTP rules, not enforced yet": (
-        RULE + 'toPorts: [{ports: [{port: "80", protocol: TCP}], rules: {http: [{method: GET}]}}]',
+    "a listener, not enforced yet": (
+        RULE + 'toPorts: [{ports: [{port: "80", protocol: TCP}], listener: {name: a, envoyConfig: {name: b}}}]',
         "not enforced yet",
     ),
     "cloud security groups, not enforced yet": (

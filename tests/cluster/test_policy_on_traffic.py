@@ -135,12 +135,14 @@ async def test_what_is_stored_and_not_enforced_yet_opens_nothing_and_is_said(
     cluster: LocalCluster, policies: Policies
 ) -> None:
     pods = make_pods(cluster)
-    http = WEB_FROM_CLIENTS.replace("protocol: TCP}]", "protocol: TCP}], rules: {http: [{method: GET}]}")
+    text = WEB_FROM_CLIENTS.replace("protocol: TCP}]", "protocol: TCP}], listener: {name: a, envoyConfig: {name: b}}")
     async with serving(pods):
-        refused = policies.cilia("policy", "apply", "-f", "-", text=http)
+        refused = policies.cilia("policy", "apply", "-f", "-", text=text)
         assert refused.returncode != 0
         assert await differences(pods, everything) == []
-        run = policies.cilia("policy", "apply", "-f", "-", "--wait", "--allow-unenforced", text=http)
+        run = policies.cilia("policy", "apply", "-f", "-", "--wait", "--allow-unenforced", text=text)
         assert run.returncode == 0, run.stderr
-        assert "spec.ingress[0].toPorts[0].rules is not enforced yet: spec.ingress[0] allows no traffic" in run.stderr
+        assert (
+            "spec.ingress[0].toPorts[0].listener is not enforced yet: spec.ingress[0] allows no traffic" in run.stderr
+        )
         assert await differences(pods, lambda attempt: app(attempt.destination) != "web") == []

@@ -38,6 +38,7 @@ from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import BadInput, Unknown
+from cilia.policy.language.http_warnings import overlap_warnings
 from cilia.policy.language.name_warnings import missing_dns_rules
 from cilia.policy.language.parse import ParsedPolicy, put_in_shadow
 from cilia.policy.language.warnings import policy_warnings
@@ -112,8 +113,9 @@ def validate(arguments: argparse.Namespace) -> int:
 
 def check_policies(policies: Collection[ParsedPolicy]) -> list[ValidObject]:
     """Print the warnings about valid policies, and return the policies for :func:`print_valid`."""
+    overlaps = overlap_warnings(each.policy for each in policies)
     for each in policies:
-        for text in policy_warnings(each.kind, each.document):
+        for text in policy_warnings(each.kind, each.document) + overlaps.get(each.key, ()):
             warn(f"{policy_name(each.key)}: {text}")
     for key, text in missing_dns_rules(each.policy for each in policies).items():
         warn(f"{policy_name(key)}: {text}")

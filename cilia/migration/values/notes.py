@@ -114,9 +114,7 @@ _DIFFERENT: Final = (
     _different("egressMasqueradeInterfaces egress-masquerade-interfaces", "all uplinks masquerade"),
     _different("maglev bpf-lb-maglev-*", "the annotation service.cilia.io/maglev-table-size sets the size"),
     _different("annotateK8sNode annotate-k8s-node", "Nodes get no annotations", "false"),
-    _different(
-        "l7Proxy enable-l7-proxy envoy.enabled", "DNS rules are enforced, but HTTP rules allow nothing", "false"
-    ),
+    _different("l7Proxy enable-l7-proxy envoy.enabled", "Envoy runs only on nodes with HTTP or TLS rules", "false"),
     _different(
         "dnsProxy.endpointMaxIpPerHostname tofqdns-endpoint-max-ip-per-hostname",
         "the limit is per pod, not per name; see the agent's setting dns.pod_addresses",

@@ -70,6 +70,8 @@ class Engine:
         self._prefixes: set[Prefix] | None = None
         self.dns_subjects: dict[str, set[Selector]] = {}
         """Policy key -> subject selectors of its enforced specs that have a DNS rule."""
+        self.layer7_policies: set[str] = set()
+        """Keys of the enforced policies that have HTTP or TLS rules."""
         self.services = ServiceIndex()
         self._stale_policies: set[str] = set()
         self._stale_subjects: set[Identity] = set()
@@ -279,6 +281,10 @@ class Engine:
         self.services.refer(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)
         self._stale_subjects |= self._specs.put(policy)
+        if policy.has_layer7 and not policy.shadow:
+            self.layer7_policies.add(policy.key)
+        else:
+            self.layer7_policies.discard(policy.key)
         self.dns_subjects.pop(policy.key, None)
         if subjects := {spec.subject for spec in self._specs.of_policy(policy.key) if spec.has_dns_rule}:
             self.dns_subjects[policy.key] = subjects

@@ -23,11 +23,19 @@ from cilia.policy.engine.mapstate import (
     Match,
     RuleEntry,
     broader,
+    expand_rule,
     intersect,
 )
+from cilia.policy.engine.rules import Policy, Spec
 
 MAX_RULE_BYTES: Final = 200_000
 """Size of the rules of one entry, which must fit into a message of the bus."""
+MAX_LISTENERS: Final = 512
+"""Most :data:`Listeners` of one subject."""
+OVERFLOW: Final = (
+    f"the HTTP and TLS rules of one peer and port take more than {MAX_RULE_BYTES:,} bytes, or have more than "
+    f"{MAX_NAMED_PEERS} different toFQDNs lists; use fewer rules"
+)
 Listeners = frozenset[tuple[Match, Layer7]]
 """Distinct combinations of ports and rules. Each needs at least one listener of Envoy."""
 
@@ -37,13 +45,29 @@ def listeners_in(entries: Iterable[Entries]) -> Listeners:
     return frozenset((match, entry.layer7) for some in entries for match, entry in some.items() if entry.layer7)
 
 
-def size_problem(rules: Collection[Layer7Rule]) -> str:
-    """Return why some rules do not fit into one entry, or the empty string if they do."""
-    if len({rule.fqdns for rule in rules if rule.fqdns}) > MAX_NAMED_PEERS:
-        return f"more than {MAX_NAMED_PEERS} different toFQDNs lists have HTTP or TLS rules on one port; merge some"
-    if len(msgspec.msgpack.encode(tuple(rules))) > MAX_RULE_BYTES:
-        return f"the HTTP and TLS rules of one peer and port take more than {MAX_RULE_BYTES:,} bytes; use fewer rules"
+def fit_into_entry(rules: tuple[Layer7Rule, ...]) -> bool:
+    """Return True if one entry can have all these rules."""
+    named_peers = {rule.fqdns for rule in rules if rule.fqdns}
+    return len(named_peers) <= MAX_NAMED_PEERS and len(msgspec.msgpack.encode(rules)) <= MAX_RULE_BYTES
+
+
+def capacity_problem(before: Listeners, after: Listeners) -> str:
+    """Return why a subject's change does not fit, or the empty string. An overflow may stay."""
+    if any(not layer7.rules for _, layer7 in after - before):
+        return OVERFLOW
+    if len(after) > max(MAX_LISTENERS, len(before)):
+        return (
+            f"a pod would have {len(after):,} combinations of port and HTTP or TLS rules; at most {MAX_LISTENERS} "
+            "are allowed, so use fewer ports or peer selectors"
+        )
     return ""
+
+
+def merge_alone(policy: Policy, spec: Spec) -> Entries:
+    """Return the entries that a spec's rules for any peer and for names need by themselves."""
+    rules = (rule for rule in spec.rules if rule.layer7 and (rule.peers is None or rule.fqdns))
+    found = (each for rule in rules for each in expand_rule(rule, policy.key, policy.cookie, lambda _: ()))
+    return merge_layer7(found, (), dict.fromkeys((False, True), Unmatched.DENY), audited=False)
 
 
 def merge_layer7(
@@ -97,7 +121,7 @@ def _unite(sources: frozenset[tuple[str, Layer7Rule]], unmatched: Unmatched) -> 
     Admission refuses such a result, so only a pod that appears after its policies can have it.
     """
     rules = tuple(rule for _, rule in sorted(sources, key=lambda each: (each[0], msgspec.msgpack.encode(each[1]))))
-    return Layer7(() if size_problem(rules) else rules, unmatched)
+    return Layer7(rules if fit_into_entry(rules) else (), unmatched)
 
 
 def authenticate_plain_allows(own: Collection[RuleEntry], any_peer: Collection[RuleEntry]) -> Iterator[RuleEntry]:

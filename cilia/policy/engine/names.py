@@ -9,8 +9,10 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
+from cilia.contracts.layer7 import Layer7
 from cilia.contracts.tables import NamePatterns, PolicyEntry
 from cilia.dns.patterns import count_bytes
+from cilia.policy.engine.layer7 import merge_alone
 from cilia.policy.engine.mapstate import ALLOW, Entries, Match, RuleEntry, expand_rule
 from cilia.policy.engine.rules import Policy
 
@@ -37,7 +39,12 @@ def merge_names(rule_entries: Iterable[RuleEntry]) -> Entries:
 
 def names_in(entries: Iterable[Entries]) -> NameLists:
     """Return the lists of patterns in some entries."""
-    return frozenset(entry.names for some in entries for entry in some.values() if entry.names)
+    found = (_fqdns_of(entry.layer7) if entry.layer7 else entry.names for some in entries for entry in some.values())
+    return frozenset(filter(None, found))
+
+
+def _fqdns_of(layer7: Layer7) -> NamePatterns:
+    return tuple(sorted({pattern: rule.cookie for rule in layer7.rules for pattern in rule.fqdns}.items()))
 
 
 def names_by_spec(policy: Policy) -> set[NameLists]:
@@ -46,7 +53,7 @@ def names_by_spec(policy: Policy) -> set[NameLists]:
     for spec in policy.specs:
         fqdns = (each for rule in spec.rules if rule.fqdns for each in expand_rule(rule, key, cookie, lambda _: ()))
         dns = {_unite(frozenset({(key, cookie, rule.dns)})).names for rule in spec.rules if rule.dns}
-        if lists := names_in([merge_names(fqdns)]) | dns:
+        if lists := names_in([merge_names(fqdns), merge_alone(policy, spec)]) | dns:
             found.add(lists)
     return found
 

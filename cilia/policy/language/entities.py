@@ -32,3 +32,7 @@ def read_entities(at: Field) -> tuple[Selector, ...] | None:
 
 def _reserved(name: str) -> Selector:
     return Selector((Requirement(RESERVED, name, Operator.EXISTS),))
+
+
+WORLD: Final = tuple(map(_reserved, _MEMBERS["world"]))
+"""Selectors of the entity ``world``."""

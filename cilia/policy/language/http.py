@@ -11,14 +11,14 @@ from typing import Final
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7Rule, SecretRef, TlsContext
 from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
 from cilia.dns.patterns import normalize_pattern
-from cilia.policy.engine.layer7 import size_problem
+from cilia.policy.engine.layer7 import MAX_RULE_BYTES, fit_into_entry
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.expressions import read_expression
 from cilia.policy.language.ports import protocol_name
+from cilia.proxy.credentials import MAX_VALUE_BYTES
+from cilia.proxy.limits import rule_problem
 
-MAX_VALUE_BYTES: Final = 8192
-"""Size of a header's value. Envoy takes twice as much, and needs each ``%`` doubled."""
 _HEADER_NAME: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
 _NOT_IN_VALUE: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 _FIXED_HEADERS: Final = ("host", "content-length", "transfer-encoding")
@@ -59,8 +59,8 @@ def _read_rule(body: Mapping, namespace: str) -> Layer7Rule | None:
         dns.refuse("cannot be combined with TLS rules on the same ports")
     if not body.each("ports", _check_protocol):
         body.at.refuse('HTTP and TLS rules need ports, such as {port: "80", protocol: TCP}')
-    if problem := size_problem((rule,)):
-        body.at.refuse(problem)
+    if not fit_into_entry((rule,)):
+        body.at.refuse(f"its rules take more than {MAX_RULE_BYTES:,} bytes; use fewer rules")
     return rule
 
 
@@ -73,7 +73,10 @@ def _read_http(at: Field, namespace: str) -> HttpRule:
     body = at.mapping()
     method, path, host = (body.read(name, read_expression, "") for name in ("method", "path", "host"))
     matches = body.each("headerMatches", partial(_read_header_match, namespace=namespace))
-    return HttpRule(method, path, host, body.each("headers", _read_header) + matches)
+    rule = HttpRule(method, path, host, body.each("headers", _read_header) + matches)
+    if problem := rule_problem(rule):
+        at.refuse(problem)
+    return rule
 
 
 def _read_header(at: Field) -> HeaderMatch:

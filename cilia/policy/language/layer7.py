@@ -27,8 +27,7 @@ def check_port_rule(body: Mapping, *, egress: bool) -> None:
     if listener is not None:
         _check_listener(listener, has_rules=rules is not None)
     if names is not None:
-        has_rules = any(kind.value for _, kind in body.inner("rules"))
-        _check_server_names(names, has_rules=has_rules, terminated="terminatingTLS" in body)
+        _check_server_names(names, has_rules=rules is not None, terminated="terminatingTLS" in body)
     for name in ("terminatingTLS", "originatingTLS"):
         if (tls := body.get(name)) is not None:
             _check_tls(tls)

@@ -15,6 +15,8 @@ DNS_RULE: Final = (
     'toPorts: [{ports: [{port: "53", protocol: ANY}], rules: {dns: [{matchPattern: "*"}]}}]}'
 )
 """An egress rule that lets pods learn all names from Kubernetes' DNS server."""
+ONLY_TCP: Final = "opens only TCP, because TLS rules cannot be enforced on other protocols"
+_TLS_FIELDS: Final = ("serverNames", "terminatingTLS", "originatingTLS")
 _LABEL_LENGTH: Final = 63
 _NAME_LENGTH: Final = 253
 
@@ -97,7 +99,7 @@ def _describe_missing_rule(spec: Spec) -> str:
 
 
 def describe_idle_names(path: str, value: Value) -> Iterator[str]:
-    """Yield a warning for each name that cannot match, and for each empty list of DNS rules."""
+    """Yield a warning for each name that cannot match, and for each empty list of rules."""
     if isinstance(value, list):
         for index, item in enumerate(value):
             yield from describe_idle_names(f"{path}[{index}]", item)
@@ -109,6 +111,11 @@ def describe_idle_names(path: str, value: Value) -> Iterator[str]:
                     yield f"{inner}: {item!r} never matches, because {reason}"
             elif (key, item) in (("dns", []), ("rules", {})):
                 yield f"{inner} is empty, so it restricts nothing and is no DNS rule"
+            elif item == [] and key in ("http", "serverNames"):
+                yield f"{inner} is empty, so it restricts nothing"
+            elif key == "ports" and isinstance(item, list) and any(map(value.get, _TLS_FIELDS)):
+                if any(isinstance(port, dict) and str(port.get("protocol")).upper() != "TCP" for port in item):
+                    yield f"{inner} {ONLY_TCP}"
             elif key == "toPorts" and isinstance(item, list) and value.get("toFQDNs"):
                 for port in _named_ports(item):
                     yield f"{inner}: the port name {port!r} never matches under toFQDNs; use its number"

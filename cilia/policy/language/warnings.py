@@ -46,7 +46,7 @@ def policy_warnings(kind: str, document: str) -> tuple[str, ...]:
 
 def name_warnings(document: str) -> tuple[str, ...]:
     """Return the first warnings about the rules by name in the canonical document of a policy."""
-    if '"toFQDNs"' not in document and '"rules"' not in document:
+    if not any(text in document for text in ('"toFQDNs"', '"rules"', '"serverNames"', 'TLS"')):
         return ()
     specs = {key: value for key, value in json.loads(document).items() if key in ("spec", "specs")}
     return _first([*islice(describe_idle_names("", specs), MAX_WARNINGS + 1)])

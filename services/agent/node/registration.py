@@ -147,6 +147,13 @@ class Registration:
             self._leave()
             self._beat_due.set()
 
+    def report_envoy(self, *, has_envoy: bool) -> None:
+        """Register again, to tell ipam whether Envoy is installed. Pods can still be created."""
+        self._membership.own = replace(self._membership.own, has_envoy=has_envoy)
+        self._changes += 1
+        self._membership.removed()
+        self._beat_due.set()
+
     def learn_draining(self, *, draining: bool, sequence: int) -> None:
         """Note whether the node takes new pods; what is older than we know doesn't count."""
         if sequence >= self._draining_at:
@@ -169,7 +176,7 @@ class Registration:
                     await self._register()
                 case Action.HEARTBEAT:
                     await self._beat_due.wait(self._membership.pause_seconds())
-                    if self.is_registered:
+                    if self._membership.answer is not None:
                         await self._beat()
 
     async def addresses(self, wish: Wish = ANY) -> Addresses:

@@ -23,6 +23,7 @@ from services.agent.drift.loop import Look
 from services.agent.kernel import Kernel
 from services.agent.loader.devices import set_gateways
 from services.agent.node.directory import Directory
+from services.agent.node.envoy_presence import EnvoyPresence
 from services.agent.node.gateways import GatewayMap
 from services.agent.node.pool import Addresses, AddressPool
 from services.agent.node.registration import MEMBERSHIP_FILE, Registration
@@ -68,7 +69,16 @@ class NodeSubsystem(Subsystem):
         self.comparisons: list[Callable[[Revision], None]] = []
         self.feeds: list[FeedNodes] = []
         routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
-        own = RegisterNode(config.node, config.ipv4, config.ipv6, config.labels, *self._own_pools, routing=routing)
+        self._envoy = EnvoyPresence(config.proxy.envoy)
+        own = RegisterNode(
+            config.node,
+            config.ipv4,
+            config.ipv6,
+            config.labels,
+            *self._own_pools,
+            routing=routing,
+            has_envoy=self._envoy.is_installed,
+        )
         file = Path(config.state_directory) / MEMBERSHIP_FILE
         self.registration = Registration(bus, own, self.pool, file, self._on_registered)
 
@@ -91,6 +101,7 @@ class NodeSubsystem(Subsystem):
             "pools": self._watch_pools,
             "pod changes": self.directory.run,
             "registration": self.registration.run,
+            "envoy presence": partial(self._envoy.run, self.registration),
             "blocks": self.registration.request_blocks,
             "spare blocks": self.registration.return_blocks,
         }
@@ -125,6 +136,7 @@ class NodeSubsystem(Subsystem):
         own = self.registration.node
         row = change.upserts.get(own)
         if row is not None:
+            self._envoy.learn_row(row)
             self.registration.learn_draining(draining=row.draining, sequence=change.sequence)
             self.registration.learn_blocks(row.pod_cidrs, change.sequence)
         is_as_it_was = own not in change.removes and (row is None or set(self.pool.blocks) <= set(row.pod_cidrs))

@@ -25,7 +25,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.policies import NodeForecast
 from cilia.contracts.tables import policy_cookie
 from cilia.errors import Refused, Unavailable
-from services.policy.changes.errors import TooManyEntries
+from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
 from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodeNames, names_by_node
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.trial import DesiredPolicies, Sizes, Trials
@@ -128,6 +128,7 @@ class Admission:
         Raises:
             TooManyEntries: It doesn't fit; names policy, subject, node and the numbers.
             TooManyNames: Its name patterns do not fit.
+            TooManyHttpRules: Its HTTP and TLS rules do not fit.
         """
         try:
             return await self._compare(desired, *await self.turns.run(partial(self._try, desired)))
@@ -170,6 +171,8 @@ class Admission:
         needs: Mapping[NodeName, EntriesNeeded],
         names: Mapping[NodeName, NodeNames],
     ) -> tuple[NodeForecast, ...]:
+        if sizes.layer7_problem:
+            raise TooManyHttpRules(*sizes.layer7_problem)
         usages: Mapping[NodeName, NameUsage] = {}
         if names or sizes.new_names:
             usages = await self.turns.run_beside(partial(self.names.forecast, desired, sizes.new_names, names))

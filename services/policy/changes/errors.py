@@ -5,6 +5,7 @@
     ``TooManyStored``                         there would be more policies than agents can receive
     ``TooManyEntries``                        the change does not fit into a node's policy map
     ``TooManyNames``                          name patterns do not fit into an automaton or a node
+    ``TooManyHttpRules``                      HTTP and TLS rules do not fit into an entry or a pod
     ``NoSuchPolicies``                        a policy to delete does not exist
     ``OwnedByOthers``                         a policy belongs to another owner
     ``ChangedMeanwhile``                      the edit is based on an outdated version
@@ -91,6 +92,13 @@ class TooManyNames(Refused):
 
     def __init__(self, policy: str, reason: str, patterns: int) -> None:
         super().__init__(Problem(ProblemCode.EXHAUSTED, f"{policy}: {reason}", field=policy, value=str(patterns)))
+
+
+class TooManyHttpRules(Refused):
+    """The HTTP and TLS rules of a change are too large, or need too many listeners."""
+
+    def __init__(self, policy: str, reason: str) -> None:
+        super().__init__(Problem(ProblemCode.EXHAUSTED, f"{policy}: {reason}", field=policy))
 
 
 class TooManyEntries(Refused):

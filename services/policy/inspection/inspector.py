@@ -44,6 +44,7 @@ from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.language.name_warnings import stored_policy_warnings
 from cilia.policy.stored.recovery import load_policy
+from services.policy.changes.layer7 import stored_layer7_warnings
 from services.policy.changes.plan import object_key
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
 from services.policy.realisation.waiter import RevisionWaiter
@@ -85,8 +86,9 @@ class Inspector:
         policies, late = await self._read(request), await self._stragglers()
         spreads = await self._spreads(policies, frozenset(late)) if request.counts_nodes else {}
         states, current = await self._states(policies, late), self._informer.resolver.current
+        layer7 = await stored_layer7_warnings(self._informer, spreads)
         async for key, found in self._in_turns([*spreads], lambda key: stored_policy_warnings(current(), key)):
-            states[key] = structs.replace(states[key], warnings=found + policies[key].warnings)
+            states[key] = structs.replace(states[key], warnings=layer7.get(key, ()) + found + policies[key].warnings)
         return PolicyStates(states, spreads)
 
     async def summary(self, _: Empty) -> PolicySummary:

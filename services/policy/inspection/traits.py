@@ -7,7 +7,7 @@ from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Selector
 from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.language.warnings import name_warnings
+from cilia.policy.language.warnings import MAX_WARNINGS, name_warnings
 from cilia.policy.stored.recovery import load_policy
 
 
@@ -42,7 +42,7 @@ def read_traits(row: PolicyObject) -> Traits:
         tuple(spec.subject for spec in policy.specs) if has_subjects else None,
         parsed.unenforced,
         parsed.enforcement,
-        () if parsed.problem else name_warnings(parsed.document),
+        () if parsed.problem else parsed.warnings[:MAX_WARNINGS] + name_warnings(parsed.document),
     )
 
 

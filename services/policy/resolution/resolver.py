@@ -26,6 +26,7 @@ from cilia.errors import Refused
 from cilia.metrics import counter
 from cilia.policy.engine import events as engine
 from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.layer7 import capacity_problem, listeners_in, merge_alone
 from cilia.policy.engine.names import NameLists, names_by_spec, names_in
 from cilia.policy.engine.node_criteria import API_SERVER
 from cilia.policy.engine.options import Options
@@ -216,10 +217,28 @@ class EngineResolver:
         self.counters.resolutions += 1
         after = {subject: self._engine.size(subject) for subject in differences}
         before = {subject: size - differences[subject].growth for subject, size in after.items()}
-        sizes = Sizes(before, after, self._names_before(differences), self._names_by_spec(desired) - old_names)
+        new_names, problem = self._names_by_spec(desired) - old_names, self._layer7_problem(desired, differences)
+        sizes = Sizes(before, after, self._names_before(differences), new_names, problem)
         trial = Trial(dict(desired), undo, differences, sizes, bool(provisional))
         self._trials.append(trial)
         return trial
+
+    def _layer7_problem(self, keys: Iterable[str], differences: Differences) -> tuple[str, str] | None:
+        """Return a policy whose HTTP and TLS rules have just overflowed, and the reason."""
+        changed = self._engine.layer7_policies.intersection(keys)
+        if not changed:
+            return None
+        for policy in map(self._engine.policy, sorted(changed)):
+            for spec in policy.specs:
+                if problem := capacity_problem(frozenset(), listeners_in([merge_alone(policy, spec)])):
+                    return policy.key, problem
+        for subject in {id(each): subject for subject, each in differences.items()}.values():
+            changes, after = differences[subject].changes, self._engine.listeners_of(subject)
+            old, new = listeners_in(each.before for each in changes), listeners_in(each.now for each in changes)
+            blamed = changed.intersection(key for key, _ in self._engine.specs_of(subject))
+            if blamed and (problem := capacity_problem((after - new) | old, after)):
+                return min(blamed), f"{problem} (other policies for the same pods count too)"
+        return None
 
     def _names_by_spec(self, keys: Iterable[str]) -> set[NameLists]:
         return {lists for key in keys for lists in names_by_spec(self._engine.policy(key))}

@@ -23,6 +23,8 @@ class Sizes:
     """The previous name patterns of the subjects for which they change."""
     new_names: Set[NameLists] = frozenset()
     """The name patterns of each spec in which they are new."""
+    layer7_problem: tuple[str, str] | None = None
+    """A changed policy whose HTTP and TLS rules do not fit, and the reason."""
 
 
 class Trials(Protocol):

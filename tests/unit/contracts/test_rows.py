@@ -63,6 +63,7 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
         "in_kubernetes",
         "routing",
         "wireguard",
+        "has_envoy",
     ),
     WireguardKey: ("slot", "public_key", "port", "since_ns"),
     Machine: ("labels", "pod_cidrs", "name"),

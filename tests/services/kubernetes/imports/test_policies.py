@@ -65,13 +65,21 @@ async def test_a_refused_generation_says_why_leaves_the_former_and_holds_up_no_o
 
 
 async def test_what_is_not_enforced_stays_closed_and_is_said(rig: Rig) -> None:
-    http = {"ports": [{"port": "81", "protocol": "TCP"}], "rules": {"http": [{"method": "GET"}]}}
-    rig.api.apply(cnp(ingress=[*cnp()["spec"]["ingress"], {"toPorts": [http]}]))
+    port = {"ports": [{"port": "81", "protocol": "TCP"}], "listener": {"name": "a", "envoyConfig": {"name": "b"}}}
+    rig.api.apply(cnp(ingress=[*cnp()["spec"]["ingress"], {"toPorts": [port]}]))
     async with rig.watcher():
         message = (await rig.wait_reason("Valid", "PartlyEnforced"))["message"]
-        assert message == "spec.ingress[1].toPorts[0].rules is not enforced, so spec.ingress[1] allows no traffic"
+        assert message == "spec.ingress[1].toPorts[0].listener is not enforced, so spec.ingress[1] allows no traffic"
         assert await rig.wait_event("db", "PartlyEnforced") == message
         assert [await rig.allows("shop/web", "shop/db", port) for port in ("80/TCP", "81/TCP")] == [True, False]
+
+
+async def test_a_policy_with_a_foreign_secret_isolates_its_pods_and_has_a_warning(rig: Rig) -> None:
+    tls = {"secret": {"namespace": "kube-system", "name": "key"}}
+    rig.api.apply(cnp(ingress=[{"toPorts": [{"ports": [{"port": "81", "protocol": "TCP"}], "terminatingTLS": tls}]}]))
+    async with rig.watcher():
+        assert "shared_secret_namespaces" in (await rig.wait_reason("Valid", "Accepted"))["message"]
+        assert not await rig.allows("shop/web", "shop/db", "81/TCP")
 
 
 async def test_fqdns_without_a_dns_rule_have_a_warning_in_the_status_and_an_event(rig: Rig) -> None:

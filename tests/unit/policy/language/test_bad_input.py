@@ -145,10 +145,6 @@ def test_a_mistake_is_refused_with_its_field_and_reason(text: str, path: str, re
 
 
 UNENFORCED = [
-    (http("rules: {http: [{method: GET}]}"), "spec.egress[0].toPorts[0].rules"),
-    (http("rules: {http: []}"), "spec.egress[0].toPorts[0].rules"),
-    (http("serverNames: [a.example]"), "spec.egress[0].toPorts[0].serverNames"),
-    (http("terminatingTLS: {secret: {name: s}}"), "spec.egress[0].toPorts[0].terminatingTLS"),
     (http("listener: {name: l, envoyConfig: {name: c}}"), "spec.egress[0].toPorts[0].listener"),
     (peer("toGroups: [{aws: {region: r}}]"), "spec.egress[0].toGroups"),
 ]

@@ -1,6 +1,4 @@
-"""Fields of layer 7, names, services and groups: right ones are refused as not enforced yet, wrong
-ones for what is wrong, so that nothing is found out only once they are enforced.
-"""
+"""The structure of layer 7 fields and groups, and the fields that are not enforced."""
 
 import json
 from typing import Any
@@ -34,12 +32,7 @@ def http(**rule: Json) -> Json:
 @pytest.mark.parametrize(
     ("direction", "rule", "field"),
     [
-        ("ingress", http(method="GET", path="/public/.*", host="shop"), "toPorts[0].rules"),
-        ("ingress", http(headers=["X-Ready: yes"]), "toPorts[0].rules"),
-        ("egress", http(headerMatches=[{"name": "X-Ready", "value": "yes", "mismatch": "LOG"}]), "toPorts[0].rules"),
         ("egress", on(WEB, listener={**LISTENER, "priority": 1}), "toPorts[0].listener"),
-        ("egress", on(WEB, serverNames=["example.com"]), "toPorts[0].serverNames"),
-        ("egress", on(WEB, originatingTLS=SECRET), "toPorts[0].originatingTLS"),
         ("ingress", {"fromGroups": [{"aws": {"region": "here"}}]}, "fromGroups"),
     ],
 )

@@ -22,7 +22,6 @@ from tests.unit.policy.names import ANY_LOOKUP, dns, fqdns, listed, policy, row
         ({"toEntities": ["all"], "toPorts": [{"rules": {}}]}, "without ports"),
         ({"toPorts": [dns("*", protocol="SCTP")]}, "UDP and TCP only"),
         (fqdns("a") | ANY_LOOKUP, "selects the DNS server"),
-        (fqdns("a") | {"toPorts": [dns(protocol="TCP") | {"rules": {"http": [{}]}}]}, "not enforced yet"),
         (ANY_LOOKUP | {"authentication": {"mode": "required"}}, "together with toFQDNs or a DNS rule"),
     ],
 )

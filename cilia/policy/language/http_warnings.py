@@ -1,0 +1,126 @@
+"""Warnings about HTTP and TLS rules that another rule overrides or contradicts.
+
+Selectors are compared as they are written, so two unrelated selectors of one peer go unnoticed.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice, product
+from typing import Final
+
+from cilia.contracts.layer7 import Layer7Rule
+from cilia.contracts.tables import policy_name
+from cilia.dns.patterns import matches
+from cilia.policy.engine.clusters import clusters_of
+from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.rules import NamedPort, Policy, PortRange, Rule, Selector, Spec
+from cilia.policy.language.entities import WORLD
+from cilia.proxy.precedence import expects_tls
+
+_COMPARED_SUBJECTS: Final = 32
+_COMPARED_PAIRS: Final = 10_000
+_COMPARED_ITEMS: Final = 1000
+"""Bounds of the search, which holds up the engine."""
+_WARNINGS: Final = 5
+_Placed = tuple[str, Rule]
+"""A rule and its policy's key."""
+
+
+def overlap_warnings(policies: Iterable[Policy], engine: Engine | None = None) -> dict[str, tuple[str, ...]]:
+    """Return the first warnings about each policy, by key.
+
+    Args:
+        engine: Has the cluster's pods and other policies.
+    """
+    given = {policy.key: policy for policy in policies}
+    by_subject: dict[Selector, list[tuple[str, Spec]]] = {}
+    if any(policy.has_layer7 for policy in given.values()):
+        for key, policy in given.items():
+            for spec in policy.specs:
+                by_subject.setdefault(spec.subject, []).append((key, spec))
+
+    def pairs(key: str) -> Iterator[tuple[_Placed, _Placed]]:
+        for spec in given[key].specs:
+            own = _allows([(key, spec)])
+            others = _allows((*by_subject.get(spec.subject, ()), *_stored_beside(spec, engine, given)))
+            yield from product((each for each in own if each[1].layer7), others)
+            yield from product((each for each in others if each[1].layer7), own)
+
+    found = {key: {_describe(key, *pair) for pair in islice(pairs(key), _COMPARED_PAIRS)} - {""} for key in given}
+    return {key: tuple(sorted(texts)[:_WARNINGS]) for key, texts in found.items() if texts}
+
+
+def _stored_beside(spec: Spec, engine: Engine | None, given: Mapping[str, Policy]) -> Iterable[tuple[str, Spec]]:
+    if engine is None:
+        return ()
+    subjects = islice((each for each in engine.select(spec.subject) if each in engine.subjects), _COMPARED_SUBJECTS)
+    return {
+        id(each): (key, each) for pod in subjects for key, each in engine.specs_of(pod) if key not in given
+    }.values()
+
+
+def _allows(specs: Iterable[tuple[str, Spec]]) -> list[_Placed]:
+    rules = ((key, rule) for key, spec in specs for rule in spec.rules if not (rule.deny or rule.dns))
+    return list(islice(rules, _COMPARED_ITEMS))
+
+
+def _describe(key: str, limited: _Placed, beside: _Placed) -> str:
+    rule, other = limited[1], beside[1]
+    if rule.layer7 is None or rule is other or rule.egress != other.egress:
+        return ""
+    conflict = _conflict(rule.layer7, other.layer7) if other.layer7 else ""
+    if (other.layer7 and not conflict) or not _share_ports(rule, other):
+        return ""
+    names = [each.path if of == key else f"{each.path} of {policy_name(of)}" for of, each in (limited, beside)]
+    if conflict and (_includes_peers(rule, other) or _includes_peers(other, rule)):
+        return f"{min(names)} and {max(names)} have a peer and port in common, but {conflict}"
+    if _includes_peers(other, rule):
+        return f"the HTTP or TLS rules of {names[0]} are not applied where {names[1]} allows the same peer and port"
+    return ""
+
+
+def _conflict(one: Layer7Rule, other: Layer7Rule) -> str:
+    if expects_tls(one) != expects_tls(other):
+        return "only one of them requires TLS, so clients can also connect without it"
+    if one.server_names and other.server_names:
+        ours, theirs = one.server_names, other.server_names
+        if not (_includes_name(ours, theirs) or _includes_name(theirs, ours)):
+            return ""
+    if bool(one.terminating) != bool(other.terminating):
+        return "only one of them has terminatingTLS, so connections that match both are not inspected"
+    if one.terminating != other.terminating:
+        return "they differ in terminatingTLS, so only one of them applies to a server name"
+    if one.originating != other.originating:
+        return "they differ in originatingTLS, so only one of them applies to a request"
+    return ""
+
+
+def _includes_name(patterns: Iterable[str], others: Iterable[str]) -> bool:
+    return any(
+        matches(one, other.replace("*", "a")) for one, other in islice(product(patterns, others), _COMPARED_ITEMS)
+    )
+
+
+def _includes_peers(wide: Rule, narrow: Rule) -> bool:
+    """Return True if ``wide`` selects all the peers of at least one selector of ``narrow``."""
+    if wide.peers is None:
+        return narrow.peers != () or bool(narrow.fqdns or narrow.services)
+    if _includes_name(wide.fqdns, narrow.fqdns) or not set(wide.services).isdisjoint(narrow.services):
+        return True
+    if narrow.fqdns:
+        return not set(wide.peers).isdisjoint(WORLD)
+    return any(
+        not one.is_by_address
+        and clusters_of(one) == clusters_of(other)
+        and set(one.requirements) <= set(other.requirements)
+        for one, other in islice(product(wide.peers, narrow.peers or ()), _COMPARED_ITEMS)
+    )
+
+
+def _share_ports(one: Rule, other: Rule) -> bool:
+    return other.ports is None or any(_overlap(*pair) for pair in product(one.ports or (), other.ports))
+
+
+def _overlap(one: PortRange | NamedPort, other: PortRange | NamedPort) -> bool:
+    if isinstance(one, PortRange) and isinstance(other, PortRange):
+        return one.protocol == other.protocol and one.first <= other.last and other.first <= one.last
+    return other in (one, PortRange(one.protocol))

@@ -1,0 +1,150 @@
+"""Refuses HTTP and TLS rules that lack Envoy or name a secret of another namespace.
+
+The checks only guard against an outage. If such a rule is stored anyway, it allows nothing.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.tables import Node
+from cilia.errors import Refused
+from cilia.kvstore import Txn, get
+from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.layer7 import OVERFLOW
+from cilia.policy.engine.rules import Policy
+from cilia.policy.engine.secret_scope import find_foreign_secret
+from cilia.policy.language.http_warnings import overlap_warnings
+from services.policy.changes.reading import ReadPolicies
+from services.policy.resolution.informer import PolicyInformer
+
+_NODE: Final = msgspec.json.Decoder(Node)
+_READ_SINGLY: Final = 64
+"""Most nodes that are read by their keys instead of as a range."""
+_NAMED_NODES: Final = 3
+Warnings = Mapping[str, tuple[str, ...]]
+
+
+async def admit_layer7(informer: PolicyInformer, read: ReadPolicies, is_forced: bool) -> Warnings:
+    """Return the warnings about the policies of a request, by key.
+
+    Args:
+        is_forced: Accept them all. Shadow policies and unchanged policies are always accepted.
+
+    Raises:
+        Refused: Another policy cannot be enforced.
+    """
+    current = informer.resolver.current
+    if not read.policies or not (current().layer7_policies or any(each.has_layer7 for each in read.policies)):
+        return {}
+    found = await informer.turns.run(lambda: _examine(informer, read.policies))
+    await _check_nodes(informer, found.values())
+    for policy, row in zip(read.policies, read.rows, strict=True):
+        stored, problems = informer.stored.get(policy.key), found[policy.key].problems
+        if problems and not (is_forced or policy.shadow or (stored and stored.row.document == row.document)):
+            reason = f"{policy.key}: {problems[0].message}; --allow-unenforced stores the policy anyway"
+            raise Refused(msgspec.structs.replace(problems[0], message=reason))
+    return {key: each.texts for key, each in found.items()}
+
+
+async def stored_layer7_warnings(informer: PolicyInformer, keys: Collection[str]) -> Warnings:
+    """Return the warnings about enforced policies, by key."""
+    current = informer.resolver.current
+    wanted = [key for key in keys if key in current().layer7_policies]
+    if not wanted:
+        return {}
+
+    def examine() -> dict[str, _Findings]:
+        engine = current()
+        found = {key: _examine(informer, [engine.policy(key)])[key] for key in wanted}
+        for each in found.values():
+            if not all(rules.rules for some in set(map(engine.listeners_of, each.subjects)) for _, rules in some):
+                each.warnings += (f"a port of its pods allows no requests, because {OVERFLOW}",)
+        return found
+
+    found = await informer.turns.run(examine)
+    await _check_nodes(informer, found.values())
+    return {key: each.texts for key, each in found.items()}
+
+
+@dataclass(slots=True)
+class _Findings:
+    """What is known about one policy."""
+
+    path: str
+    """Its first rule with HTTP or TLS rules; empty if there is none."""
+    subjects: Set[Identity]
+    nodes: Set[NodeName]
+    problems: list[Problem]
+    warnings: tuple[str, ...]
+
+    @property
+    def texts(self) -> tuple[str, ...]:
+        return (*(each.message for each in self.problems), *self.warnings)
+
+
+def _examine(informer: PolicyInformer, policies: Sequence[Policy]) -> dict[str, _Findings]:
+    engine, found = informer.resolver.current(), {}
+    warnings = overlap_warnings(policies, engine)
+    for policy in policies:
+        specs = [spec for spec in policy.specs if any(rule.layer7 for rule in spec.rules)]
+        subjects = {each for spec in specs for each in engine.select(spec.subject) if each in engine.subjects}
+        found[policy.key] = _Findings(
+            next((rule.path for spec in specs for rule in spec.rules if rule.layer7), ""),
+            subjects,
+            {node for each in subjects for node in informer.nodes.counts.get(each, ())},
+            list(_check_secrets(engine, policy)),
+            warnings.get(policy.key, ()),
+        )
+    return found
+
+
+def _check_secrets(engine: Engine, policy: Policy) -> Iterator[Problem]:
+    """Yield the problem of the first rule with a foreign secret."""
+    for rule in (rule for spec in policy.specs for rule in spec.rules):
+        if secret := find_foreign_secret(policy.key, rule, engine.options.shared_secret_namespaces):
+            text = (
+                f"{rule.path}.toPorts: the rule allows nothing, because the secret {secret} is in another namespace; "
+                f"move it to the policy's namespace, or add {secret.namespace} to the policy component's setting "
+                "shared_secret_namespaces"
+            )
+            yield Problem(ProblemCode.INVALID, text, f"{rule.path}.toPorts", str(secret))
+            return
+
+
+async def _check_nodes(informer: PolicyInformer, findings: Collection[_Findings]) -> None:
+    """Add a problem if a node of the subjects lacks Envoy or, without subjects, all nodes do."""
+    proxied = [each for each in findings if each.path]
+    if not proxied:
+        return
+    names = {node for each in proxied for node in each.nodes} if all(each.nodes for each in proxied) else set()
+    nodes = await _read_nodes(informer, names)
+    lacking = {node.name for node in nodes if not node.has_envoy}
+    for each in proxied:
+        missing = sorted(lacking & each.nodes if each.nodes or len(lacking) < len(nodes) else lacking)
+        if missing:
+            more = f" and {len(missing) - _NAMED_NODES:,} more" if len(missing) > _NAMED_NODES else ""
+            text = (
+                f"{each.path}.toPorts: HTTP and TLS rules need Envoy, and allow nothing without it on "
+                f"{', '.join(missing[:_NAMED_NODES])}{more}; install Envoy there, and put it in the agent's PATH or "
+                "its setting proxy.envoy (docs/http.md); if that is done, upgrade the agent and ipam"
+            )
+            each.problems.append(Problem(ProblemCode.INVALID, text, f"{each.path}.toPorts", missing[0]))
+
+
+async def _read_nodes(informer: PolicyInformer, names: Collection[NodeName]) -> list[Node]:
+    """Read at least these nodes, or all if none is named."""
+    if 0 < len(names) <= _READ_SINGLY:
+        records = [*(await informer.etcd.txn(Txn((), [get(informer.keys.node(name)) for name in names]))).records]
+    else:
+        records = [*(await informer.etcd.range(informer.keys.nodes))[0]]
+    nodes = []
+    for record in records:
+        with suppress(msgspec.DecodeError):  # ipam reports unreadable nodes
+            nodes.append(_NODE.decode(record.value))
+    return nodes
