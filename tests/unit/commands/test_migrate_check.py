@@ -102,7 +102,7 @@ def test_values_are_found_among_unrelated_files(check: Check, files: dict[str, s
         (manifest("CiliumCIDRGroup", "{{ .Values.spec }}"), "it is a template"),
         (manifest("Ingress", "{ingressClassName: cilium}", "networking.k8s.io/v1"), "no Ingress or Gateway"),
         ("podAnnotations: {policy.cilium.io/no-track-port: '53'}", "no-track-port has no effect"),
-        ("extra: [{apiVersion: cilium.io/v2, kind: CiliumEnvoyConfig, metadata: {name: a}}]", "through Envoy"),
+        ("extra: [{apiVersion: cilium.io/v2, kind: CiliumEnvoyConfig, metadata: {name: a}}]", "its listeners"),
         (RELEASE % "valuesFrom: [{kind: Secret, name: private}]", "of the Secret private"),
     ],
 )

@@ -129,6 +129,13 @@ async def test_a_row_says_the_routing_that_its_node_last_registered_with() -> No
 
 
 @in_fake_time
+async def test_a_row_says_whether_its_node_last_registered_with_envoy() -> None:
+    grants = Replica(cluster()).grants
+    for has_envoy in (True, False, True):
+        assert (await grants.register(request(has_envoy=has_envoy))).row.has_envoy == has_envoy
+
+
+@in_fake_time
 async def test_a_name_of_another_machine_is_a_conflict_unless_it_shows_the_incarnation() -> None:
     etcd = cluster()
     replica = Replica(etcd)

@@ -140,7 +140,8 @@ async def test_changes_of_nodes_reach_every_feed_in_order(setting: Setting) -> N
 def test_every_table_has_a_loop_of_its_own(setting: Setting) -> None:
     loops = setting.subsystem.loops()
     tables = {f"table {name}" for name in ("nodes", "endpoints", "addresses", "resolved", "prefixes", "pools")}
-    assert loops.keys() == tables | {"nodes", "pools", "registration", "blocks", "spare blocks", "pod changes"}
+    others = {"nodes", "pools", "registration", "envoy presence", "blocks", "spare blocks", "pod changes"}
+    assert loops.keys() == tables | others
 
 
 async def test_the_look_compares_the_programs_gateways(setting: Setting) -> None:

@@ -147,6 +147,12 @@ def test_example_policies_are_accepted_as_by_the_peers_schema() -> None:
         assert _accepts(json.dumps(document)) == (case["ok"] and not named_auth), case["file"]
 
 
+def test_example_policies_with_http_rules_or_server_names_are_enforced() -> None:
+    texts = [path.read_text() for path in (directory() / "cilium-policies").rglob("*.yaml")]
+    parsed = [each for text in texts if re.search(r"\s(http|serverNames):\s", text) for each in parse_policies(text)]
+    assert {each.policy.has_layer7 for each in parsed} == {True}
+
+
 def _accepts(text: str) -> bool:
     try:
         parse_policies(text, allow_unenforced=True)
