@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.abi import codec, enums, structs
 from cilia.contracts.protocols import protocol_name
-from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET
+from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET, PROXY_PROTOCOL
 
 Fields = dict[str, int | str]
 MAPPED_BITS: Final = 96
@@ -87,7 +87,9 @@ class Legend:
 
 
 def describe_protocol(number: int) -> str:
-    """Name the protocol of a policy entry, which may be the pseudo-protocol of a DNS rule."""
+    """Name the protocol of a policy entry, which may be a pseudo-protocol."""
+    if number == PROXY_PROTOCOL:
+        return "proxy/TCP"
     for transport, pseudo in DNS_PROTOCOLS.items():
         if number == pseudo:
             return f"DNS/{protocol_name(transport)}"

@@ -6,6 +6,7 @@ from msgspec.structs import force_setattr
 
 from cilia.aliases import keep_old_names
 from cilia.contracts.direction import Direction
+from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Message
 
@@ -37,6 +38,8 @@ class ExplainFlow(Message, frozen=True):
     """DNS names by which the source has looked up the destination."""
     query: str = ""
     """Evaluate a DNS query for this name. The destination is the DNS server."""
+    request: HttpRequest | None = None
+    """Evaluate this request instead of only its connection."""
 
 
 class RulePath(Message, frozen=True):
@@ -47,6 +50,15 @@ class RulePath(Message, frozen=True):
     """Path of the field, such as ``spec.ingress[0]``."""
 
 
+class RuleClause(Message, frozen=True):
+    """One HTTP rule or server name within a rule."""
+
+    policy: str
+    rule: str
+    allows: str
+    """Its conditions in words."""
+
+
 class Criterion(StrEnum):
     """Part of a rule that a flow is compared with."""
 
@@ -54,6 +66,8 @@ class Criterion(StrEnum):
     """The pods that the policy selects."""
     PEER = "peer"
     PORT = "port"
+    REQUEST = "request"
+    """Occurs only if a request was given, so older clients never receive it or its kinds."""
 
 
 class MismatchKind(StrEnum):
@@ -71,6 +85,11 @@ class MismatchKind(StrEnum):
     PORT_NAME = "port-name"
     NOBODY = "nobody"
     """The rule lists no peers."""
+    METHOD = "method"
+    PATH = "path"
+    HOST = "host"
+    HEADER = "header"
+    SERVER_NAME = "server-name"
 
 
 class Mismatch(Message, frozen=True):
@@ -97,6 +116,8 @@ class NearRule(Message, frozen=True):
     policy: str
     rule: str
     mismatches: tuple[Mismatch, ...]
+    allows: str = ""
+    """The HTTP rule or server name within it that a request was compared with."""
 
 
 class VerdictReason(StrEnum):
@@ -122,6 +143,8 @@ class VerdictReason(StrEnum):
     """The subject is not an endpoint of the cluster, so it has no policy."""
     REMOTE = "remote"
     """The subject is a pod of another cluster, whose policies are not known here."""
+    REFUSED = "refused"
+    """Envoy refuses the request before it applies HTTP rules."""
 
 
 class Side(Message, frozen=True):
@@ -145,13 +168,19 @@ class Side(Message, frozen=True):
     remedy: str = ""
     """Copy of ``suggestion`` under its old name."""
     notes: tuple[str, ...] = ()
-    """Sentences about how the verdict depends on DNS."""
+    """Sentences about how the verdict depends on DNS, HTTP and TLS."""
     needs_names: bool = False
     """The subject has ``toFQDNs`` rules, but the request gave no names for the address."""
     authentication: str = ""
     """``required`` or ``test-always-fail``, if a deciding rule has that authentication mode. The
     verdict assumes that the cluster encrypts.
     """
+    is_proxied: bool = False
+    """The connection goes through Envoy on this side."""
+    clauses: tuple[RuleClause, ...] = ()
+    """The first HTTP and TLS rules that allow the request, or else those of the connection."""
+    assumption: str = ""
+    """A claim about a secret that must hold for the rules to allow the request."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "suggestion", self.suggestion or self.remedy)
@@ -187,6 +216,24 @@ class Explained(Message, frozen=True):
     names: tuple[str, ...] = ()
     """DNS names of the destination that were evaluated."""
     query: str = ""
+    request: str = ""
+    """The request that was evaluated, without its headers."""
+
+    @property
+    def is_proxied(self) -> bool:
+        """Whether HTTP or TLS rules apply on a side."""
+        return self.egress.is_proxied or self.ingress.is_proxied
+
+    @property
+    def leniency(self) -> tuple[bool, bool, bool]:
+        """Sort key that puts a denial first, then a conditional verdict, then a proxied flow."""
+        return self.allowed, not self.assumption, not self.is_proxied
+
+    @property
+    def assumption(self) -> str:
+        """What must hold for an allowed request to pass; empty if the verdict is certain."""
+        claims = dict.fromkeys(filter(None, (self.egress.assumption, self.ingress.assumption)))
+        return " and ".join(claims) if self.allowed else ""
 
 
 keep_old_names(__name__)

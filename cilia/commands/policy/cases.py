@@ -21,6 +21,7 @@ class CasesReport(Struct, frozen=True):
     coverage_percent: float
     missed: tuple[RulePath, ...]
     broken: tuple[Broken, ...]
+    notes: tuple[str, ...] = ()
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -55,7 +56,7 @@ def run(arguments: argparse.Namespace) -> int:
         results = run_cases(cluster)
     if arguments.output.is_data:
         arguments.output.data(
-            CasesReport(results.flows, results.coverage_percent, tuple(results.missed), results.broken)
+            CasesReport(results.flows, results.coverage_percent, tuple(results.missed), results.broken, results.notes)
         )
     else:
         _print(results)
@@ -68,6 +69,8 @@ def _print(results: Results) -> None:
         say("\n".join(f"  {line}" for line in _explain(broken)))
     for path in results.missed:
         print(f"not covered: {display_key(path.policy)}  {path.rule}")
+    for each in results.notes:
+        note(each)
     hit = len(results.rules) - len(results.missed)
     note(
         f"{results.flows} flows, {len(results.broken)} broken; "

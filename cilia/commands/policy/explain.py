@@ -12,10 +12,13 @@ from cilia.commands.policy.frontends import explain_in_cluster
 from cilia.commands.policy.verdicts import add_description, read_cluster
 from cilia.commands.session import Session, with_session
 from cilia.contracts.explanations import Criterion, Explained, ExplainFlow, Mismatch, PeerSelector, Side, VerdictReason
+from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.names import display_key
+from cilia.contracts.protocols import IpProtocol
 from cilia.errors import BadInput, Failure
 from cilia.policy.engine.rules import Authentication
 from cilia.policy.explain.explanation import explain_flow
+from cilia.policy.explain.request_input import read_header, read_request
 from cilia.policy.observed.flows import with_names
 
 END = "a pod or workload as [cluster/]namespace/name, a node, an address, an entity such as world, or an identity"
@@ -33,6 +36,15 @@ class NoSuggestion(Failure):
         super().__init__(f"no policy is suggested for {explained.source} -> {explained.destination}: {reason}")
 
 
+class RequestIgnored(Failure):
+    """Error of a component that has evaluated only the connection of a request."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the cluster's components are too old to evaluate a request; upgrade them, or omit the request"
+        )
+
+
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
     parser = command(
@@ -46,6 +58,8 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy explain shop/web shop/db 5432 --yaml | cilia policy apply -f -\n"
         "  cilia policy explain shop/web api.example.com 443\n"
         "  cilia policy explain shop/web kube-system/coredns --query api.example.com\n"
+        "  cilia policy explain shop/web shop/api 80 --method POST --path /v1/orders\n"
+        "  cilia policy explain shop/web 192.0.2.7 443 --server-name api.example.com\n"
         "  cilia policy explain west/shop/web shop/db 5432  # from the cluster west\n"
         "  cilia policy explain --from-labels app=web --from-namespace lab --to shop/db --port 5432/TCP\n"
         "  # without a cluster:\n  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP\n",
@@ -85,7 +99,26 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--query", default="", metavar="NAME", help="a DNS query for this name to the destination (default port 53/UDP)"
     )
+    parser.add_argument("--method", default="", help="method of an HTTP request (default GET)")
+    parser.add_argument("--path", default="", help="path of an HTTP request, with its query (default /)")
+    parser.add_argument("--host", default="", help="host of an HTTP request, with its port if the client sends one")
+    parser.add_argument(
+        "--header", action="append", default=[], metavar="NAME:VALUE", help="header of an HTTP request; repeatable"
+    )
+    parser.add_argument("--server-name", default="", metavar="NAME", help="server name (SNI) of a TLS connection")
     add_namespace(parser)
+
+
+def _http_request(arguments: argparse.Namespace) -> HttpRequest | None:
+    headers = tuple(map(read_header, arguments.header))
+    request = HttpRequest(arguments.method, arguments.path, arguments.host, headers, arguments.server_name)
+    return read_request(request, IpProtocol.TCP, arguments.query)
+
+
+def check_evaluated(arguments: argparse.Namespace, explained: Explained) -> None:
+    """Raise RequestIgnored if the command line has a request, and the explanation has none."""
+    if _http_request(arguments) and not explained.request:
+        raise RequestIgnored
 
 
 def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
@@ -114,7 +147,9 @@ def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
         raise BadInput("--port", "is missing, such as 80/TCP or 8/ICMP")
     if surplus := next(words, ""):
         raise BadInput(surplus, "unexpected argument: a flow has only a source, a destination and a port")
-    return ExplainFlow(source, destination, port, names=tuple(arguments.fqdn), query=arguments.query)
+    return ExplainFlow(
+        source, destination, port, names=tuple(arguments.fqdn), query=arguments.query, request=_http_request(arguments)
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -134,6 +169,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def report(arguments: argparse.Namespace, explained: Explained) -> int:
     """Print an explanation; returns the exit code."""
+    check_evaluated(arguments, explained)
     if arguments.yaml:
         suggestions = [side.suggestion for side in (explained.egress, explained.ingress) if not side.allowed]
         if not suggestions or not all(suggestions):
@@ -152,15 +188,22 @@ def describe_explanation(explained: Explained) -> Iterator[str]:
     """Yield an explanation as lines for people."""
     is_half = VerdictReason.REMOTE in (explained.egress.because, explained.ingress.because)
     verdict = "DENIED" if not explained.allowed else "ALLOWED by this cluster" if is_half else "ALLOWED"
+    if explained.assumption:
+        verdict += f" if {explained.assumption}"
+    is_limited = explained.allowed and explained.is_proxied and not explained.request
+    if is_limited:
+        verdict += ", subject to HTTP or TLS rules"
     if explained.service:
         yield f"{explained.source} -> service {explained.service}: {verdict}"
     for each in explained.backends:
         backend = f"{with_port(each.address, each.port)} {each.pod}".strip()
         yield f"  backend {backend}: {'allowed' if each.allowed else 'denied'}"
-    destination = with_names(explained.destination, explained.names, explained.query)
+    destination = with_names(explained.destination, explained.names, explained.query, explained.request)
     yield f"{explained.source} -> {destination} {explained.port}/{explained.protocol}: {verdict}"
     for side in (explained.egress, explained.ingress):
         yield from _describe_side(side)
+    if is_limited:
+        yield "'cilia policy explain' evaluates one request with --method, --path, --host, --header or --server-name"
 
 
 def _describe_side(side: Side) -> Iterator[str]:
@@ -172,6 +215,9 @@ def _describe_side(side: Side) -> Iterator[str]:
     if side.services:
         yield f"  as a backend of {', '.join(side.services)}"
     yield from (f"    {display_key(key)}" for key in side.isolated_by)
+    if side.is_proxied:
+        yield "  proxied by Envoy" + (", which allows:" if side.clauses else "")
+    yield from (f"    {display_key(each.policy)}  {each.rule}  {each.allows}" for each in side.clauses)
     yield from (f"  note: {each}" for each in side.notes)
     if side.allowed and not side.audited:
         if side.authentication:
@@ -186,7 +232,7 @@ def _describe_side(side: Side) -> Iterator[str]:
     if side.nearest:
         yield "  closest rules:"
     for near in side.nearest:
-        yield f"    {display_key(near.policy)}  {near.rule}"
+        yield f"    {display_key(near.policy)}  {near.rule}  {near.allows}".rstrip()
         yield from (f"      {describe_mismatch(item)}" for item in near.mismatches)
     if side.suggestion:
         yield "  the smallest policy that allows it on this side:"
@@ -200,7 +246,7 @@ def describe_mismatch(item: Mismatch) -> str:
     match item.criterion:
         case Criterion.SUBJECT | Criterion.PEER:
             return f"{item.criterion}: {difference}"
-        case Criterion.PORT:
+        case Criterion.PORT | Criterion.REQUEST:
             return difference
         case _:
             assert_never(item.criterion)
@@ -228,6 +274,8 @@ def describe_reason(side: Side) -> str:
             return ": such packets are always dropped between these peers, regardless of policy"
         case VerdictReason.NOT_ENFORCED:
             return f": {side.subject} is not an endpoint of the cluster; no policy is enforced there"
+        case VerdictReason.REFUSED:
+            return ": Envoy refuses it before it applies HTTP rules"
         case VerdictReason.REMOTE:
             return f": {side.subject} is subject to its own cluster's policies; run this command there too"
         case _:

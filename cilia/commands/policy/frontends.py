@@ -75,7 +75,7 @@ async def _explain(session: Session, request: ExplainFlow) -> Explained:
         await _judge(session, request, address, f"{port}/{protocol}") for address, port, _ in backends[:MAX_EVALUATED]
     ]
     verdicts = tuple(BackendVerdict(*backend, each.allowed) for backend, each in zip(backends, judged, strict=False))
-    return replace(min(judged, key=lambda each: each.allowed), service=frontend.name, backends=verdicts)
+    return replace(min(judged, key=lambda each: each.leniency), service=frontend.name, backends=verdicts)
 
 
 async def _judge(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, command, parse_count, qualify
 from cilia.commands.output import format_time, say
 from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry, report_change
-from cilia.commands.policy.explain import add_flow, describe_explanation, flow_request
+from cilia.commands.policy.explain import add_flow, check_evaluated, describe_explanation, flow_request
 from cilia.commands.policy.learnt import explain_with_cache
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import CHANGE_SECONDS, Session, with_session
@@ -163,6 +163,7 @@ async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
         return responses[request].explained
 
     request, explained = await explain_with_cache(session, flow_request(arguments), explain)
+    check_evaluated(arguments, explained)
     blamed = Blamed(explained, responses[request].origins)
     if arguments.output.is_data:
         arguments.output.data(blamed)

@@ -28,7 +28,7 @@ async def explain_with_cache(session: Session, request: ExplainFlow, explain: Ex
         records = await _read(session, explained.source, ListFqdns(prefix=explained.destination))
         requests = _by_address(request, explained.destination, records)
         results = [(each, await explain(each)) for each in requests]
-        return min(results, key=lambda each: each[1].allowed, default=(request, explained))
+        return min(results, key=lambda each: each[1].leniency, default=(request, explained))
     if not explained.egress.needs_names:
         return request, explained
     records = await _read(session, explained.source, ListFqdns(address=explained.destination, expired=True))

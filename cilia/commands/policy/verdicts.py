@@ -11,7 +11,7 @@ from cilia.errors import BadInput
 from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import read_description
-from cilia.policy.simulate.verdicts import VerdictRow, judge_all
+from cilia.policy.simulate.verdicts import SideOutcome, VerdictRow, judge_all
 
 
 class Verdicts(Struct, frozen=True):
@@ -79,6 +79,11 @@ def print_verdicts(arguments: argparse.Namespace) -> None:
     if arguments.output.is_data:
         arguments.output.data(Verdicts(found))
         return
-    words = {True: "ALLOWED", False: "DENIED", None: "no such port"}
-    rows = [(each.source, each.destination, f"{each.port}/{each.protocol}", words[each.allowed]) for each in found]
+    rows = [(each.source, each.destination, f"{each.port}/{each.protocol}", _describe(each)) for each in found]
     arguments.output.table(("source", "destination", "port", "verdict"), rows, empty="no flows")
+
+
+def _describe(row: VerdictRow) -> str:
+    if row.allowed and any(side and side.verdict is SideOutcome.PROXIED for side in (row.egress, row.ingress)):
+        return "PROXIED"
+    return {True: "ALLOWED", False: "DENIED", None: "no such port"}[row.allowed]

@@ -17,6 +17,7 @@ from cilia.commands.session import Session, with_session
 from cilia.contracts.agent import EndpointPolicy, PolicyRule
 from cilia.contracts.direction import Direction
 from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, PolicyStates, SelectorUse, SelectorUses
+from cilia.contracts.layer7 import Unmatched
 from cilia.contracts.origins import is_imported
 from cilia.contracts.tables import (
     POLICIES,
@@ -27,6 +28,7 @@ from cilia.contracts.tables import (
 )
 from cilia.errors import BadInput, Refused, Unavailable
 from cilia.policy.engine.mapstate import NEEDS_AUTH
+from cilia.policy.explain.clauses import describe_clause, split_rule
 from cilia.policy.stored.recovery import decode_document
 
 R = TypeVar("R")
@@ -156,7 +158,7 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
     rows = [
         (
             Direction.of(rule.key.egress),
-            _verdict(rule.entry),
+            _proxy_verdict(rule.entry) if rule.key.is_proxied else _verdict(rule.entry),
             describe_peer(rule.key.identity),
             describe_protocol(rule.key.protocol),
             f"{rule.key.port}/{rule.key.port_bits}" if 0 < rule.key.port_bits < 16 else rule.key.port or "any",
@@ -167,18 +169,35 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
         for pattern, cookie in _patterns(rule)
     ]
     columns = ["direction", "verdict", "peer", "protocol", "port", "policy"]
-    if any(rule.key.is_about_names for rule in policy.rules):
+    if any(rule.key.is_proxied for rule in policy.rules):
+        columns.append("allows")
+    elif any(rule.key.is_about_names for rule in policy.rules):
         columns.append("name")
     note(f"endpoint {arguments.endpoint}, identity {policy.identity}, revision {policy.revision}")
     arguments.output.table(columns, [row[: len(columns)] for row in rows], empty="no entries: everything is denied")
 
 
 def _patterns(rule: PolicyRule) -> Sequence[tuple[str, int]]:
-    """Return the name cell and the policy's cookie for each table row of an entry."""
-    if not rule.key.is_about_names:
+    """Return the last cell and the policy's cookie for each table row of an entry."""
+    if layer7 := rule.entry.layer7:
+        return [
+            (describe_clause(clause) + (f", to {' or '.join(each.fqdns)}" if each.fqdns else ""), each.cookie)
+            for each in layer7.rules
+            for clause in split_rule(each)
+        ] or [("nothing: the rules are too large", rule.entry.cookie)]
+    if not (rule.key.is_about_names or rule.key.is_proxied):
         return [("-", rule.entry.cookie)]
     named = [(pattern or ".", cookie) for pattern, cookie in rule.entry.names]
     return named or [("unknown until the agent reaches the bus", 0)]
+
+
+def _proxy_verdict(entry: PolicyEntry) -> str:
+    """Describe an entry of HTTP and TLS rules, where ``deny`` requires authentication."""
+    verdict = "proxy if authenticated" if entry.deny else "proxy"
+    if entry.audit:
+        verdict = "proxy, audit unless authenticated" if entry.deny else "proxy, audit"
+    unmatched = entry.layer7.unmatched if entry.layer7 else Unmatched.DENY
+    return verdict if unmatched is Unmatched.DENY else f"{verdict} ({unmatched} others)"
 
 
 def _verdict(entry: PolicyEntry) -> str:

@@ -155,11 +155,13 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     if len(backends) > MAX_EVALUATED:
         note(f"policy was evaluated for the first {MAX_EVALUATED} backends; use 'cilia policy explain' for the others")
     if verdicts := [each.policy for each in backends if each.chance and each.policy]:
-        say("\n".join(("", *describe_explanation(min(verdicts, key=lambda each: each.allowed)))))
+        say("\n".join(("", *describe_explanation(min(verdicts, key=lambda each: each.leniency)))))
 
 
 def _row(each: JudgedBackend) -> tuple[object, ...]:
     verdict = "-" if each.policy is None else "ALLOWED" if each.policy.allowed else "DENIED"
+    if each.policy and each.policy.allowed and each.policy.is_proxied:
+        verdict = "PROXIED"
     where = with_port(each.address, each.port), each.pod or "-", each.node or "-"
     flows = "-" if each.flows is None else each.flows
     return (

@@ -16,11 +16,13 @@ from cilia.contracts.explanations import (
     Explained,
     ExplainFlow,
     Mismatch,
+    MismatchKind,
     NearRule,
     RulePath,
     Side,
     VerdictReason,
 )
+from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.groups import lookup_in
@@ -28,15 +30,20 @@ from cilia.policy.engine.mapstate import NameLookup
 from cilia.policy.engine.rules import Authentication, Rule, Spec
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of
+from cilia.policy.explain.clauses import ProxyRules, clauses_of, describe_clause
 from cilia.policy.explain.judgement import Judge
 from cilia.policy.explain.mismatch import differ_from_lookup, differ_from_peers, differ_from_ports, differ_from_selector
 from cilia.policy.explain.name_advice import advise_on_names
 from cilia.policy.explain.names import read_name
 from cilia.policy.explain.packet import Packet, read_port, read_query
 from cilia.policy.explain.parties import Directory, Party, UnknownParty, find_parties
+from cilia.policy.explain.request_advice import differ_from_request, request_notes, suggest_rule
+from cilia.policy.explain.request_input import read_request
+from cilia.policy.explain.requests import uses_tls
 from cilia.policy.explain.suggestion import allow_policy
 
 MAX_NEAR: Final = 3
+MAX_CLAUSES: Final = 20
 SUBJECT_WEIGHT: Final = 2
 """A policy for somebody else is less likely what its author meant than a rule for another peer or
 port.
@@ -49,7 +56,7 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     """Explain what a request asks about.
 
     Raises:
-        UnknownParty, BadPort, BadName: A party, the port or a name is invalid.
+        UnknownParty, BadPort, BadName, BadRequest: A part of the flow is invalid.
     """
     source, destination = find_parties(engine, request.source, request.destination, directory)
     port, protocol = read_port(request.port)
@@ -57,30 +64,39 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     if number is None:
         raise UnknownParty(port, f"is not a named port of {destination.name}, or has several numbers there")
     names = {*destination.names, *(read_name("fqdn", each) for each in request.names)}
-    packet = Packet(protocol, number, read_query(request.query, protocol))
+    http = read_request(request.request, protocol, request.query)
+    packet = Packet(protocol, number, read_query(request.query, protocol), http)
     return explain(Judge(engine), source, replace(destination, names=tuple(sorted(names))), packet)
 
 
 def explain(judge: Judge, source: Party, destination: Party, packet: Packet) -> Explained:
     """Explain a flow on both sides."""
     egress = explain_side(judge, source, destination, packet, egress=True)
-    ingress = explain_side(judge, destination, source, packet, egress=False)
+    forwarded, layer7 = packet, None
+    if packet.request:
+        judged = judge.judge_side(source, destination, packet, egress=True)
+        forwarded, layer7 = judged.forwarded(packet), suggest_rule(judged.proxied, packet)
+    ingress = explain_side(judge, destination, source, forwarded, egress=False)
     return Explained(
         source.name,
         destination.name,
         protocol_name(packet.protocol),
         packet.port,
         egress.allowed and ingress.allowed,
-        advise_on_names(judge, egress, source, destination, packet),
+        advise_on_names(judge, egress, source, destination, packet, layer7=layer7),
         ingress,
         names=destination.names,
         query=packet.query,
+        request=str(packet.request or ""),
     )
 
 
 def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> Side:
     """Explain what the policies of one end say."""
     judged = judge.judge_side(subject, peer, packet, egress=egress)
+    clauses = judged.request.clauses if judged.request else clauses_of(judged.proxied)
+    more = [f"{len(clauses) - MAX_CLAUSES} more HTTP or TLS rules are not shown"] if len(clauses) > MAX_CLAUSES else []
+    authenticating = (*judged.rules, *(path for path, _ in judged.proxied)) if judged.rules else ()
     side = Side(
         Direction.of(egress),
         subject.name,
@@ -90,14 +106,21 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
         judged.isolated_by,
         audited=judged.audited,
         services=_services(judge, subject, peer, judged.rules),
-        authentication=_authentication(judge, subject, judged.rules),
+        authentication=_authentication(judge, subject, authenticating),
+        notes=(*more, *request_notes(judged, packet)),
+        is_proxied=bool(judged.proxied),
+        clauses=tuple(each.describe() for each in clauses[:MAX_CLAUSES]),
+        assumption=judged.assumption,
     )
-    if judged.allowed or judged.rules or judged.because is VerdictReason.PROHIBITED:
+    if judged.allowed or judged.rules or judged.because in (VerdictReason.PROHIBITED, VerdictReason.REFUSED):
         return side
+    layer7 = suggest_rule(judged.proxied, packet)
     return structs.replace(
         side,
-        nearest=tuple(_nearest(judge, subject, peer, packet, egress=egress)),
-        suggestion=allow_policy(subject, peer, packet, egress=egress, home=judge.engine.home),
+        nearest=tuple(
+            _nearest_clauses(judged.proxied, packet) or _nearest(judge, subject, peer, packet, egress=egress)
+        ),
+        suggestion=allow_policy(subject, peer, packet, egress=egress, home=judge.engine.home, layer7=layer7),
     )
 
 
@@ -147,8 +170,23 @@ def _nearest(judge: Judge, subject: Party, peer: Party, packet: Packet, *, egres
             of_flow = (*_differ(rule, subject, peer, packet), *differ_from_lookup(rule, packet, unlearnt))
             names_nobody = rule.peers == () and not rule.services and not rule.fqdns
             weight = SUBJECT_WEIGHT * len(of_subject) + len(of_flow) + (NOBODY_WEIGHT if names_nobody else 0)
-            found.append((weight, key, rule.path, NearRule(key, rule.path, (*of_subject, *of_flow))))
+            clauses = _nearest_clauses(((RulePath(key, rule.path), rule.layer7),), packet) if rule.layer7 else []
+            near = clauses[0] if clauses else NearRule(key, rule.path, ())
+            mismatches = (*of_subject, *of_flow, *near.mismatches)
+            found.append((weight + len(near.mismatches), key, rule.path, structs.replace(near, mismatches=mismatches)))
     return [near for *_, near in sorted(found, key=lambda item: item[:3])[:MAX_NEAR]]
+
+
+def _nearest_clauses(rules: ProxyRules, packet: Packet) -> list[NearRule]:
+    """Return the clauses from which a request differs least. A clause for its path comes first."""
+    if not isinstance(request := packet.request, HttpRequest):
+        return []
+    tls, found = uses_tls(rules, request), list[NearRule]()
+    for each in clauses_of(rules):
+        mismatches = tuple(differ_from_request(each, request, tls=tls))
+        found.append(NearRule(each.path.policy, each.path.rule, mismatches, describe_clause(each.rule)))
+    found.sort(key=lambda near: (any(each.kind is MismatchKind.PATH for each in near.mismatches), len(near.mismatches)))
+    return found[:MAX_NEAR]
 
 
 def _differ(rule: Rule, subject: Party, peer: Party, packet: Packet) -> tuple[Mismatch, ...]:

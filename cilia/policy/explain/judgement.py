@@ -18,10 +18,12 @@ from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.port_ranges import PORT_BITS
 from cilia.policy.engine.rules import PortRange, Rule, Selector, Spec
 from cilia.policy.engine.selectors import Peer, selects
+from cilia.policy.explain.clauses import Clause, ProxyRules, clauses_of
 from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import NOT_ALLOCATED, Party
 from cilia.policy.explain.prohibited import is_prohibited
+from cilia.policy.explain.requests import RequestVerdict, judge_request
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +36,17 @@ class SideVerdict:
     isolated_by: tuple[str, ...] = ()
     audited: bool = False
     """It is denied, but an audit lets it through."""
+    proxied: ProxyRules = ()
+    request: RequestVerdict | None = None
+    """The result of ``proxied`` for the packet's request."""
+    assumption: str = ""
+    """A claim that cannot be checked, without which the request is denied."""
+    bypassed: tuple[RulePath, ...] = ()
+    """HTTP and TLS rules that match, but do not apply because the whole connection is allowed."""
+
+    def forwarded(self, packet: Packet) -> Packet:
+        """Return a packet as it leaves this side."""
+        return replace(packet, request=self.request.forwarded) if self.request else packet
 
 
 class Judgement(NamedTuple):
@@ -90,12 +103,21 @@ class Judge:
             )
             yield from (RulePath(key, path) for path in dict.fromkeys(paths))
 
+    @property
+    def clauses(self) -> tuple[Clause, ...]:
+        """Every clause of the HTTP and TLS rules."""
+        return clauses_of(
+            (RulePath(key, rule.path), rule.layer7)
+            for key, policy in sorted(self._policies.items())
+            for spec in policy.specs
+            for rule in spec.rules
+            if rule.layer7
+        )
+
     def judge(self, source: Party, destination: Party, packet: Packet) -> Judgement:
         """Return the verdict on a flow."""
-        return Judgement(
-            self.judge_side(source, destination, packet, egress=True),
-            self.judge_side(destination, source, packet, egress=False),
-        )
+        egress = self.judge_side(source, destination, packet, egress=True)
+        return Judgement(egress, self.judge_side(destination, source, egress.forwarded(packet), egress=False))
 
     def judge_side(self, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> SideVerdict:
         """Return the verdict of one party's policies."""
@@ -108,27 +130,56 @@ class Judge:
             return SideVerdict(True, VerdictReason.MODE)
         applying = self.applying(subject)
         full = self._judge_under(applying, subject, peer, packet, egress=egress)
-        if full.allowed:
+        if full.allowed and not full.assumption:
             return full
         enforced = full
         if applying.enforced is not None:
             enforced = self._judge_under(applying.enforced, subject, peer, packet, egress=egress)
-        return replace(full, allowed=True, audited=True) if self.engine.audit or enforced.allowed else enforced
+        if not enforced.allowed and (not self.engine.audit or enforced.because is VerdictReason.REFUSED):
+            return enforced
+        return replace(
+            full,
+            allowed=True,
+            audited=not full.allowed,
+            proxied=enforced.proxied,
+            request=enforced.request,
+            assumption="" if self.engine.audit else enforced.assumption,
+        )
 
     def _judge_under(
         self, applying: Applying, subject: Party, peer: Party, packet: Packet, *, egress: bool
     ) -> SideVerdict:
         matching = [
-            (path, rule.deny or (rule.requires_authentication and not can_authenticate(peer.peer)))
+            (path, rule)
             for path, rule in applying.rules
             if rule.egress == egress and self._rule_matches(rule, subject, peer, packet)
         ]
-        denied, is_from_host = any(deny for _, deny in matching), not egress and peer.peer.identity == HOST
-        if denied and is_from_host and self.engine.options.probes_pass:
-            return SideVerdict(True, VerdictReason.HOST)
-        if matching:
-            paths = tuple(dict.fromkeys(path for path, deny in matching if deny == denied))
-            return SideVerdict(not denied, VerdictReason.RULE, paths)
+        is_from_host = not egress and peer.peer.identity == HOST
+        if denying := _distinct(
+            path
+            for path, rule in matching
+            if rule.deny or (rule.requires_authentication and not can_authenticate(peer.peer))
+        ):
+            if is_from_host and self.engine.options.probes_pass:
+                return SideVerdict(True, VerdictReason.HOST)
+            return SideVerdict(False, VerdictReason.RULE, denying)
+        proxied = tuple((path, rule.layer7) for path, rule in matching if rule.layer7)
+        if matching and not proxied:
+            return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in matching))
+        default = self._default(applying, subject, egress=egress, is_from_host=is_from_host)
+        if not matching:
+            return default
+        bypassed = _distinct(path for path, _ in proxied)
+        # Without default deny, the data plane does not look for plain rules by name.
+        if any(not rule.layer7 and not (default.allowed and (rule.fqdns or rule.dns)) for _, rule in matching):
+            plain = _distinct(path for path, rule in matching if not rule.layer7 or rule.requires_authentication)
+            return SideVerdict(True, VerdictReason.RULE, plain, bypassed=bypassed)
+        if is_from_host and default.allowed:
+            return replace(default, bypassed=bypassed)
+        return _judge_proxied(proxied, packet, default)
+
+    def _default(self, applying: Applying, subject: Party, *, egress: bool, is_from_host: bool) -> SideVerdict:
+        """Return the verdict if no rule matches."""
         if is_from_host and applying.admits_host:
             return SideVerdict(True, VerdictReason.HOST)
         isolating = applying.isolated_by[egress]
@@ -186,7 +237,7 @@ class Judge:
 
     def _lifts_limit(self, rule: Rule, dns_rule: Rule, subject: Party) -> bool:
         """Return True if an ordinary rule allows a server of a DNS rule, and so every query."""
-        if rule.dns or rule.peers == ():
+        if rule.dns or rule.layer7 or rule.peers == ():
             return False
         if rule.ports is not None and not any(
             one.protocol == other.protocol
@@ -220,9 +271,10 @@ class Judge:
         destination = server.peer
         matches = self._matches.get((id(rule), destination))
         if matches is None:
-            rule_entries = expand_rule(replace(rule, dns=()) if rule.dns else rule, "", 0, lookup_in(destination.ports))
+            plain = replace(rule, dns=(), layer7=None) if rule.dns or rule.layer7 else rule
+            rule_entries = expand_rule(plain, "", 0, lookup_in(destination.ports))
             matches = self._matches[id(rule), destination] = frozenset(rule_entry.match for rule_entry in rule_entries)
-        return not matches.isdisjoint(self._covers(rule.egress, packet))
+        return not matches.isdisjoint(self._covers(rule.egress, packet.connection))
 
     def _covers(self, egress: bool, packet: Packet) -> frozenset[Match]:
         found = self._covering.get((egress, packet))
@@ -236,6 +288,22 @@ class Judge:
         if known is None:
             known = self._selects[id(selector), peer] = selects(selector, peer)
         return known
+
+
+def _judge_proxied(rules: ProxyRules, packet: Packet, default: SideVerdict) -> SideVerdict:
+    """Return the verdict on a proxied connection, or on its request."""
+    if packet.request is None:
+        return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in rules), proxied=rules)
+    found = judge_request(rules, packet.request)
+    verdict = SideVerdict(False, VerdictReason.REFUSED) if found.is_refused else default
+    if found.clauses:
+        paths = _distinct(each.path for each in found.clauses)
+        verdict = SideVerdict(True, VerdictReason.RULE, paths, assumption="" if default.allowed else found.assumption)
+    return replace(verdict, proxied=rules, request=found)
+
+
+def _distinct(paths: Iterable[RulePath]) -> tuple[RulePath, ...]:
+    return tuple(dict.fromkeys(paths))
 
 
 def _applying(specs: Sequence[tuple[str, Spec]], admits_host: bool) -> Applying:

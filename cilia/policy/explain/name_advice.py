@@ -7,6 +7,7 @@ from msgspec import structs
 
 from cilia.contracts.explanations import Side, VerdictReason
 from cilia.contracts.labels import NAMESPACE
+from cilia.contracts.layer7 import Layer7Rule
 from cilia.contracts.names import display_key
 from cilia.contracts.protocols import IpProtocol
 from cilia.dns.resolv_conf import DNS_PORT
@@ -26,10 +27,16 @@ KUBE_DNS: Final = Selector(
 )
 
 
-def advise_on_names(judge: Judge, side: Side, subject: Party, peer: Party, packet: Packet) -> Side:
-    """Return the explanation of a flow's egress side, with what concerns names."""
+def advise_on_names(
+    judge: Judge, side: Side, subject: Party, peer: Party, packet: Packet, *, layer7: Layer7Rule | None = None
+) -> Side:
+    """Return the explanation of a flow's egress side, with what concerns names.
+
+    Args:
+        layer7: The HTTP or TLS rule of a suggested policy.
+    """
     rules = [rule for _, rule in judge.applying(subject).rules if rule.egress] if subject.is_subject else []
-    notes = [*_assumptions(judge, side, subject, peer, packet)] if rules else []
+    notes = [*side.notes, *_assumptions(judge, side, subject, peer, packet)] if rules else []
     if side.because not in (VerdictReason.DEFAULT_DENY, VerdictReason.CLOSED) or packet.query:
         return structs.replace(side, notes=tuple(notes))
     patterns = [each for rule in rules for each in rule.fqdns]
@@ -44,7 +51,9 @@ def advise_on_names(judge: Judge, side: Side, subject: Party, peer: Party, packe
             notes.append(f"{subject.name} has {lack}; toFQDNs allows only addresses that were looked up under one")
         if side.suggestion:
             home = judge.engine.home
-            suggestion = allow_policy(subject, peer, packet, egress=True, home=home, name=name, servers=servers)
+            suggestion = allow_policy(
+                subject, peer, packet, egress=True, home=home, name=name, servers=servers, layer7=layer7
+            )
             side = structs.replace(side, suggestion=suggestion, remedy=suggestion)
             if any(each.party is None for each in servers):
                 notes.append("the suggested DNS rule trusts every server; add the pod's DNS server as its peer")

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from cilia.contracts.http_requests import HttpRequest, RequestSummary
 from cilia.contracts.protocols import EXTENSIONS, ICMP_ANSWERS, PORTLESS, TRANSPORTS, protocol_name, protocol_number
 from cilia.contracts.tables import DNS_PROTOCOLS
 from cilia.policy.errors import PolicyError
@@ -23,6 +24,13 @@ class Packet:
     port: int
     query: str = ""
     """If set, only the DNS queries for this name."""
+    request: HttpRequest | RequestSummary | None = None
+    """If set, only this HTTP request or TLS connection."""
+
+    @property
+    def connection(self) -> "Packet":
+        """The packets without a query or a request."""
+        return Packet(self.protocol, self.port) if self.query or self.request else self
 
     def __str__(self) -> str:
         return f"{self.port}/{protocol_name(self.protocol)}"

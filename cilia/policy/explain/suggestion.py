@@ -13,6 +13,7 @@ import yaml
 
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
+from cilia.contracts.layer7 import Layer7Rule, TlsContext
 from cilia.contracts.node_addresses import OTHER_VALUE
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import NAMELESS, Home
@@ -40,18 +41,22 @@ def allow_policy(
     home: Home = NAMELESS,
     name: str = "",
     servers: Sequence[DnsServer] = (),
+    layer7: Layer7Rule | None = None,
 ) -> str:
     """Return a policy as YAML; empty where the language can't name the flow.
 
     Args:
         name: Allow the peer by this DNS name.
         servers: Add DNS rules that allow the queries for ``name`` to these servers.
+        layer7: Allow only what this rule allows on the port.
     """
     direction, peers_field = ("egress", "to") if egress else ("ingress", "from")
     peers = ("FQDNs", [name_selector(name)]) if name else _peers(subject, peer, home)
     ports = _dns_ports(packet.port, packet.query) if packet.query and egress else _ports(packet)
     if peers is None or ports is None or (egress and "?" in packet.query):
         return ""
+    if layer7:
+        ports["toPorts"][0] |= layer7_fields(layer7)
     kind, values = peers
     rules = [{peers_field + kind: values, **ports}]
     for server in servers:
@@ -75,6 +80,30 @@ def allow_policy(
         "spec": spec,
     }
     return str(yaml.dump(document, Dumper=yaml.CSafeDumper, sort_keys=False, allow_unicode=True))
+
+
+def layer7_fields(rule: Layer7Rule) -> dict[str, Any]:
+    """Return the fields of a ``toPorts`` element for a rule that has no headers."""
+    http = [_present(method=each.method, path=each.path, host=each.host) for each in rule.http]
+    return _present(
+        serverNames=list(rule.server_names),
+        terminatingTLS=rule.terminating and _tls_fields(rule.terminating),
+        originatingTLS=rule.originating and _tls_fields(rule.originating),
+        rules=_present(http=http),
+    )
+
+
+def _tls_fields(context: TlsContext) -> dict[str, Any]:
+    return _present(
+        secret={"namespace": context.secret.namespace, "name": context.secret.name},
+        certificate=context.certificate,
+        privateKey=context.private_key,
+        trustedCA=context.trusted_ca,
+    )
+
+
+def _present(**fields: object) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value}
 
 
 def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | None:

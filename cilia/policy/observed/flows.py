@@ -48,9 +48,10 @@ def name_of(end: RecordedPeer) -> str:
     return end.workload or end.address or reserved or f"identity {end.identity}"
 
 
-def with_names(destination: str, names: Sequence[str], query: str = "") -> str:
-    """Return a destination with its DNS names, or with the query that it receives."""
+def with_names(destination: str, names: Sequence[str], query: str = "", request: str = "") -> str:
+    """Return a destination with its DNS names, and with the query or request that it receives."""
     details = f"query {query}" if query else ", ".join(each for each in names if each != destination)
+    details = "; ".join(filter(None, (details, request)))
     return f"{destination} ({details})" if details else destination
 
 

@@ -8,11 +8,13 @@ from itertools import product
 from msgspec import Struct
 
 from cilia.contracts.explanations import Explained, RulePath
+from cilia.contracts.http_requests import HttpRequest
 from cilia.policy.explain.explanation import explain
 from cilia.policy.explain.judgement import Judge
-from cilia.policy.explain.names import read_name
+from cilia.policy.explain.names import BadName, read_name
 from cilia.policy.explain.packet import Packet, read_port, read_query
 from cilia.policy.explain.parties import Party, party_of_address, party_of_identity, party_of_name
+from cilia.policy.explain.request_input import BadRequest, read_request
 from cilia.policy.simulate.cluster import DescribedCluster, DescribedParty
 from cilia.policy.simulate.description import BadDescription, Expectation, Expected
 
@@ -38,12 +40,14 @@ class Results:
         flows: How many were judged.
         rules: All rules of the policies.
         hit: Those that decided a flow of a case.
+        notes: What the verdicts of passing cases assume or leave open.
     """
 
     flows: int
     broken: tuple[Broken, ...]
     rules: tuple[RulePath, ...]
     hit: frozenset[RulePath]
+    notes: tuple[str, ...] = ()
 
     @property
     def missed(self) -> tuple[RulePath, ...]:
@@ -65,18 +69,27 @@ def run_cases(cluster: DescribedCluster) -> Results:
     flows, judge = 0, Judge(cluster.engine)
     broken: list[Broken] = []
     hit: set[RulePath] = set()
+    notes: dict[str, None] = {}
     for number, case in enumerate(cluster.description.cases, 1):
+        name = case.name or f"case {number}"
         names = tuple(read_name("fqdns", each) for each in case.fqdns)
         queries = [read_name("queries", each) for each in case.queries] or [""]
         for (source, destination, port), query in product(_flows(cluster, case), queries):
             flows += 1
-            explained = _explain(cluster, judge, source, destination, port, names=names, query=query)
+            try:
+                request = read_request(case.request, read_port(port)[1], query)
+            except (BadRequest, BadName) as error:
+                raise BadDescription(name, str(error)) from error
+            explained = _explain(cluster, judge, source, destination, port, names=names, query=query, request=request)
             if explained is not None:
                 hit |= {rule for side in (explained.egress, explained.ingress) for rule in side.rules}
             if explained is None or explained.allowed != (case.expect is Expected.ALLOWED):
-                name = case.name or f"case {number}"
                 broken.append(Broken(name, source.name, destination.name, port, case.expect, explained))
-    return Results(flows, tuple(broken), tuple(judge.rules), frozenset(hit))
+            elif explained.assumption:
+                notes[f"{name} assumes that {explained.assumption}"] = None
+            elif explained.allowed and explained.is_proxied and not request:
+                notes[f"{name} tests only a connection that has HTTP or TLS rules; add path or server_name"] = None
+    return Results(flows, tuple(broken), tuple(judge.rules), frozenset(hit), tuple(notes))
 
 
 def _flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[DescribedParty, DescribedParty, str]]:
@@ -109,12 +122,13 @@ def _explain(
     *,
     names: tuple[str, ...],
     query: str,
+    request: HttpRequest | None,
 ) -> Explained | None:
     name, protocol = read_port(port)
     number = destination.number(name, protocol)
     if number is None:
         return None
-    peer, packet = _party(cluster, destination), Packet(protocol, number, read_query(query, protocol))
+    peer, packet = _party(cluster, destination), Packet(protocol, number, read_query(query, protocol), request)
     return explain(judge, _party(cluster, source), replace(peer, names=peer.names + names), packet)
 
 

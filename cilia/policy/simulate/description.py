@@ -11,8 +11,10 @@ from typing import Any, Literal
 import msgspec
 from msgspec import Struct
 
+from cilia.contracts.http_requests import HttpRequest
 from cilia.policy.engine.options import Mode
 from cilia.policy.errors import BadPolicy, PolicyError
+from cilia.policy.explain.request_input import read_header
 from cilia.policy.language.texts import read_documents
 
 Protocol = Literal["TCP", "UDP", "SCTP"]
@@ -106,6 +108,19 @@ class Expectation(Described, frozen=True, kw_only=True):
     """Names by which the sources have looked up the destinations."""
     queries: tuple[str, ...] = ()
     """Evaluate a DNS query for each of these names. The destinations are the DNS servers."""
+    method: str = ""
+    path: str = ""
+    host: str = ""
+    headers: tuple[str | dict[str, str], ...] | dict[str, str] = ()
+    """A mapping, or a list of ``Name: value``, which YAML reads as a mapping unless quoted."""
+    server_name: str = ""
+
+    @property
+    def request(self) -> HttpRequest:
+        """The request of the case, not yet validated."""
+        items = (self.headers,) if isinstance(self.headers, dict) else self.headers
+        headers = (pair for each in items for pair in ([read_header(each)] if isinstance(each, str) else each.items()))
+        return HttpRequest(self.method, self.path, self.host, tuple(headers), self.server_name)
 
 
 class Description(Described, frozen=True, kw_only=True):

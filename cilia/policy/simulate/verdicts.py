@@ -18,6 +18,8 @@ class SideOutcome(StrEnum):
     DENIED = "denied"
     AUDITED = "audited"
     """Let through and reported."""
+    PROXIED = "proxied"
+    """The connection is allowed, and HTTP or TLS rules apply to its content."""
     NOT_ENFORCED = "not-enforced"
     """No policy is enforced there: outside of the cluster, also in another of the mesh."""
 
@@ -80,4 +82,6 @@ def _describe(side: Verdict | None, keys: Mapping[int, str]) -> SideVerdict:
     verdict = SideOutcome.ALLOWED if side.allowed else SideOutcome.DENIED
     if side.audited:
         verdict = SideOutcome.AUDITED
+    elif side.layer7:
+        verdict = SideOutcome.PROXIED
     return SideVerdict(verdict, keys[side.cookie] if side.cookie else "default")

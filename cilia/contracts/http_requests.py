@@ -1,0 +1,47 @@
+"""HTTP requests and TLS connections, as the policy tools evaluate and record them."""
+
+from typing import Final
+
+from cilia.contracts.messages import Message
+
+UNKNOWN: Final = "?"
+"""Stands for a method or a server name that cannot be recorded."""
+
+
+class HttpRequest(Message, frozen=True, omit_defaults=True):
+    """A request as a client sends it. With only a server name, it is a TLS connection."""
+
+    method: str = ""
+    path: str = ""
+    """Includes the query."""
+    host: str = ""
+    headers: tuple[tuple[str, str], ...] = ()
+    server_name: str = ""
+    is_tls: bool | None = None
+    """By default, the client uses TLS if it has a server name, or if all the rules require TLS."""
+
+    def __str__(self) -> str:
+        """Describe it without its headers, which may be credentials."""
+        return _describe(self.method, self.host + self.path, self.server_name, self.is_tls)
+
+
+class RequestSummary(Message, frozen=True, omit_defaults=True):
+    """The recorded part of a request. Without a method, it is TLS that Envoy did not decrypt."""
+
+    method: str = ""
+    path: str = ""
+    """The normalised path, without its query."""
+    server_name: str = ""
+    """Names over the quota are counted as ``*.<parent domain>``, or as ``*``."""
+    is_tls: bool = False
+    path_pattern: str = ""
+    """An RE2 expression for paths that are counted together. ``path`` is then an example."""
+
+    def __str__(self) -> str:
+        """Describe it for a table."""
+        return _describe(self.method, self.path_pattern or self.path, self.server_name, self.is_tls)
+
+
+def _describe(method: str, target: str, server_name: str, is_tls: bool | None) -> str:
+    tls = f"TLS to {server_name}" if server_name else "TLS" if is_tls else ""
+    return ", ".join(filter(None, (f"{method} {target}".strip(), tls)))
