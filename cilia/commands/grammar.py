@@ -63,6 +63,7 @@ NOUNS: Final = {
     "ip": Noun("list IP addresses and their owners", ("ips",)),
     "ipam": Noun("inspect pod address pools", ("pool", "pools")),
     "policy": Noun("manage, explain and test network policies", ("policies", "pol", *KINDS)),
+    "secret": Noun("manage the secrets of HTTP and TLS rules", ("secrets",)),
     "fqdn": Noun("list the DNS names that pods have looked up", ("fqdns",)),
     "service": Noun("manage load-balanced Services", ("services", "svc")),
     "bgp": Noun("show BGP sessions and advertised routes"),

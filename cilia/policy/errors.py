@@ -6,6 +6,10 @@
 """
 
 import re
+from typing import Final
+
+_SECRET_DATA: Final = re.compile(r"(items\[\d+\]\.)?(data|stringData)\b")
+"""Path of the values of a Secret, which may share a file with policies."""
 
 
 class PolicyError(Exception):
@@ -29,6 +33,8 @@ class BadPolicy(PolicyError):
     def __init__(
         self, *, source: str, path: str, value: object, reason: str, place: tuple[int, int] = (0, 0), name: str = ""
     ) -> None:
+        if data := _SECRET_DATA.match(path):
+            path, value, reason = data[0], None, without_anchor(reason)
         self.source, self.path, self.reason, self.value = source, path, reason, _shorten(value)
         self.line, self.column = place
         self.others: list[BadPolicy] = []
@@ -43,6 +49,11 @@ class NotEnforced(BadPolicy):
     """A field is valid but has no effect yet; accepting it silently would promise what nobody
     keeps.
     """
+
+
+def without_anchor(reason: str) -> str:
+    """Remove an anchor's name: YAML reads an unquoted password that starts with ``*`` as one."""
+    return re.sub(r"^the anchor '.*'", "the anchor", reason)
 
 
 def _has(reason: str, value: str) -> bool:

@@ -27,6 +27,7 @@ from services.kubernetes.ignored import IgnoredObjects
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
 from services.kubernetes.nodes.subsystem import Nodes
+from services.kubernetes.policy_secrets import PolicySecrets
 from services.kubernetes.term import Work, while_leading
 from services.kubernetes.watches import Watches
 from services.kubernetes.workloads.subsystem import Workloads
@@ -42,6 +43,8 @@ async def run(config: Config) -> None:
             following, elected = _subsystems(config, resources.bus, watches, metrics)
             ignored = IgnoredObjects(client, watches.kinds())
             elected["ignored objects"] = lambda _: ignored.run()
+            secrets = PolicySecrets(resources.bus, client, config.policy_secrets)
+            elected["policy secrets"] = lambda _: secrets.run()
             passwords = BgpPasswords(resources.bus, client, config.bgp_secrets_namespace)
             loops = {
                 **watches.loops(),
@@ -59,7 +62,7 @@ async def run(config: Config) -> None:
                 ready=ready,
                 metrics=metrics,
                 ailment=watches.ailment,
-                warnings=lambda: ignored.warnings,
+                warnings=lambda: ignored.warnings + secrets.warnings,
             )
             await owner.run()
 

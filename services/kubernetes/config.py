@@ -1,6 +1,6 @@
 """Settings of the kubernetes component."""
 
-from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain
 from cilia.contracts.services import Algorithm, Forwarding
 from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
@@ -27,6 +27,8 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Load-balancing algorithm of those Services, unless they choose one."""
     bgp_secrets_namespace: str = "kube-system"
     """Namespace of the Secrets that ``authSecretRef`` of a CiliumBGPPeerConfig names."""
+    policy_secrets: tuple[str, ...] = ()
+    """Secrets that are imported if a policy names them: ``namespace/name`` or ``namespace/*``."""
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)
@@ -34,3 +36,8 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         if not is_label(namespace := self.bgp_secrets_namespace):
             reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
             raise BadConfig("bgp_secrets_namespace", namespace, source="configuration", reason=reason)
+        for each in self.policy_secrets:
+            namespace, _, name = each.partition("/")
+            if not is_label(namespace) or not (name == "*" or is_subdomain(name)):
+                reason = "must be namespace/name or namespace/*"
+                raise BadConfig("policy_secrets", each, source="configuration", reason=reason)

@@ -59,6 +59,8 @@ class Requests:
     check_together: CheckTogether | None = None
     admit_layer7: Callable[[ReadPolicies, bool], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
     """See :func:`services.policy.changes.layer7.admit_layer7`."""
+    check_secrets: Callable[[Sequence[Policy]], Awaitable[Mapping[str, tuple[str, ...]]]] | None = None
+    """Returns the warnings about missing secrets, by policy key."""
 
     @property
     def calls(self) -> Calls:
@@ -116,6 +118,8 @@ class Requests:
     async def _check_together(
         self, policies: Sequence[Policy], changed: PoliciesChanged, is_dry_run: bool
     ) -> PoliciesChanged:
+        if self.check_secrets:
+            changed = with_warnings(changed, await self.check_secrets(policies))
         found = await self.check_together(policies, changed, is_dry_run) if self.check_together else {}
         return with_warnings(changed, {key: (text,) for key, text in found.items()})
 

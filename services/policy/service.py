@@ -15,6 +15,7 @@ from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, S
 from cilia.metrics import Metrics
 from cilia.notify import Broadcast
 from cilia.owner.history import History
+from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
@@ -35,6 +36,7 @@ from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer, Resolver
 from services.policy.resolution.services import ResolvedServices
 from services.policy.resolution.turns import Turns
+from services.policy.secrets.requests import SecretRequests
 
 
 async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
@@ -61,17 +63,11 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         )
         propagation = Propagation(ledger.traceparent, lambda: resources.election.leading)
         newest = NewestRevision(lambda: ledger.newest, waiter.progress, progressed, propagation.note)
-        prefixes = PrefixReservation(bus, nodes, informer.named_prefixes, informer.reach)
-        admission = Admission(resolver, turns, nodes, capacities.of)
-        services = ResolvedServices(informer)
-        store = Store(
-            etcd, keys, admission, prefixes.reserve, informer.stored, services.prefixes_of, prefixes.distinguish_nodes
-        )
+        services, secrets = ResolvedServices(informer), SecretRequests(bus, informer)
         _measure(metrics, informer)
         measure(metrics, lambda: newest.progress, propagation)
-        measure_unreadable(metrics, informer.unreadable)
-        metrics.count("policy", resolver.counters)
-        checks = partial(check_dns_rules, informer), partial(admit_layer7, informer)
+        store = _make_store(bus, informer, capacities, services)
+        checks = partial(check_dns_rules, informer), partial(admit_layer7, informer), secrets.check_policies
         requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys(), *checks)
         owner = Owner(
             resources=resources,
@@ -79,6 +75,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
             publishers=(informer.policies, informer.resolved),
             calls={
                 **requests.calls,
+                **secrets.calls,
                 **Inspector(informer, waiter).calls,
                 "services": (ListServiceParts, services.list_parts),
                 "edits": (ListEdits, informer.edits),
@@ -87,12 +84,23 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
                 "informer": informer.run,
                 "acknowledgements": lambda: hear_acknowledgements(bus, ledger, capacities.learn, progressed),
                 "newest revision": newest.follow,
+                "secrets": lambda: run_while_elected(resources.election, secrets.announce),
                 "history": lambda: history.prune_while(lambda: resources.election.leading),
             },
             ready=informer.ready,
             metrics=metrics,
+            warnings=lambda: secrets.warnings,
         )
         await owner.run()
+
+
+def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, services: ResolvedServices) -> Store:
+    etcd, keys = informer.etcd, informer.keys
+    prefixes = PrefixReservation(bus, informer.nodes, informer.named_prefixes, informer.reach)
+    admission = Admission(informer.resolver, informer.turns, informer.nodes, capacities.of)
+    return Store(
+        etcd, keys, admission, prefixes.reserve, informer.stored, services.prefixes_of, prefixes.distinguish_nodes
+    )
 
 
 def _publisher_of_resolved(
@@ -112,3 +120,5 @@ def _measure(metrics: Metrics, informer: PolicyInformer) -> None:
     metrics.gauges("cilium_policy", "policies stored", lambda: [({}, len(policies.changelog.rows.get(ONE_SHARD, {})))])
     metrics.gauge("policy_subjects", "subject identities with resolved policy", lambda: len(resolved.changelog.rows))
     metrics.gauge("policy_resolved_revision", "latest resolved revision", lambda: resolved.changelog.sequence)
+    measure_unreadable(metrics, informer.unreadable)
+    metrics.count("policy", informer.resolver.counters)

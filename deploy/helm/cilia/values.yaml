@@ -134,6 +134,10 @@ hubbleExport:
   # Fields to write, such as [time, verdict, source.pod_name]; empty writes all.
   fieldMask: []
 
+# Secrets that HTTP and TLS rules may name, each `namespace/name` or `namespace/*`.
+# The authors of policies in those namespaces can then read them (docs/secrets.md).
+policySecrets: []
+
 bgp:
   # Run the BGP speaker on every node (docs/services/bgp.md).
   enabled: false

@@ -24,6 +24,8 @@ CONNECT_SECONDS: Final = 3.0
 CREDENTIALS_SECONDS: Final = 300.0
 """Age at which credentials are read again; the shortest token of a service account lives 600."""
 MAX_RETRY_AFTER_SECONDS: Final = 30.0
+MAX_CONNECTIONS: Final = 512
+"""Each watch holds a connection, and each imported Secret has a watch."""
 ATTEMPTS: Final = 3
 """Attempts of a request beside one for each further server."""
 
@@ -180,6 +182,8 @@ async def connect_api(config: ApiConfig) -> AsyncIterator[Client]:
     """
     credentials = await read_credentials(config)
     async with aiohttp.ClientSession(
-        headers={"User-Agent": "cilia-kubernetes"}, response_class=AbortingResponse
+        headers={"User-Agent": "cilia-kubernetes"},
+        response_class=AbortingResponse,
+        connector=aiohttp.TCPConnector(limit=MAX_CONNECTIONS),
     ) as session:
         yield Client(session, config, credentials)

@@ -47,10 +47,17 @@ class Reflector(Store[T]):
         read: Gives what we keep of an object's JSON, which it must not hold on to; None for one
             that doesn't concern us. One that it can't decode stays what it was.
         metadata_only: The server is asked to send nothing else.
+        only: ``namespace/name`` of the single object to follow; empty follows all.
     """
 
     def __init__(
-        self, client: Client, resource: Resource, read: Callable[[Raw], T | None], *, metadata_only: bool = False
+        self,
+        client: Client,
+        resource: Resource,
+        read: Callable[[Raw], T | None],
+        *,
+        metadata_only: bool = False,
+        only: str = "",
     ) -> None:
         super().__init__()
         self.resource = resource
@@ -62,6 +69,9 @@ class Reflector(Store[T]):
         self._client = client
         self._read = read
         self._metadata_only = metadata_only
+        namespace, _, name = only.rpartition("/")
+        self._path = resource.path(f"{namespace}/")
+        self._selector = {"fieldSelector": f"metadata.name={name}"} if name else {}
         self._clock = asyncio.get_running_loop().time
         self._heard_at = self._opened_at = self._clock()
         self._version = ""
@@ -176,7 +186,7 @@ class Reflector(Store[T]):
             self.put(key, found)
 
     def _request(self, query: dict[str, str], shape: str, seconds: float = 0.0) -> Request:
-        return Request("GET", self.resource.path(), query, accept=self._accept(shape), lasts_seconds=seconds)
+        return Request("GET", self._path, query | self._selector, accept=self._accept(shape), lasts_seconds=seconds)
 
     def _accept(self, shape: str) -> str:
         return METADATA_ONLY % shape if self._metadata_only else JSON

@@ -21,6 +21,7 @@ EVERYTHING = values(
     ipam={"mode": "kubernetes", "ipv6": "fd00:244::/48/64"},
     serviceNetworks=["10.96.0.0/16", "fd00:96::/112"],
     hubbleExport={"enabled": True},
+    policySecrets=["default/a", "kube-public/*"],
     settings={"log.level": "debug"},
     agent={
         "maxUnavailable": "10%",

@@ -28,6 +28,7 @@
 {{- if (.Values.bgp).enabled }}
 {{- $_ := set $special.kubernetes "bgp_secrets_namespace" .Values.bgp.secretsNamespace }}
 {{- end }}
+{{- with .Values.policySecrets }}{{ $_ := set $special.kubernetes "policy_secrets" . }}{{ end }}
 {{- with .Values.policyCIDRMatchMode }}{{ $_ := set $special "identity" (dict "policy_cidr_match_mode" .) }}{{ end }}
 {{- range $name, $service := .Values.services }}
 {{- if dig "enabled" true $service }}

@@ -1,0 +1,57 @@
+"""``cilia secret``: manages the secrets that HTTP and TLS rules name. It never prints a value."""
+
+import argparse
+import time
+
+from cilia.commands.arguments import (
+    Nouns,
+    add_listing,
+    add_scope,
+    noun,
+    one_or_all,
+    qualify,
+)
+from cilia.commands.output import format_age
+from cilia.commands.secret import changes
+from cilia.commands.session import Session, with_session
+from cilia.contracts.secrets import ListSecrets, SecretsListed, SecretSummary
+from cilia.contracts.tables import policy_name
+from cilia.errors import Unknown
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the command."""
+    verbs = noun(nouns, "secret")
+    summary = "list secrets, without their values"
+    examples = "  cilia secret list\n  cilia secret get shop/web-tls -o json\n"
+    for parser in add_listing(verbs, with_session(show), SecretSummary, summary, examples):
+        add_scope(parser)
+    changes.add_verbs(verbs)
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the stored secrets, and the missing ones that policies name."""
+    listed = await session.request("policy", "secret-list", ListSecrets(), SecretsListed)
+    known = {each.name: each for each in listed.secrets}
+    names = [qualify(arguments, name) for name in arguments.names]
+    for name in names:
+        if name not in known:
+            raise Unknown("secret", name, known)
+    names = names or [name for name in known if arguments.namespace in (None, name.partition("/")[0])]
+    shown = [known[name] for name in names]
+    if arguments.output.is_data:
+        arguments.output.data(one_or_all(arguments, shown))
+    else:
+        columns = ("name", "items", "expires", "used by", "author")
+        arguments.output.table(columns, [*map(_row, shown)], empty="no secrets", extra=("author",))
+
+
+def _row(secret: SecretSummary) -> tuple[str, ...]:
+    expires = "-"
+    if secret.expires_seconds is not None:
+        left = secret.expires_seconds - time.time()
+        expires = f"in {format_age(left)}" if left > 0 else f"{format_age(-left)} ago"
+    users = ",".join(map(policy_name, secret.users[:2]))
+    users += f" and {secret.user_count - 2} more" if secret.user_count > 2 else ""
+    items = "(missing)" if secret.is_missing else ",".join(secret.items)
+    return secret.name, items, expires, users or "-", secret.author or "-"

@@ -1,0 +1,141 @@
+"""``cilia secret apply``, ``create`` and ``delete``."""
+
+import argparse
+import os
+import sys
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
+
+from cilia.commands.arguments import Nouns, add_namespace, add_output, command, qualify
+from cilia.commands.output import Output, say, warn
+from cilia.commands.policy.files import add_files, read_files
+from cilia.commands.secret.manifests import SecretManifests
+from cilia.commands.session import Session, with_session
+from cilia.contracts.secrets import (
+    MAX_SECRET_BYTES,
+    ApplySecret,
+    DeleteSecret,
+    ListSecrets,
+    Secret,
+    SecretChanged,
+    SecretsListed,
+)
+from cilia.errors import BadInput, Unknown
+from cilia.pki.policy_secrets import CERTIFICATE, PRIVATE_KEY, InvalidSecret, check_secret
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the subcommands."""
+    examples = "  cilia secret apply -f secrets.yaml\n"
+    parser = command(verbs, "apply", apply, "create or replace secrets from Kubernetes Secret manifests", examples)
+    add_files(parser, required=True, things="Secrets")
+    add_namespace(parser)
+    add_output(parser, list[SecretChanged])
+
+    examples = (
+        "  cilia secret create tls web-tls --cert web.crt --key web.key\n"
+        "  cilia secret create generic roots --from-file ca.crt=roots.pem --replace\n"
+    )
+    parser = command(verbs, "create", create, "create a secret from files", examples)
+    parser.add_argument("type", choices=("generic", "tls"), help="tls requires --cert and --key")
+    parser.add_argument("name", metavar="NAME", help="name, or namespace/name")
+    parser.add_argument("--cert", metavar="FILE", help=f"PEM certificate chain, stored as {CERTIFICATE}")
+    parser.add_argument("--key", metavar="FILE", help=f"PEM private key, stored as {PRIVATE_KEY}")
+    for option, metavar, summary in (
+        ("--from-file", "[ITEM=]FILE", "item from a file, or with ITEM=- from standard input; repeatable"),
+        ("--from-literal", "ITEM=VALUE", "item with this value, which the process list shows; repeatable"),
+    ):
+        parser.add_argument(option, action="append", default=[], metavar=metavar, help=summary)
+    parser.add_argument("--replace", action="store_true", help="overwrite the secret if it exists")
+    add_namespace(parser)
+    add_output(parser, list[SecretChanged])
+
+    parser = command(verbs, "delete", with_session(delete), "delete secrets", "  cilia secret delete shop/web-tls\n")
+    parser.add_argument("names", nargs="+", metavar="NAME", help="name, or namespace/name")
+    parser.add_argument("--ignore-not-found", action="store_true", help="skip secrets that do not exist")
+    add_namespace(parser)
+    add_output(parser, list[SecretChanged])
+
+
+def apply(arguments: argparse.Namespace) -> int:
+    """Validate all manifests, and then store their secrets one by one."""
+    secrets = read_files(arguments, SecretManifests(arguments.namespace, strict=arguments.strict))
+    return _store(arguments, secrets.values(), must_be_new=False)
+
+
+def create(arguments: argparse.Namespace) -> int:
+    """Store one secret whose items are given by options."""
+    name = qualify(arguments, arguments.name)
+    if arguments.type == "tls" and not (arguments.cert and arguments.key):
+        raise BadInput(f"secret {name}", "the type tls requires --cert and --key")
+    items = list(_given_items(arguments))
+    secret = Secret(name, dict(items))
+    if len(secret.items) < len(items):
+        raise BadInput(f"secret {name}", "two items have the same name")
+    try:
+        check_secret(secret)
+    except InvalidSecret as error:
+        raise BadInput(f"secret {name}", str(error)) from None
+    return _store(arguments, (secret,), must_be_new=not arguments.replace)
+
+
+async def delete(arguments: argparse.Namespace, session: Session) -> None:
+    """Delete secrets. If a name is unknown, none is deleted."""
+    listed = await session.request("policy", "secret-list", ListSecrets(), SecretsListed)
+    stored = {each.name for each in listed.secrets if not each.is_missing}
+    names = {qualify(arguments, name) for name in arguments.names}
+    if names - stored and not arguments.ignore_not_found:
+        raise Unknown("secret", min(names - stored), stored)
+    requests = (DeleteSecret(name, session.person) for name in sorted(names & stored))
+    await _send(session, "secret-delete", requests, arguments.output)
+
+
+def _given_items(arguments: argparse.Namespace) -> Iterator[tuple[str, bytes]]:
+    for item, path in ((CERTIFICATE, arguments.cert), (PRIVATE_KEY, arguments.key)):
+        if path is not None:
+            yield item, _read_bytes(path)
+    for text in arguments.from_file:
+        item, equals, path = text.partition("=")
+        yield (item, _read_bytes(path)) if equals else (Path(text).name, _read_bytes(text))
+    for text in arguments.from_literal:
+        item, equals, value = text.partition("=")
+        if not equals:
+            raise BadInput("--from-literal", "must be ITEM=VALUE")
+        yield item, os.fsencode(value)
+
+
+def _read_bytes(path: str) -> bytes:
+    if "-----BEGIN" in path:
+        raise BadInput("--cert, --key or --from-file", "takes the name of a file, not its content")
+    try:
+        with open(sys.stdin.fileno() if path == "-" else path, "rb", closefd=path != "-") as file:
+            data = file.read(MAX_SECRET_BYTES + 1)
+    except OSError as error:
+        raise BadInput(path, error.strerror or str(error)) from error
+    if len(data) > MAX_SECRET_BYTES:
+        raise BadInput(path, f"is too large: a secret has at most {MAX_SECRET_BYTES:,} bytes")
+    return data
+
+
+def _store(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_be_new: bool) -> int:
+    async def send(_: argparse.Namespace, session: Session) -> None:
+        requests = (ApplySecret(secret, session.person, must_be_new) for secret in secrets)
+        await _send(session, "secret-apply", requests, arguments.output)
+
+    for secret in secrets:
+        value, *others = secret.items.values()
+        if not others and value.endswith(b"\n") and value.count(b"\n") == 1:
+            warn(f"the value of secret {secret.name} ends with a newline, so headerMatches cannot use it")
+    return with_session(send)(arguments)
+
+
+async def _send(session: Session, call: str, requests: Iterable[ApplySecret | DeleteSecret], output: Output) -> None:
+    results = []
+    for request in requests:
+        results.append(changed := await session.request("policy", call, request, SecretChanged))
+        if not output.is_data:
+            say(f"{changed.action:<9} Secret/{changed.name}")
+        for text in changed.warnings:
+            warn(text)
+    if output.is_data:
+        output.data(results)

@@ -1,0 +1,165 @@
+"""Copies the Secrets that policies name to the policy component, which gives them to the nodes.
+
+Each Secret has its own watch, restricted to its name. This component therefore never receives
+another Secret, and RBAC can grant single names. It does nothing until the policy component sends a
+beacon about secrets.
+"""
+
+import asyncio
+import logging
+from collections.abc import Collection, Set
+from typing import Final
+
+import msgspec
+from nats.aio.msg import Msg
+
+from cilia.bus import Bus
+from cilia.contracts.messages import ProblemCode
+from cilia.contracts.origins import is_imported
+from cilia.contracts.principals import Role
+from cilia.contracts.secrets import (
+    ApplySecret,
+    DeleteSecret,
+    ListSecrets,
+    Secret,
+    SecretChanged,
+    SecretsBeacon,
+    SecretsListed,
+    SecretSummary,
+)
+from cilia.errors import Refused, Unavailable
+from cilia.notify import Wakeup
+from services.kubernetes.api.client import Client
+from services.kubernetes.api.objects import Object
+from services.kubernetes.api.reflector import Reflector
+from services.kubernetes.api.resources import SECRETS
+
+log = logging.getLogger(__name__)
+
+MAX_WATCHED: Final = 256
+"""Secrets that are imported. Each takes a connection to the API server."""
+MAX_WARNINGS: Final = 10
+RETRY_SECONDS: Final = 1.0
+
+
+class _Secret(Object, frozen=True):
+    data: dict[str, bytes] | None = None
+
+
+def _read_secret(text: msgspec.Raw) -> ApplySecret:
+    found = msgspec.json.decode(text, type=_Secret)
+    version = f"{found.metadata.uid}/{found.metadata.resource_version}"
+    return ApplySecret(Secret(found.metadata.key, found.data or {}), Role.KUBERNETES, source_version=version)
+
+
+class PolicySecrets:
+    """The leader's importer of Secrets.
+
+    Args:
+        readable: The Secrets that may be imported, each ``namespace/name`` or ``namespace/*``.
+    """
+
+    def __init__(self, bus: Bus, client: Client, readable: Collection[str]) -> None:
+        self._bus, self._client, self._readable = bus, client, readable
+        self._wakeup = Wakeup()
+        self._beacon: SecretsBeacon | None = None
+        self._policies = 0
+        self._watches: dict[str, tuple[Reflector[ApplySecret], asyncio.Task[None]]] = {}
+        self._problems: dict[str, str] = {}
+        self._invalid: dict[str, str] = {}  # name -> source version that was refused
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """Warnings for ``cilia status``."""
+        problems = self._problems | {name: each.problem for name, (each, _) in self._watches.items() if each.problem}
+        return tuple(f"Secret {name} is not imported: {problems[name]}" for name in sorted(problems)[:MAX_WARNINGS])
+
+    async def run(self) -> None:
+        """Import until cancelled."""
+        subscription = await self._bus.subscribe(self._bus.subjects.secret_changes(), self._hear)
+        try:
+            async with asyncio.TaskGroup() as group:
+                is_done = True
+                while True:
+                    await self._wakeup.wait(None if is_done else RETRY_SECONDS)
+                    is_done = await self._reconcile(group)
+        finally:
+            self._beacon, self._watches, self._problems, self._invalid = None, {}, {}, {}
+            await self._bus.unsubscribe(subscription)
+
+    async def _hear(self, message: Msg) -> None:
+        beacon = msgspec.json.decode(message.data, type=SecretsBeacon)
+        if beacon != self._beacon:
+            self._beacon, self._policies = beacon, max(self._policies, beacon.policies)
+            self._wakeup.set()
+
+    async def _reconcile(self, group: asyncio.TaskGroup) -> bool:
+        """Make the stored copies match the API server. Return True if no retry is needed."""
+        subject = self._bus.subjects.request("policy", "secret-list")
+        try:
+            listed = await self._bus.request(subject, ListSecrets(self._policies), SecretsListed)
+        except (Refused, Unavailable) as error:
+            log.warning("failed to list the secrets that policies name, will retry: %s", error)
+            self._policies = self._beacon.policies if self._beacon else 0  # etcd may have been replaced
+            return False
+        ours = [each for each in listed.secrets if each.is_missing or is_imported(each.author)]
+        ours.sort(key=lambda each: each.is_missing)  # a new name must not displace an imported one
+        wanted = [each.name for each in ours if each.users and self._may_read(each.name)]
+        self._watch_only(set(wanted[:MAX_WATCHED]), group)
+        problems = {}
+        for each in ours:
+            try:
+                problems[each.name] = await self._copy(each)
+            except (Refused, Unavailable) as error:
+                problems[each.name] = str(error)
+        self._problems = {name: text for name, text in problems.items() if text}
+        return not self._problems
+
+    def _may_read(self, name: str) -> bool:
+        return name in self._readable or f"{name.partition('/')[0]}/*" in self._readable
+
+    def _watch_only(self, names: Set[str], group: asyncio.TaskGroup) -> None:
+        for name in self._watches.keys() - names:
+            self._watches.pop(name)[1].cancel()
+            self._invalid.pop(name, None)
+        for name in names - self._watches.keys():
+            reflector = Reflector(self._client, SECRETS, _read_secret, only=name)
+            self._watches[name] = reflector, group.create_task(self._follow(reflector))
+
+    async def _follow(self, reflector: Reflector[ApplySecret]) -> None:
+        with reflector.subscribe(lambda _: self._wakeup.set()):
+            await reflector.run()
+
+    async def _copy(self, stored: SecretSummary) -> str:
+        """Update or delete the copy of one Secret. Return why it is not imported, if it is not."""
+        name = stored.name
+        if name not in self._watches:
+            if not stored.is_missing:
+                await self._send("secret-delete", DeleteSecret(name, Role.KUBERNETES))
+            if not stored.users:
+                return ""
+            is_readable = self._may_read(name)
+            return f"the limit is {MAX_WATCHED} Secrets" if is_readable else "add it to the Helm value policySecrets"
+        reflector, _ = self._watches[name]
+        if (found := reflector.objects.get(name)) is not None:
+            return "" if found.source_version == stored.source_version else await self._apply(found)
+        if not reflector.complete.is_set():
+            return reflector.problem
+        if not stored.is_missing and await reflector.is_gone(name):
+            await self._send("secret-delete", DeleteSecret(name, Role.KUBERNETES))
+        return "it does not exist"
+
+    async def _apply(self, request: ApplySecret) -> str:
+        name = request.secret.name
+        if self._invalid.get(name) == request.source_version and name in self._problems:
+            return self._problems[name]
+        try:
+            await self._send("secret-apply", request)
+        except Refused as error:
+            if error.problem.code is ProblemCode.INVALID:
+                self._invalid[name] = request.source_version
+            return error.problem.message.removeprefix(f"secret {name}: ")
+        return ""
+
+    async def _send(self, call: str, request: ApplySecret | DeleteSecret) -> None:
+        await self._bus.request(self._bus.subjects.request("policy", call), request, SecretChanged)

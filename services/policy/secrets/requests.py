@@ -1,0 +1,182 @@
+"""Serves the calls of :mod:`cilia.contracts.secrets`, and sends the beacon."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from cilia.bus import Bus
+from cilia.calls import Calls
+from cilia.contracts.ids import Revision
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.names import suggest
+from cilia.contracts.origins import is_imported
+from cilia.contracts.policies import ChangeAction
+from cilia.contracts.secrets import (
+    MAX_LISTED_USERS,
+    MAX_SECRET_BYTES,
+    MAX_SECRETS,
+    ApplySecret,
+    DeleteSecret,
+    FetchSecrets,
+    ListSecrets,
+    Secret,
+    SecretChanged,
+    SecretsBeacon,
+    SecretsFetched,
+    SecretsListed,
+    SecretSummary,
+)
+from cilia.errors import Refused, Unavailable
+from cilia.owner.history import check_text
+from cilia.policy.engine.rules import Policy
+from services.policy.resolution.informer import PolicyInformer
+from services.policy.secrets.store import SecretStore, Snapshot, StoredSecret
+from services.policy.secrets.usage import SecretUsage, secrets_in
+from services.policy.secrets.warnings import describe_all, describe_expiry, describe_missing
+
+log = logging.getLogger(__name__)
+
+BEACON_SECONDS: Final = 1.0
+
+
+class SecretRequests:
+    """The secrets of a cluster. Every replica serves the calls; the leader also announces."""
+
+    def __init__(self, bus: Bus, informer: PolicyInformer) -> None:
+        self._bus, self._informer = bus, informer
+        self._store, self._usage = SecretStore(informer.etcd, informer.keys), SecretUsage(informer)
+        self.warnings: tuple[str, ...] = ()
+        """Warnings for ``cilia status``. Only the leader has any."""
+
+    @property
+    def calls(self) -> Calls:
+        """The calls, for :func:`cilia.calls.serve`."""
+        return {
+            "secret-apply": (ApplySecret, self._apply),
+            "secret-delete": (DeleteSecret, self._delete),
+            "secret-list": (ListSecrets, self._list),
+            "secret-fetch": (FetchSecrets, self._fetch),
+        }
+
+    async def announce(self) -> None:
+        """Send beacons and update the warnings until cancelled; without secrets, do no I/O."""
+        await self._informer.ready.wait()
+        is_active = True
+        try:
+            while True:
+                if (users := await self._usage.users()) or is_active:
+                    snapshot = await self._store.read()
+                    self.warnings = describe_all(users, snapshot.rows, time.time())
+                    if is_active := bool(users or snapshot.rows):
+                        await self._send_beacon(snapshot.version)
+                await asyncio.sleep(BEACON_SECONDS)
+        finally:
+            self.warnings = ()
+
+    async def check_policies(self, policies: Sequence[Policy]) -> dict[str, tuple[str, ...]]:
+        """Return warnings about the missing secrets of some policies, by policy key."""
+        named = {policy.key: secrets_in(policy.specs) for policy in policies}
+        if any(named.values()):
+            with suppress(Unavailable):  # the change is stored, so the request must not fail
+                rows = (await self._store.read()).rows
+                return {
+                    key: tuple(
+                        f"secret {name} is missing{suggest(name, rows) or '; see docs/secrets.md'}"
+                        for name in sorted(names - rows.keys())
+                    )
+                    for key, names in named.items()
+                }
+        return {}
+
+    async def _apply(self, request: ApplySecret) -> SecretChanged:
+        check_text("author", request.author)
+        check_text("source_version", request.source_version)
+        name, expires = request.secret.name, await asyncio.to_thread(_validate, request.secret)
+        row = StoredSecret(request.secret, expires, request.author, request.source_version)
+        snapshot = await self._store.read()
+        old, warnings = snapshot.rows.get(name), tuple(describe_expiry(row, time.time()))
+        if old is None and len(snapshot.rows) >= MAX_SECRETS:
+            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a cluster has at most {MAX_SECRETS:,} secrets"))
+        if old is not None:
+            _require_same_origin(old, request.author)
+            if request.must_be_new:
+                raise Refused(Problem(ProblemCode.CONFLICT, f"secret {name} already exists; --replace overwrites it"))
+            if (old.secret, old.source_version) == (row.secret, row.source_version):
+                return SecretChanged(name, ChangeAction.UNCHANGED, warnings)
+        await self._write(name, row, snapshot, request.signer)
+        return SecretChanged(name, ChangeAction.CHANGED if old else ChangeAction.CREATED, warnings)
+
+    async def _delete(self, request: DeleteSecret) -> SecretChanged:
+        check_text("author", request.author)
+        name, snapshot = request.name, await self._store.read()
+        if name not in snapshot.revisions:
+            raise Refused(Problem(ProblemCode.NOT_FOUND, f"no secret {name!r}{suggest(name, snapshot.rows)}"))
+        users = (await self._usage.users()).get(name, ())
+        if name in snapshot.rows and (users or is_imported(request.author)):  # an admin may remove a leftover
+            _require_same_origin(snapshot.rows[name], request.author)
+        await self._write(name, None, snapshot, request.signer)
+        return SecretChanged(name, ChangeAction.DELETED, tuple(describe_missing(name, users)))
+
+    async def _list(self, request: ListSecrets) -> SecretsListed:
+        await self._informer.reach_in_time(Revision(request.at_least))
+        rows, users = (await self._store.read()).rows, await self._usage.users()
+        return SecretsListed(
+            tuple(_summarise(name, rows.get(name), users.get(name, ())) for name in sorted({*rows, *users}))
+        )
+
+    async def _fetch(self, request: FetchSecrets) -> SecretsFetched:
+        version, revisions, rows = await self._store.read()
+        outdated = {name for name, known in request.known.items() if name in rows and known != revisions[name]}
+        needed = await self._usage.needed_on(request.node, outdated)
+        changed, postponed, size = list[tuple[int, Secret]](), list[str](), 0
+        for name in sorted(needed):
+            size += len(msgspec.json.encode(rows[name].secret))
+            if changed and size > MAX_SECRET_BYTES:
+                postponed.append(name)
+            else:
+                changed.append((revisions[name], rows[name].secret))
+        missing, denied = sorted(request.known.keys() - rows.keys()), sorted(outdated - needed)
+        return SecretsFetched(version, tuple(changed), tuple(missing), tuple(denied), tuple(postponed))
+
+    async def _write(self, name: str, row: StoredSecret | None, based_on: Snapshot, author: str) -> None:
+        version = await self._store.write(name, row, based_on)
+        log.info("%s %s secret %s", author, "stored" if row else "deleted", name)
+        await self._send_beacon(version)
+
+    async def _send_beacon(self, version: int) -> None:
+        beacon = msgspec.json.encode(SecretsBeacon(version, self._usage.revision))
+        with suppress(Unavailable):  # the leader's next beacon replaces it
+            await self._bus.publish(self._bus.subjects.secret_changes(), beacon)
+
+
+def _validate(secret: Secret) -> int | None:
+    from cilia.pki.policy_secrets import InvalidSecret, check_secret  # loads the cryptography package
+
+    try:
+        return check_secret(secret)
+    except InvalidSecret as error:
+        raise Refused(Problem(ProblemCode.INVALID, f"secret {secret.name}: {error}")) from None
+
+
+def _require_same_origin(row: StoredSecret, author: str) -> None:
+    if is_imported(row.author) != is_imported(author):
+        tool = "kubectl" if is_imported(row.author) else "'cilia secret'"
+        raise Refused(Problem(ProblemCode.CONFLICT, f"secret {row.secret.name} is managed with {tool}"))
+
+
+def _summarise(name: str, row: StoredSecret | None, users: Sequence[str]) -> SecretSummary:
+    summary = SecretSummary(name, is_missing=row is None, users=tuple(users[:MAX_LISTED_USERS]), user_count=len(users))
+    if row is None:
+        return summary
+    return msgspec.structs.replace(
+        summary,
+        items=tuple(sorted(row.secret.items)),
+        expires_seconds=row.expires_seconds,
+        author=row.author,
+        source_version=row.source_version,
+    )
