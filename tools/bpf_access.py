@@ -23,6 +23,7 @@ MODULES: Final = frozenset({"cilia.datapath._libbpf", "ctypes", "_ctypes", "cffi
 ALLOWED: Final[Mapping[str, frozenset[str]]] = {
     "cilia/netns.py": frozenset({"ctypes"}),  # setns(2), which Python has from 3.12 on only
     "services/dns/privileges.py": frozenset({"ctypes"}),  # capset(2) and prctl(2)
+    "services/proxy/launcher.py": frozenset({"ctypes"}),  # capset(2) and prctl(2)
 }
 """File -> modules that it may use nevertheless."""
 SYSTEM_CALL: Final = "syscall"

@@ -29,6 +29,7 @@ class AttachType(IntEnum):
     CGROUP_INET4_GETPEERNAME = 29
     CGROUP_INET6_GETPEERNAME = 30
     CGROUP_INET_SOCK_RELEASE = 34
+    SK_LOOKUP = 36
     XDP = 37
     TCX_INGRESS = 46
     TCX_EGRESS = 47
@@ -53,7 +54,7 @@ class Link(Descriptor):
         """Put ``program`` at ``hook``. Blocks on RTNL and RCU.
 
         Args:
-            target: Index of the device, or descriptor of the cgroup's directory.
+            target: Index of the device, or descriptor of the cgroup or of the network namespace.
             flags: Of the hook, such as XDP_FLAGS_SKB_MODE.
 
         Raises:

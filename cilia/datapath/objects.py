@@ -47,6 +47,7 @@ class LoadOptions:
         max_entries: Map -> capacity, instead of the one in the source.
         pin_directory: On a BPF file system. Each named map is pinned there under its name, or, if
             it is there already, used as it is.
+        private_maps: Maps that are never pinned.
         migrate: Make a map that is pinned with another layout or size anew, pinned below NEXT,
             instead of refusing.
         programs: Which to load; None means all.
@@ -57,6 +58,7 @@ class LoadOptions:
     pin_directory: Path | None = None
     migrate: bool = False
     programs: frozenset[str] | None = None
+    private_maps: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,11 +269,12 @@ def _prepare_maps(handle: Any, file: Path, options: LoadOptions) -> tuple[str, .
         if wanted > TableLimit.MOST_SLOTS:
             raise MapMismatch(name, {"max_entries": (wanted, f"at most {TableLimit.MOST_SLOTS}")})
         checked(lib.bpf_map__set_max_entries(index, index_lines(plan_index(wanted))), f"size the index of {name}")
-    return _pin_maps(handle, options.pin_directory, migrate=options.migrate) if options.pin_directory else ()
+    return _pin_maps(handle, options.pin_directory, options) if options.pin_directory else ()
 
 
-def _pin_maps(handle: Any, pins: Path, *, migrate: bool) -> tuple[str, ...]:
-    present, btf = dict(_maps(handle)), btf_of_object(handle)
+def _pin_maps(handle: Any, pins: Path, options: LoadOptions) -> tuple[str, ...]:
+    present = {name: one for name, one in _maps(handle) if name not in options.private_maps}
+    btf = btf_of_object(handle)
     tables = [(name, name + INDEX) for name, _, _ in _tables(handle)]
     for halves in tables:
         _unpin_half([pins / name for name in halves])
@@ -279,7 +282,7 @@ def _pin_maps(handle: Any, pins: Path, *, migrate: bool) -> tuple[str, ...]:
     for name, one in present.items():
         pin = find_pin(pins, name)
         if differences := _differences(pin, one, btf) if pin.name == name else {"name": (pin.name, name)}:
-            if not migrate:
+            if not options.migrate:
                 raise MapMismatch(name, differences)
             remade.add(name)
             (pins / NEXT).mkdir(exist_ok=True)

@@ -12,7 +12,7 @@ from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, Req
 
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK = 16, 17, 18, 19
 RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR, RTM_NEWROUTE, RTM_NEWNEIGH = 20, 21, 22, 24, 28
-RTM_NEWRULE, RTM_GETNSID = 32, 90
+RTM_NEWRULE, RTM_DELRULE, RTM_GETNSID = 32, 33, 90
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_LINKINFO, IFLA_AF_SPEC, IFLA_NET_NS_FD = 1, 3, 4, 18, 26, 28
 IFLA_GROUP: Final = 27
 IFLA_LINK_NETNSID: Final = 37
@@ -20,7 +20,7 @@ IFLA_INFO_KIND, IFLA_INFO_DATA, VETH_INFO_PEER = 1, 2, 1
 IFLA_VXLAN_LEARNING, IFLA_VXLAN_PORT, IFLA_VXLAN_COLLECT_METADATA = 7, 15, 25
 IFLA_INET6_ADDR_GEN_MODE: Final = 8
 IN6_ADDR_GEN_MODE_NONE: Final = 1
-FRA_IIFNAME, FR_ACT_TO_TBL = 3, 1
+FRA_IIFNAME, FRA_PRIORITY, FRA_FWMARK, FR_ACT_TO_TBL = 3, 6, 10, 1
 IFA_ADDRESS, IFA_LOCAL = 1, 2
 IFA_F_NODAD: Final = 2
 NDA_DST, NDA_LLADDR = 1, 2
@@ -28,9 +28,10 @@ NETNSA_NSID, NETNSA_FD = 1, 3
 NUD_PERMANENT: Final = 0x80
 RTA_DST, RTA_OIF, RTA_GATEWAY = 1, 4, 5
 RT_TABLE_MAIN: Final = 254
+RT_TABLE_LOCAL: Final = 255
 RTPROT_STATIC: Final = 4
 RT_SCOPE_UNIVERSE, RT_SCOPE_LINK, RT_SCOPE_HOST = 0, 253, 254
-RTN_UNICAST, RTN_LOCAL = 1, 2
+RTN_UNICAST, RTN_LOCAL, RTN_THROW = 1, 2, 9
 LOOPBACK: Final = 1
 RTNH_F_ONLINK: Final = 4
 IFF_UP, IFF_NOARP = 1, 0x80
@@ -147,21 +148,44 @@ def set_host_route(ifindex: int, address: str) -> Request:
     )
 
 
-def add_default_route(ifindex: int, gateway: str) -> Request:
+def add_default_route(ifindex: int, gateway: str, table: int = RT_TABLE_MAIN) -> Request:
     """Route all else by way of a gateway that is on the device's link, whatever its address."""
     parsed = ip_address(gateway)
-    head = _route(parsed, 0, RT_SCOPE_UNIVERSE, RTNH_F_ONLINK)
+    head = _ROUTE.pack(_family(parsed), 0, 0, 0, table, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST, RTNH_F_ONLINK)
     return Request(RTM_NEWROUTE, _NEW, head + attribute(RTA_GATEWAY, parsed.packed) + _by(ifindex))
 
 
 def deliver_locally(family: int, device: str, table: int) -> list[Request]:
     """Deliver all packets from a device to local sockets, by a rule and a table below 253."""
-    rule = _ROUTE.pack(family, 0, 0, 0, table, 0, 0, FR_ACT_TO_TBL, 0)  # struct fib_rule_hdr
     route = _ROUTE.pack(family, 0, 0, 0, table, RTPROT_STATIC, RT_SCOPE_HOST, RTN_LOCAL, 0)
     return [
-        Request(RTM_NEWRULE, _NEW, rule + attribute(FRA_IIFNAME, device.encode() + b"\0")),
-        Request(RTM_NEWROUTE, _REPLACE, route + _by(LOOPBACK)),
+        _new_rule(family, table, attribute(FRA_IIFNAME, device.encode() + b"\0")),
+        Request(RTM_NEWROUTE, _NEW, route + _by(LOOPBACK)),
     ]
+
+
+def delete_local_rule() -> Request:
+    """Stop routing IPv4 packets by the table ``local``."""
+    return Request(RTM_DELRULE, 0, _ROUTE.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_LOCAL, 0, 0, FR_ACT_TO_TBL, 0))
+
+
+def own_all_addresses(exceptions: list[str]) -> list[Request]:
+    """Enter every IPv4 address but ``exceptions`` into the table ``local``."""
+    throw = _ROUTE.pack(socket.AF_INET, 32, 0, 0, RT_TABLE_LOCAL, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_THROW, 0)
+    local = _ROUTE.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_LOCAL, RTPROT_STATIC, RT_SCOPE_HOST, RTN_LOCAL, 0)
+    routes = [throw + attribute(RTA_DST, IPv4Address(each).packed) for each in exceptions]
+    return [Request(RTM_NEWROUTE, _NEW, each) for each in (*routes, local + _by(LOOPBACK))]
+
+
+def route_by_mark(family: int, mark: int, table: int) -> Request:
+    """Route the packets that have a mark by a table below 253."""
+    return _new_rule(family, table, attribute(FRA_FWMARK, _u32(mark)))
+
+
+def _new_rule(family: int, table: int, selector: bytes) -> Request:
+    """Add a rule whose priority is its table. Without a priority, a repetition adds a copy."""
+    head = _ROUTE.pack(family, 0, 0, 0, table, 0, 0, FR_ACT_TO_TBL, 0)  # struct fib_rule_hdr
+    return Request(RTM_NEWRULE, _NEW, head + attribute(FRA_PRIORITY, _u32(table)) + selector)
 
 
 def _link(ifindex: int = 0, flags: int = 0, change: int = 0) -> bytes:
@@ -182,8 +206,8 @@ def _named(name: str, mtu_bytes: int, mac: str = "") -> bytes:
     return text + (attribute(IFLA_ADDRESS, _bytes_of(mac)) if mac else b"")
 
 
-def _route(address: IPv4Address | IPv6Address, bits: int, scope: int, flags: int = 0) -> bytes:
-    return _ROUTE.pack(_family(address), bits, 0, 0, RT_TABLE_MAIN, RTPROT_STATIC, scope, RTN_UNICAST, flags)
+def _route(address: IPv4Address | IPv6Address, bits: int, scope: int) -> bytes:
+    return _ROUTE.pack(_family(address), bits, 0, 0, RT_TABLE_MAIN, RTPROT_STATIC, scope, RTN_UNICAST, 0)
 
 
 def _by(ifindex: int) -> bytes:

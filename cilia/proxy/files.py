@@ -87,6 +87,8 @@ class ProxyStatus(Struct, frozen=True, kw_only=True):
     envoy_version: str = ""
     updates: int = 0
     """Number of configuration messages that this supervisor has sent to Envoy."""
+    discarded_flows: int = 0
+    """Lines of the access log that this supervisor discarded because the pipe stayed full."""
 
 
 def proxy_directory(state_directory: str | Path) -> Path:

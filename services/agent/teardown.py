@@ -26,6 +26,8 @@ from cilia.dns.files import PROXY_DEVICE, dns_directory
 from cilia.errors import Refused, Unavailable
 from cilia.lifecycle import run_service
 from cilia.netlink.tc import TrafficControl
+from cilia.proxy import files as proxy_files
+from cilia.proxy.processes import LOOKUP_PIN, kill_envoys
 from services.agent.bgp.speaker import remove_bgp
 from services.agent.cni.installation import uninstall
 from services.agent.config import Config
@@ -98,6 +100,7 @@ def _tear_down(config: Config) -> None:
     links = [*(pod.host_interface for pod in records.load()), *map(host_interface, records.lost)]
     remove_bgp(config.state_directory)
     shutil.rmtree(dns_directory(config.state_directory), ignore_errors=True)  # cilia-dns then exits
+    _remove_envoy(config)
     _remove_devices(*links)  # first, because pods would send in clear text without the programs
     drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:
@@ -106,11 +109,19 @@ def _tear_down(config: Config) -> None:
     _remove_devices(HEALTH_DEVICE, *DEVICES)
     remove_encryption(Path(config.state_directory))
     _remove_pins(Path(config.pin_directory))
-    with suppress(NetlinkError):  # cilia-dns may be deleting the link too
-        _remove_devices(PROXY_DEVICE)
+    for device in (PROXY_DEVICE, proxy_files.PROXY_DEVICE):
+        with suppress(NetlinkError):  # its process may be deleting the link too
+            _remove_devices(device)
     shutil.rmtree(endpoints, ignore_errors=True)
     endpoints.with_name(RELEASES_FILE).unlink(missing_ok=True)
     log.info("removed Cilia from the node", extra={"pods": len(links)})
+
+
+def _remove_envoy(config: Config) -> None:
+    directory = proxy_files.proxy_directory(config.state_directory)
+    (directory / proxy_files.STATE_FILE).unlink(missing_ok=True)  # cilia-proxy then exits
+    kill_envoys(directory)  # cilia-proxy may not be running
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 def remove_encryption(state: Path) -> None:
@@ -129,7 +140,8 @@ def _remove_pins(directory: Path) -> None:
         shutil.rmtree(directory / unfinished, ignore_errors=True)
     for pin in (*directory.glob(f"{OURS}*"), *directory.glob(f"{OWN_MAPS}*"), *directory.glob("inspect_dns*")):
         pin.unlink()
-    (directory / FORMAT_LINK).unlink(missing_ok=True)
+    for name in (FORMAT_LINK, LOOKUP_PIN):
+        (directory / name).unlink(missing_ok=True)
     with suppress(OSError):
         directory.rmdir()
 

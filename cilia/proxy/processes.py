@@ -1,0 +1,71 @@
+"""Records of the Envoy processes, which outlive their supervisor.
+
+A new supervisor adopts the processes by these records, and a teardown ends them.
+"""
+
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+MAX_ENVOYS: Final = 4
+"""Processes that may run at once. Each has a slot, which determines its ports and sockets."""
+LOOKUP_PIN: Final = "select_listener"
+"""The BPF link of bpf/proxy.c, in the agent's pin directory."""
+
+
+class EnvoyRecord(Struct, kw_only=True):
+    """What a supervisor must know about an Envoy that another supervisor started."""
+
+    pid: int
+    birth: str
+    """Distinguishes the process from later ones with its PID."""
+    fingerprint: str
+    """Hash of the program and its options."""
+    workers: int
+    turn: int = 0
+    """0 until it gets connections. The Envoy with the highest turn gets the new ones."""
+    ports: dict[int, int] = msgspec.field(default_factory=dict)
+    """Listener ID -> port."""
+
+    def open_process(self) -> int | None:
+        """Return a pidfd that the caller owns, or None if the process has ended."""
+        if read_birth(self.pid) == self.birth:
+            with suppress(ProcessLookupError):
+                return os.pidfd_open(self.pid)
+        return None
+
+
+def record_path(directory: Path, slot: int) -> Path:
+    """Return the file of a slot's record."""
+    return directory / f"envoy-{slot}.json"
+
+
+def read_record(directory: Path, slot: int) -> EnvoyRecord | None:
+    """Return a slot's record, or None if it is missing or damaged."""
+    try:
+        return msgspec.json.decode(record_path(directory, slot).read_bytes(), type=EnvoyRecord)
+    except (OSError, ValueError, msgspec.DecodeError):
+        return None
+
+
+def read_birth(pid: int) -> str | None:
+    """Return the boot and the time at which a process started, or None if it has ended."""
+    try:
+        state, *fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except OSError:
+        return None
+    return None if state == "Z" else f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()}/{fields[18]}"
+
+
+def kill_envoys(directory: Path) -> None:
+    """Kill the recorded processes that the caller can see and may signal."""
+    for slot in range(MAX_ENVOYS):
+        if (record := read_record(directory, slot)) and (process := record.open_process()) is not None:
+            with suppress(ProcessLookupError, PermissionError):
+                signal.pidfd_send_signal(process, signal.SIGKILL)
+            os.close(process)

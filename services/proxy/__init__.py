@@ -1,0 +1,1 @@
+"""``cilia-proxy``, which runs and configures Envoy (docs/internals/proxy.md)."""

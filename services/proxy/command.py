@@ -1,0 +1,54 @@
+"""Envoy's command line, and the fingerprint that tells when a running Envoy is outdated."""
+
+import hashlib
+import os
+import shutil
+from typing import Final
+
+import msgspec
+
+from cilia.errors import Failure
+from cilia.proxy.access_log import FLUSH_MILLISECONDS
+from cilia.proxy.files import ProxySettings
+from services.proxy.resources import bootstrap
+
+CHAIN_DRAIN_SECONDS: Final = 10
+"""Time after which Envoy closes the connections of a changed or removed filter chain."""
+_WATCHDOG: Final = {"miss_timeout": "10s", "megamiss_timeout": "10s"}
+_WATCHDOGS: Final = {"main_thread_watchdog": _WATCHDOG, "worker_watchdog": _WATCHDOG | {"kill_timeout": "30s"}}
+"""Envoy aborts if a worker hangs. The supervisor's checks reach only the main thread."""
+
+
+def xds_socket(slot: int) -> str:
+    """Return the name of the abstract socket that serves ADS."""
+    return f"xds-{slot}"
+
+
+def admin_socket(slot: int) -> str:
+    """Return the name of the abstract socket of Envoy's admin interface."""
+    return f"admin-{slot}"
+
+
+def envoy_command(settings: ProxySettings, slot: int) -> list[str]:
+    """Return the command line. Raises Failure if there is no such program."""
+    if not (program := shutil.which(settings.envoy)):
+        raise Failure(f"proxy.envoy = '{settings.envoy}': no such program")
+    config = bootstrap(node_id=str(slot), xds_socket=f"@{xds_socket(slot)}")
+    config |= {"admin": {"address": {"pipe": {"path": f"@{admin_socket(slot)}"}}}, "watchdogs": _WATCHDOGS}
+    return [
+        os.path.abspath(program),
+        *("--concurrency", str(settings.workers), "--disable-hot-restart"),
+        *("--log-level", "error"),  # a warning about a rejected resource can quote a secret
+        *("--drain-strategy", "immediate", "--drain-time-s", str(CHAIN_DRAIN_SECONDS)),
+        *("--file-flush-interval-msec", str(FLUSH_MILLISECONDS)),
+        *("--config-yaml", msgspec.json.encode(config).decode()),
+    ]
+
+
+def fingerprint(settings: ProxySettings) -> str:
+    """Hash the command line, the program's file and the container. Raises Failure or OSError."""
+    command = envoy_command(settings, 0)
+    file = os.stat(command[0])
+    container = os.environ.get("ENVOY_CONTAINER", "")  # set by cilia-proxy-on-demand
+    facts = command, file.st_ino, file.st_size, file.st_mtime_ns, container
+    return hashlib.blake2b(msgspec.json.encode(facts), digest_size=12).hexdigest()

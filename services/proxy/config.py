@@ -1,0 +1,13 @@
+"""Settings of ``cilia-proxy``. The agent's ``proxy.*`` settings reach it through the directory."""
+
+from msgspec import Struct
+
+from cilia.logs import LogConfig
+
+
+class Config(Struct, frozen=True, kw_only=True):
+    """Runs and configures Envoy, which enforces HTTP and TLS rules on one node."""
+
+    directory: str = "/var/lib/cilia/proxy"
+    """The subdirectory ``proxy`` of the agent's ``state_directory``."""
+    log: LogConfig = LogConfig()

@@ -1,0 +1,149 @@
+"""The resources and ports of one Envoy. No I/O.
+
+Envoy keeps the previous version of a resource that it rejects, which may allow too much. Such a
+listener is therefore *closed*: it is removed, and its open connections get routes that deny all.
+"""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from google.protobuf.json_format import ParseError
+
+from cilia.proxy.files import Listener, ProxySettings, ProxyState, Secrets
+from cilia.proxy.processes import EnvoyRecord
+from cilia.proxy_link import FAMILIES
+from services.proxy.resources import Resources, pack, resources_for, shared_resources
+from services.proxy.xds.session import ROUTES, Key, Resource
+
+FIRST_PORT: Final = 30_000
+MAX_LISTENERS: Final = 8192
+"""Ports of each slot."""
+MAX_PROBLEMS: Final = 20
+_MAX_REASON: Final = 300
+_WORKING_DIRECTORY: Final = Path("/proc/self/cwd")
+_DENY_ALL: Final = [
+    {"name": "all", "domains": ["*"], "routes": [{"match": {"prefix": ""}, "direct_response": {"status": 403}}]}
+]
+
+Rejections = Mapping[Key, tuple[str, str]]
+
+
+@dataclass(slots=True)
+class _Group:
+    """The resources of one listener, and their input."""
+
+    source: tuple[Listener, ProxySettings, Secrets]
+    resources: dict[Key, Resource] = field(default_factory=dict)
+    problems: tuple[str, ...] = ()
+    error: str = ""
+
+
+class Configuration:
+    """Translates only the listeners that changed, and assigns their ports in ``record``.
+
+    Attributes:
+        sockets: (listener ID, family) -> port, for the listeners that are not closed.
+        closed: IDs of the closed listeners.
+    """
+
+    def __init__(self, slot: int, record: EnvoyRecord) -> None:
+        self.sockets: dict[tuple[int, int], int] = {}
+        self.closed: set[int] = set()
+        self.problems: list[str] = []
+        self._first_port = FIRST_PORT + slot * MAX_LISTENERS
+        self._ports, self._workers = record.ports, record.workers
+        self._last_port = max(self._ports.values(), default=self._first_port - 1)
+        self._shared = _serialise(shared_resources(), {})
+        self._groups: dict[int, _Group] = {}
+        self._desired: dict[Key, Resource] = {}
+        self._state: ProxyState | None = None
+        self._rejected: Rejections = {}
+
+    def update(self, state: ProxyState, rejected: Rejections) -> Mapping[Key, Resource]:
+        """Return the resources that Envoy should have."""
+        if state is not self._state or rejected != self._rejected:
+            self._state, self._rejected = state, dict(rejected)
+            self._assign_ports(state)
+            # Listeners depend on the number of workers, which only a new Envoy can change.
+            settings = msgspec.structs.replace(state.settings, workers=self._workers)
+            self._groups = {each.id: self._translate(each, settings, state.secrets) for each in state.listeners}
+            self._collect()
+        return self._desired
+
+    def _assign_ports(self, state: ProxyState) -> None:
+        """Take ports in rotation, because a removed listener's socket closes a little later."""
+        wanted = {each.id for each in state.listeners}
+        for number in self._ports.keys() - wanted:
+            del self._ports[number]
+        used = set(self._ports.values())
+        for number in sorted(wanted - self._ports.keys())[: MAX_LISTENERS - len(used)]:
+            while number not in self._ports:
+                self._last_port = self._first_port + (self._last_port + 1 - self._first_port) % MAX_LISTENERS
+                if self._last_port not in used:
+                    self._ports[number] = self._last_port
+
+    def _translate(self, listener: Listener, settings: ProxySettings, known: Secrets) -> _Group:
+        names = {str(name) for rule in listener.policy.rules for name in rule.secrets} if known else ()
+        secrets = {name: known[name] for name in names if name in known}
+        source, previous = (listener, settings, secrets), self._groups.get(listener.id)
+        if previous and previous.source == source and not previous.error:
+            return previous
+        if not (port := self._ports.get(listener.id)):
+            return _Group(source, error=f"the node has more than {MAX_LISTENERS} listeners")
+        made, problems = resources_for(
+            listener, port=port, settings=settings, secrets=secrets, directory=_WORKING_DIRECTORY
+        )
+        try:
+            return _Group(source, _serialise(made, self._desired), problems)
+        except ParseError as error:
+            return _Group(source, _denying_routes(list(made[ROUTES])), problems, str(error))
+
+    def _collect(self) -> None:
+        self._desired, self.sockets, self.closed = dict(self._shared), {}, set()
+        closings, problems = [], set[str]()
+        for number, group in self._groups.items():
+            problems.update(group.problems)
+            if reason := group.error or self._find_rejection(group):
+                self.closed.add(number)
+                closings.append(_describe(group, reason))
+                self._desired |= _denying_routes([name for kind, name in group.resources if kind == ROUTES])
+            else:
+                self._desired |= group.resources
+                self.sockets |= {(number, FAMILIES[each]): self._ports[number] for each in group.source[1].versions}
+        self.problems = [*closings, *sorted(problems)]
+        if (more := len(self.problems) - MAX_PROBLEMS) > 0:
+            self.problems[MAX_PROBLEMS:] = [f"{more} more problems with HTTP and TLS rules"]
+
+    def _find_rejection(self, group: _Group) -> str:
+        for key, resource in (self._shared | group.resources).items() if self._rejected else ():
+            version, reason = self._rejected.get(key, ("", ""))
+            if version == resource.version:
+                return reason or "no reason was given"
+        return ""
+
+
+def _serialise(resources: Resources, known: Mapping[Key, Resource]) -> dict[Key, Resource]:
+    result = {}
+    for kind, by_name in resources.items():
+        for name, message in by_name.items():
+            version = hashlib.blake2b(msgspec.json.encode(message, order="sorted"), digest_size=12).hexdigest()
+            old = known.get((kind, name))
+            result[kind, name] = old if old and old.version == version else Resource(pack(kind, message).value, version)
+    return result
+
+
+def _denying_routes(names: list[str]) -> dict[Key, Resource]:
+    return _serialise({ROUTES: {name: {"name": name, "virtual_hosts": _DENY_ALL} for name in names}}, {})
+
+
+def _describe(group: _Group, reason: str) -> str:
+    listener = group.source[0]
+    if any(header.secret for rule in listener.policy.rules for http in rule.http for header in http.headers):
+        reason = "the reason is not shown, because it may quote a header's secret"
+    rules = f"{'egress' if listener.egress else 'ingress'} rules of identity {listener.subject}"
+    reason = " ".join(reason.split())[-_MAX_REASON:]
+    return f"Envoy rejected {rules} (listener {listener.id}), so their connections are refused: {reason}"

@@ -1,0 +1,132 @@
+"""One Envoy with its ADS server and its admin interface.
+
+Both use abstract Unix sockets, which exist only inside Envoy's network namespace.
+"""
+
+import asyncio
+import re
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from cilia.netns import inside
+from cilia.proxy.files import ProxyState
+from services.proxy.command import admin_socket, xds_socket
+from services.proxy.configuration import Configuration
+from services.proxy.process import EnvoyProcess, listens_on
+from services.proxy.xds.server import AdsServer
+
+ADMIN_SECONDS: Final = 1.0
+MAX_MISSES: Final = 5
+"""Failed checks in a row after which Envoy is killed. Counting checks instead of seconds keeps a
+pause of the supervisor from being blamed on Envoy.
+"""
+MAX_START_CHECKS: Final = 60
+DRAIN_CHECKS: Final = 3600
+IDLE_CHECKS: Final = 3
+"""Checks without a connection that end a drain. Handshakes in progress need that time."""
+_VERSION: Final = re.compile(rb'"version": *"\w*/([\w.-]+)/')
+
+
+class Instance:
+    """One Envoy.
+
+    Attributes:
+        misses: Checks in a row that Envoy did not answer.
+        failure: Why it was killed.
+    """
+
+    def __init__(self, process: EnvoyProcess, netns: str, changed: Callable[[], None]) -> None:
+        self.process = process
+        self.record = process.record
+        self.configuration = Configuration(process.slot, process.record)
+        self.version = ""
+        self.misses = 0
+        self.failure = ""
+        self.is_settled = False
+        self._netns = netns
+        self._changed = changed
+        self._ads = AdsServer(self._on_message)
+        self._start_checks = self._drain_checks = self._idle_checks = 0
+
+    async def open(self) -> None:
+        """Serve ADS, and watch for the end of the process."""
+        listening = self._new_socket()
+        listening.bind("\0" + xds_socket(self.process.slot))
+        await self._ads.start(listening)
+        asyncio.get_running_loop().add_reader(self.process.pidfd, self._changed)
+
+    def close(self) -> None:
+        """Stop serving ADS. Envoy keeps its configuration."""
+        asyncio.get_running_loop().remove_reader(self.process.pidfd)
+        self._ads.close()
+
+    def configure(self, state: ProxyState) -> int:
+        """Send the next updates towards ``state``, and return their number. Raises OSError."""
+        self.is_settled = False
+        desired = self.configuration.update(state, self._ads.session.rejected)
+        self.process.save()  # first, so that the next supervisor knows every port in use
+        updates = self._ads.push(desired)
+        self.is_settled = self._ads.session.is_settled
+        return updates
+
+    def listens(self) -> bool:
+        """Tell whether all listeners are open. Raises OSError."""
+        found = {address for opened in self.process.tcp_sockets() for address in listens_on(opened)}
+        return all((port, family) in found for (_, family), port in self.configuration.sockets.items())
+
+    def fail(self, reason: str) -> None:
+        """Kill Envoy."""
+        self.failure = self.failure or reason
+        self.process.kill()
+
+    async def check(self, *, is_draining: bool) -> None:
+        """Kill Envoy if it is frozen, fails to start, or is drained. Call about once a second."""
+        # After /healthcheck/fail, Envoy ends each HTTP connection gracefully with a response.
+        answer = await self._ask("POST /healthcheck/fail" if is_draining else "GET /ready")
+        self.misses = 0 if answer else self.misses + 1
+        if answer and not self.version:
+            await self.read_version()
+        if not self.record.turn:
+            self._start_checks += 1
+            if self._start_checks >= MAX_START_CHECKS:
+                self.fail("did not become ready")
+        elif self.misses >= MAX_MISSES:
+            self.fail("did not respond, and was killed")
+        if is_draining and not self.failure:
+            self._drain_checks += 1
+            self._idle_checks = 0 if self._has_connections() else self._idle_checks + 1
+            if self._idle_checks >= IDLE_CHECKS or self._drain_checks >= DRAIN_CHECKS:
+                self.fail("was drained")
+
+    async def read_version(self) -> None:
+        """Ask Envoy for its version."""
+        if answer := await self._ask("GET /server_info"):
+            self.version = found[1].decode() if (found := _VERSION.search(answer)) else "unknown"
+
+    def _on_message(self) -> None:
+        self.misses = 0
+        self._changed()
+
+    def _has_connections(self) -> bool:
+        try:
+            sockets = self.process.tcp_sockets()
+            return any(not each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) for each in sockets)
+        except OSError:
+            return True
+
+    async def _ask(self, request: str) -> bytes:
+        """Return the admin interface's raw response, or nothing."""
+        loop, answer = asyncio.get_running_loop(), b""
+        with suppress(OSError), self._new_socket() as client:
+            client.connect("\0" + admin_socket(self.process.slot))
+            client.send(f"{request} HTTP/1.1\r\nHost: admin\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".encode())
+            async with asyncio.timeout(ADMIN_SECONDS):
+                while data := await loop.sock_recv(client, 65536):
+                    answer += data
+        return answer
+
+    def _new_socket(self) -> socket.socket:
+        with inside(self._netns):
+            return socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)

@@ -1,0 +1,124 @@
+"""An Envoy process, which may be the child of an earlier supervisor."""
+
+import os
+import re
+import select
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Self
+
+import msgspec
+
+from cilia.datapath.system_calls import copy_descriptor
+from cilia.disk import replace_file
+from cilia.proxy.processes import EnvoyRecord, read_birth, read_record, record_path
+from services.proxy import launcher
+from services.proxy.access_pipe import ENVOY_DIRECTORY
+
+_INHERITED: Final = ("PATH", "LOCAL_CLUSTER_OF_CILIA")
+"""Other variables may hold credentials. A local cluster finds its processes by the second."""
+
+
+class EnvoyProcess:
+    """A process and its record. ``pidfd`` becomes readable when the process ends."""
+
+    def __init__(self, directory: Path, slot: int, record: EnvoyRecord, pidfd: int) -> None:
+        self.slot = slot
+        self.record = record
+        self.pidfd = pidfd
+        self._path = record_path(directory, slot)
+        self._saved = b""
+        self._child: subprocess.Popen[bytes] | None = None
+
+    @classmethod
+    def adopt(cls, directory: Path, slot: int) -> Self | None:
+        """Return a slot's process, or delete the record if the process has ended."""
+        if (record := read_record(directory, slot)) and (pidfd := record.open_process()) is not None:
+            return cls(directory, slot, record, pidfd)
+        record_path(directory, slot).unlink(missing_ok=True)
+        return None
+
+    @classmethod
+    def start(cls, directory: Path, slot: int, *, command: Sequence[str], fingerprint: str, workers: int) -> Self:
+        """Start a process in the thread's network namespace. Raises OSError."""
+        child = subprocess.Popen(
+            [sys.executable, "-I", "-S", launcher.__file__, *command],
+            stdin=subprocess.PIPE,
+            bufsize=0,
+            cwd=directory / ENVOY_DIRECTORY,
+            env={name: os.environ[name] for name in _INHERITED if name in os.environ},
+            start_new_session=True,
+        )
+        assert child.stdin
+        record = EnvoyRecord(pid=child.pid, birth=read_birth(child.pid) or "", fingerprint=fingerprint, workers=workers)
+        process = cls(directory, slot, record, os.pidfd_open(child.pid))
+        process._child = child
+        try:
+            with child.stdin:
+                process.save()
+                child.stdin.write(b"\n")
+        except OSError:
+            process.release()
+            raise
+        return process
+
+    @property
+    def has_ended(self) -> bool:
+        """Tell whether the process has exited."""
+        poll = select.poll()
+        poll.register(self.pidfd, select.POLLIN)
+        return bool(poll.poll(0))
+
+    def save(self) -> None:
+        """Write the record if it has changed. Raises OSError."""
+        if (encoded := msgspec.json.encode(self.record)) != self._saved:
+            replace_file(self._path, encoded)
+            self._saved = encoded
+
+    def kill(self) -> None:
+        """Kill the process."""
+        if self.pidfd < 0:
+            return
+        with suppress(ProcessLookupError):
+            signal.pidfd_send_signal(self.pidfd, signal.SIGKILL)
+
+    def release(self) -> str:
+        """Delete the record of a process that has ended, and describe how it ended."""
+        os.close(self.pidfd)
+        self.pidfd = -1
+        with suppress(OSError):
+            self._path.unlink()
+        if not self._child:
+            return "ended"
+        code = self._child.wait()
+        return f"exited with code {code}" if code >= 0 else f"was ended by signal {-code}"
+
+    def tcp_sockets(self) -> Iterator[socket.socket]:
+        """Yield a copy of each TCP socket, valid until the next one. Raises OSError."""
+        # Listing /proc/PID/fd would need a further capability.
+        size = re.search(r"FDSize:\s*(\d+)", Path(f"/proc/{self.record.pid}/status").read_text())
+        for number in reversed(range(3, int(size[1]) if size else 0)):
+            if (copy := copy_descriptor(self.pidfd, number)) is None:
+                continue
+            try:
+                opened = socket.socket(fileno=copy)
+            except OSError:
+                os.close(copy)
+                continue
+            with opened:
+                if opened.proto == socket.IPPROTO_TCP:
+                    yield opened
+
+
+def listens_on(opened: socket.socket) -> set[tuple[int, int]]:
+    """Return the ports and families that a socket accepts. Envoy listens once it has the rules."""
+    if not opened.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+        return set()
+    address, port, *_ = opened.getsockname()
+    is_dual = address == "::" and not opened.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
+    return {(port, opened.family), (port, socket.AF_INET if is_dual else opened.family)}

@@ -1,0 +1,81 @@
+"""Loads and attaches bpf/proxy.c, and fills its map with Envoy's listening sockets.
+
+Only the link is pinned. Each supervisor loads its own program, fills that program's map, and then
+replaces the link's program atomically.
+"""
+
+import struct
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cilia.abi import maps
+from cilia.datapath.errors import DatapathError
+from cilia.datapath.links import AttachType, Link
+from cilia.datapath.map_info import open_map_info
+from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.datapath.raw_map import RawMap
+from cilia.proxy.processes import LOOKUP_PIN
+from services.proxy.process import EnvoyProcess, listens_on
+
+_KEY: Final = struct.Struct("=II")  # struct listener_key
+_MAP: Final = "listeners"
+
+
+class Steering:
+    """One loaded program. All methods raise DatapathError or OSError."""
+
+    def __init__(self, pins: Path) -> None:
+        self._pin = pins / LOOKUP_PIN
+        self._handshakes = open_map_info(pins / maps.HANDSHAKES.name)
+        options = LoadOptions(
+            pin_directory=pins,
+            max_entries={maps.HANDSHAKES.name: self._handshakes.max_entries},
+            private_maps=frozenset({_MAP, maps.HTTP_PROXY.name}),
+        )
+        self._object = load(OBJECTS / "proxy.o", options)
+        self._sockets = RawMap(self._object.map_fd(_MAP), _MAP)
+        self._ports: dict[tuple[int, int], int] = {}
+        """(listener ID, family) -> port of the socket in the map."""
+
+    def is_current(self, pins: Path) -> bool:
+        """Tell whether the program reads the map that the data plane writes."""
+        return open_map_info(pins / maps.HANDSHAKES.name) == self._handshakes
+
+    def attach(self, netns: int) -> None:
+        """Make this the namespace's program. A pinned link must not be of another namespace."""
+        program = self._object.program("select_listener")
+        with suppress(DatapathError), Link.open_pinned(self._pin) as link:
+            link.update(program)
+            return
+        self._pin.unlink(missing_ok=True)
+        with Link.attach(program, AttachType.SK_LOOKUP, netns) as link:
+            link.pin(self._pin)
+
+    def forget_closed(self) -> None:
+        """Notice the entries that the kernel removed because Envoy closed their sockets."""
+        present = set(map(_KEY.unpack, self._sockets.walk()))
+        self._ports = {key: port for key, port in self._ports.items() if key in present}
+
+    def steer(self, envoy: EnvoyProcess, ports: Mapping[tuple[int, int], int]) -> bool:
+        """Steer to ``ports``, given by listener ID and family. Tell whether all are listening."""
+        if ports == self._ports:
+            return True
+        for key in self._ports.keys() - ports.keys():
+            self._sockets.delete_bytes(_KEY.pack(*key))
+            del self._ports[key]
+        missing = {(port, key[1]): key for key, port in ports.items() if self._ports.get(key) != port}
+        for opened in envoy.tcp_sockets() if missing else ():
+            for port, family in listens_on(opened) & missing.keys():
+                key = missing.pop((port, family))
+                self._sockets.update_bytes(_KEY.pack(*key), struct.pack("=Q", opened.fileno()))
+                self._ports[key] = port
+            if not missing:
+                break
+        return not missing
+
+    def close(self) -> None:
+        """Close the descriptors. An attached program keeps working."""
+        self._sockets.close()
+        self._object.close()

@@ -1,0 +1,171 @@
+"""The loop that makes Envoy and the kernel enforce the state file."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cilia.datapath.errors import DatapathError
+from cilia.notify import Broadcast, Wakeup
+from cilia.proxy.files import SYNC_SECONDS, ProxySettings, ProxyState, ProxyStatus
+from cilia.proxy.processes import LOOKUP_PIN
+from services.proxy.access_pipe import AccessPipe
+from services.proxy.fleet import Fleet
+from services.proxy.state import StateFile
+from services.proxy.steering import Steering
+
+log = logging.getLogger(__name__)
+
+CHECK_SECONDS: Final = 1.0
+FIRST_POLL_SECONDS: Final = 0.001
+"""First wait for a socket, because Envoy does not announce that a listener has opened."""
+EXIT_SECONDS: Final = 5.0
+
+
+class Supervisor:
+    """Owns the Envoy processes, their namespace and the steering program.
+
+    Args:
+        stop: Set when the state file is gone.
+    """
+
+    def __init__(self, directory: Path, stop: asyncio.Event) -> None:
+        self.pipe = AccessPipe(directory)
+        self._stop = stop
+        self._wakeup, self._progress = Wakeup(), Broadcast()
+        self._file = StateFile(directory)
+        self._fleet = Fleet(directory, self._wakeup.set)
+        self._steering: Steering | None = None
+        self._is_attached = False
+        self._has_program = self._fleet.is_adopted
+        self._repaired_for: ProxySettings | None = None
+        self._enforced: ProxyState | None = None
+        self._is_synced = False
+        self._link_problem = self._problem = ""
+        self._logged: tuple[str, ...] = ()
+
+    async def open(self) -> None:
+        """Read the state, and resume serving the adopted processes."""
+        self._file.refresh()
+        for each in self._fleet.instances:
+            await each.open()
+            log.info("adopted Envoy", extra={"pid": each.record.pid})
+
+    async def close(self) -> None:
+        """Remove everything if the state file is gone. Otherwise leave Envoy running."""
+        if not self._file.exists:
+            await self._remove()
+        for each in self._fleet.instances:
+            each.close()
+
+    async def sync(self) -> ProxyStatus:
+        """Read the state file, and wait a limited time until it is enforced."""
+        self._file.refresh()
+        self._is_synced = False
+        self._wakeup.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SYNC_SECONDS):
+                await self._progress.wait_until(lambda: self._is_synced)
+                if (new := self._fleet.serving) and not new.version:
+                    await new.read_version()
+        serving = self._fleet.serving
+        serves = serving and serving.misses <= 1 and not self._link_problem
+        return ProxyStatus(
+            generation=self._enforced.generation if self._enforced and serves else 0,
+            problems=self._problems() or (() if self._is_synced else ("Envoy has not applied the rules yet",)),
+            envoy_version=serving.version if serving else "",
+            updates=self._fleet.updates,
+            discarded_flows=self.pipe.discarded_lines,
+        )
+
+    async def check_periodically(self) -> None:
+        """Check Envoy's health, and have the main loop look for changes and drift."""
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            await self._fleet.check()
+            self._file.refresh()
+            self._repaired_for = None
+            self._wakeup.set()
+
+    async def reconcile(self) -> None:
+        """Run a round after each event."""
+        pause = FIRST_POLL_SECONDS
+        while True:
+            if self._fleet.reap():
+                self._file.refresh()
+                self._repaired_for = None
+            if not self._file.exists:
+                self._stop.set()
+            elif state := self._file.state:
+                if state.settings != self._repaired_for:
+                    await self._repair(state.settings)
+                self._is_synced = self._enforce(state) and state is self._file.state
+                self._progress.notify()
+            self._log_problems()
+            awaited = self._fleet.candidate or (None if self._is_synced else self._fleet.serving)
+            is_polling = bool(awaited and awaited.is_settled)
+            pause = min(2 * pause, CHECK_SECONDS) if is_polling else FIRST_POLL_SECONDS / 2
+            await self._wakeup.wait(pause if is_polling else None)
+
+    async def _repair(self, settings: ProxySettings) -> None:
+        self._repaired_for, self._is_attached = settings, False
+        pins = Path(settings.pin_directory)
+        self.pipe.repair()
+        try:
+            if not (self._steering and self._steering.is_current(pins)):
+                previous, self._steering = self._steering, Steering(pins)
+                if previous:
+                    previous.close()
+            self._steering.forget_closed()
+            if not self._has_program:
+                (pins / LOOKUP_PIN).unlink(missing_ok=True)  # it belongs to a former namespace
+                self._steering.attach(self._fleet.namespace.descriptor)
+                self._has_program = True
+            self._fleet.namespace.ensure(settings)
+            self._link_problem = ""
+        except (DatapathError, OSError) as error:
+            self._link_problem = f"failed to connect Envoy to the data plane, will retry: {error}"
+        if self._has_program:
+            await self._fleet.start_if_needed(settings)
+
+    def _enforce(self, state: ProxyState) -> bool:
+        self._problem = ""
+        try:
+            self._fleet.configure(state)
+            if not (serving := self._fleet.serving):
+                self._enforced = None
+            if not (serving and serving.is_settled and self._steering):
+                return False
+            is_listening = self._steering.steer(serving.process, serving.configuration.sockets)
+            if not self._is_attached:
+                self._steering.attach(self._fleet.namespace.descriptor)
+                self._is_attached = True
+        except (DatapathError, OSError) as error:
+            self._problem = f"failed to configure Envoy, will retry: {error}"
+            return False
+        if is_listening and all(each.is_settled for each in self._fleet.active):
+            self._enforced = state
+            return True
+        return False
+
+    def _problems(self) -> tuple[str, ...]:
+        found = self._file.problem, self._link_problem, self._problem, *self._fleet.problems()
+        return tuple(dict.fromkeys(filter(None, found)))
+
+    def _log_problems(self) -> None:
+        previous, self._logged = self._logged, self._problems()
+        for problem in sorted(set(self._logged).difference(previous)):
+            log.error("%s", problem)
+
+    async def _remove(self) -> None:
+        for each in self._fleet.instances:
+            each.fail("was stopped, because the node does not need it")
+        while self._fleet.instances and await self._wakeup.wait(EXIT_SECONDS):
+            self._fleet.reap()
+        pins = Path(self._file.state.settings.pin_directory) if self._file.state else None
+        self._fleet.namespace.remove(pins)
+        if pins:
+            (pins / LOOKUP_PIN).unlink(missing_ok=True)
+        self.pipe.remove()
+        self._file.remove_copy()

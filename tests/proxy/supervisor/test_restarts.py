@@ -1,0 +1,140 @@
+"""Restarts, upgrades and failures of the supervisor and of Envoy."""
+
+import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+import pytest
+
+from cilia.proxy.files import PROXY_DEVICE, STATE_FILE
+from cilia.proxy.processes import LOOKUP_PIN, read_birth
+from laboratory.envoy import envoy_path
+from laboratory.wait import block_until
+from tests.proxy.supervisor.node import SECOND, get, ip, listener
+
+
+@contextmanager
+def no_failed_request(node):
+    """Send requests for /a on new connections, and on one that is kept as long as HTTP allows."""
+    done = threading.Event()
+
+    def send():
+        kept, answers = node.connect(), set()
+        while not done.wait(0.005):
+            kept = kept if kept.sock else node.connect()
+            answers |= {node.get("/a"), get(kept, "/a")}
+        with closing(kept):
+            return answers
+
+    with ThreadPoolExecutor() as pool:
+        answers = pool.submit(send)
+        try:
+            yield
+        finally:
+            done.set()
+        assert answers.result() == {200}
+
+
+def restart(node, number=signal.SIGKILL):
+    node.supervisor.send_signal(number)
+    assert node.supervisor.wait() == (0 if number == signal.SIGTERM else -number)
+    node.start()
+    return node.wait_until_served()
+
+
+def install(path, script):
+    path.with_suffix(".new").write_text(f"#!/bin/sh\n{script}\n")
+    path.with_suffix(".new").chmod(0o755)
+    return str(path.with_suffix(".new").replace(path))
+
+
+def test_restarted_supervisor_adopts_envoy_and_sends_nothing(node):
+    node.serve(listener("/a"))
+    before, connection = (node.envoys(), node.entry()), node.connect()
+    with no_failed_request(node):
+        for number in signal.SIGKILL, signal.SIGTERM:
+            status = restart(node, number)
+            assert (status.updates, status.problems) == (0, ())
+        node.apply(listener("/a|/b"), listener("/c", SECOND))
+    assert (get(connection, "/b"), node.get("/c", SECOND)) == (200, 200)
+    assert (node.envoys(), node.entry()) == before
+
+
+def test_replaced_envoy_gets_rules_while_it_drains_and_no_request_fails(node):
+    node.serve(listener("/a|/b"))
+    (old,), idle = node.envoys(), node.connect()
+    assert get(idle, "/b") == 200
+    with no_failed_request(node):
+        node.apply(listener("/a|/b"), workers=2)
+        block_until(lambda: len(node.envoys()) == 2)
+        restart(node)
+        node.apply(listener("/a"))
+        assert get(idle, "/b") == 403
+        idle.close()
+        block_until(lambda: old not in node.envoys())
+    assert (read_birth(old), node.status().problems) == (None, ())
+
+
+def test_broken_program_leaves_the_old_envoy_serving_until_it_is_replaced(node, tmp_path):
+    node.serve(listener("/a"))
+    before, program = node.envoys(), tmp_path / "envoy"
+    with no_failed_request(node):
+        (problem,) = node.apply(listener("/a"), envoy=str(program)).problems
+        assert f"proxy.envoy = '{program}': no such program; the previous Envoy still serves" in problem
+        install(program, "exit 3")
+        node.wait_for_problem("exited with code 3")
+        node.apply(listener("/a|/b"))
+        assert (node.get("/b"), node.envoys()) == (200, before)
+        program.unlink()
+        program.symlink_to(envoy_path())
+        block_until(lambda: node.envoys() != before)
+        assert node.status().problems == ()
+
+
+def test_dead_or_frozen_envoy_is_reported_and_restarted(node):
+    node.serve(listener("/a"))
+    (first,) = node.envoys()
+    node.supervisor.send_signal(signal.SIGSTOP)
+    os.kill(first, signal.SIGKILL)
+    block_until(lambda: not read_birth(first))
+    with pytest.raises(ConnectionError):
+        node.get("/a")
+    node.supervisor.send_signal(signal.SIGCONT)
+    node.wait_for_problem("Envoy was ended by signal 9")
+    node.wait_until_served()
+    assert (node.get("/a"), node.get("/b")) == (200, 403)
+    os.kill(node.envoys()[0], signal.SIGSTOP)
+    node.write(listener("/b"))
+    assert node.wait_for_problem("does not respond").generation == 0
+    node.wait_until_served()
+    assert (node.get("/a"), node.get("/b")) == (403, 200)
+
+
+def test_damaged_file_keeps_the_last_rules_even_if_both_processes_die(node):
+    node.serve(listener("/a"))
+    for content in b"", b"\xff", b'{"generation": 2}':
+        (node.directory / STATE_FILE).write_bytes(content)
+        assert node.wait_for_problem(f"failed to read {STATE_FILE}").generation == 1
+    node.supervisor.kill()
+    os.kill(node.envoys()[0], signal.SIGKILL)
+    restart(node)
+    assert (node.get("/a"), node.get("/b")) == (200, 403)
+    assert node.apply(listener("/b")).problems == ()
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_everything_is_removed_with_the_state_file(node, is_running):
+    node.serve()
+    (envoy,) = node.envoys()
+    if not is_running:
+        node.supervisor.kill()
+        node.supervisor.wait()
+    (node.directory / STATE_FILE).unlink()
+    if not is_running:
+        node.start()
+    assert node.supervisor.wait() == 0
+    assert (read_birth(envoy), node.entry().ifindex, list(node.directory.iterdir())) == (None, 0, [])
+    assert PROXY_DEVICE not in ip(node.netns, "link")
+    assert not (node.pins / LOOKUP_PIN).exists()
