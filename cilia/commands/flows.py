@@ -40,6 +40,7 @@ def add_parser(nouns: Nouns) -> None:
     )
     add_filters(parser)
     parser.add_argument("--dns", action="store_true", help="also list the names in DNS queries")
+    parser.add_argument("--requests", action="store_true", help="also list HTTP requests and TLS server names")
     add_output(parser, list[RecordedFlow] | RecordedFlow, "compact", "jsonpb")
 
 
@@ -48,7 +49,10 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     is_wanted, output, printer = await _choice(arguments, session), arguments.output, FlowPrinter(arguments, session)
     namespaces = set(values_of(arguments.terms, "namespace"))
     query = ListFlows(namespace=namespaces.pop() if len(namespaces) == 1 else "", since_ns=arguments.since)
-    query = replace(query, with_queries=arguments.dns or wanted_flows(arguments, session.cluster).wants_dns)
+    wanted = wanted_flows(arguments, session.cluster)
+    query = replace(
+        query, with_queries=arguments.dns or wanted.wants_dns, with_requests=arguments.requests or wanted.wants_http
+    )
     recorded = sorted(filter(is_wanted, await fetch_flows(session, query)), key=lambda flow: flow.last_ns)
     flows = recorded[-(arguments.last or 0) :][: arguments.count]
     if not flows:
@@ -97,7 +101,7 @@ async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[
         pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in BY_POD else ()
         return read_term(term, namespaces) + [at_side(term.side, peer) for peer in workloads_of(pods)]
 
-    selection = Selection(wanted_flows(arguments, session.cluster, read).with_dns())
+    selection = Selection(wanted_flows(arguments, session.cluster, read).with_layer7())
     return lambda flow: flow.first_ns <= (arguments.until or flow.first_ns) and selection.matches(as_event(flow))
 
 
@@ -110,4 +114,6 @@ def _cells(flow: RecordedFlow) -> tuple[object, ...]:
         destination = f"{','.join(flow.destination.names)} ({destination}{more})"
     if flow.query:
         destination += f" (query {flow.query})"
+    if flow.request:
+        destination += f" ({flow.request})"
     return source, destination, *judged, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)

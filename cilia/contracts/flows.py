@@ -8,6 +8,7 @@ it was seen. Agents count locally and send new flows and increased counts. The r
 from enum import StrEnum
 
 from cilia.aliases import keep_old_names
+from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.ids import NamedPort
 from cilia.contracts.messages import Message, NodeMessage
 
@@ -52,6 +53,7 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
         query: If set, this counts DNS queries for a name, and the destination is the server. Names
             over the source's quota are counted as ``*.<parent domain>``, or as ``*``.
         is_nxdomain: The latest answer of the server to ``query`` was that the name does not exist.
+        request: If set, this counts HTTP requests or TLS connections (:mod:`cilia.proxy.quota`).
     """
 
     source: FlowPeer
@@ -68,6 +70,7 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
     isolated_by: tuple[str, ...] = ()
     query: str = ""
     is_nxdomain: bool = False
+    request: RequestSummary | None = None
 
 
 class RecordFlows(NodeMessage, frozen=True):
@@ -84,6 +87,8 @@ class RecordFlows(NodeMessage, frozen=True):
     """Number of distinct flows that the agent dropped for lack of capacity."""
     queries: tuple[DistinctFlow, ...] = ()
     """Flows with a ``query``. In ``flows``, an older recorder would count them as connections."""
+    requests: tuple[DistinctFlow, ...] = ()
+    """Flows with a ``request``, which an older recorder must also ignore."""
 
 
 class RecordedPeer(Message, frozen=True, omit_defaults=True):
@@ -127,6 +132,7 @@ class RecordedFlow(Message, frozen=True, omit_defaults=True):
     isolated_by: tuple[str, ...] = ()
     query: str = ""
     is_nxdomain: bool = False
+    request: RequestSummary | None = None
 
 
 class ListFlows(Message, frozen=True, omit_defaults=True):
@@ -145,6 +151,8 @@ class ListFlows(Message, frozen=True, omit_defaults=True):
     """List only flows seen since this Unix time in ns."""
     with_queries: bool = False
     """Also list the flows that count DNS queries."""
+    with_requests: bool = False
+    """Also list the flows that count HTTP requests and server names."""
 
 
 class FlowPage(Message, frozen=True):
@@ -173,6 +181,8 @@ class ShadowVerdict(Message, frozen=True):
     """Verdict of the enforced policies and the shadow policies together."""
     policies: tuple[str, ...]
     """Keys of the shadow policies that decide, by a matching rule or by default deny."""
+    uncertainty: str = ""
+    """Why HTTP or TLS rules may deny the flow although ``would_be`` is true."""
 
 
 class ShadowVerdicts(Message, frozen=True):

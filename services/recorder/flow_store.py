@@ -26,7 +26,9 @@ SPARE_PIECES: Final = 64
 """Pieces beyond those needed that may stand before all are joined."""
 _QUERIES: Final = "-dns"
 """Suffix of pieces with DNS queries. It makes older recorders skip them."""
-_PIECE_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}" f"({_QUERIES})?")
+_REQUESTS: Final = "-http"
+"""Suffix of pieces with requests, which older recorders also skip."""
+_PIECE_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}" f"({_QUERIES}|{_REQUESTS})?")
 _FLOWS: Final = msgspec.json.Decoder(tuple[RecordedFlow, ...])
 _SUMMARY: Final = msgspec.json.Decoder(RecordSummary)
 
@@ -104,7 +106,8 @@ class FlowStore:
         self._joined = len(self._pieces)
 
     async def _put(self, flows: Sequence[RecordedFlow]) -> None:
-        await self._put_pieces([flow for flow in flows if not flow.query], "")
+        await self._put_pieces([flow for flow in flows if not flow.query and not flow.request], "")
+        await self._put_pieces([flow for flow in flows if flow.request], _REQUESTS)
         await self._put_pieces([flow for flow in flows if flow.query], _QUERIES)
 
     async def _put_pieces(self, flows: Sequence[RecordedFlow], suffix: str, most: int = PIECE) -> None:

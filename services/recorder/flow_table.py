@@ -18,6 +18,7 @@ from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import protocol_name
 from cilia.dns.quota import NameQuota
+from cilia.proxy.quota import RequestQuota, without_example
 
 MAX_PER_PAGE: Final = 1000
 PAGE_BYTES: Final = 960 << 10
@@ -38,6 +39,7 @@ class FlowTable:
         self._limit = limit
         self._ends: dict[RecordedPeer, RecordedPeer] = {}
         self._quota = NameQuota()
+        self._request_quota = RequestQuota()
         self.since_ns = since_ns
         self.evicted = 0
         self._order: list[str] = []  # keys of rows
@@ -100,6 +102,7 @@ class FlowTable:
             if (
                 flow.last_ns >= query.since_ns
                 and (query.with_queries or not flow.query)
+                and (query.with_requests or not flow.request)
                 and query.verdict in (None, flow.verdict)
                 and (not query.workload or query.workload in map(_workload, ends))
                 and (not query.namespace or any(namespace in end.labels for end in ends))
@@ -107,7 +110,7 @@ class FlowTable:
                 yield self._order[at]
 
     def _make_room(self) -> None:
-        """Forget what was not seen for longest, flows with outsiders and DNS queries first."""
+        """Evict the oldest flows: first requests, then external flows and DNS queries."""
         if len(self.rows) <= self._limit:
             return
         excess = len(self.rows) - self._limit + self._limit // MAKE_ROOM
@@ -118,6 +121,7 @@ class FlowTable:
             self.evicted += 1
         self._order = sorted(self.rows)
         self._ends.clear()
+        self._request_quota = RequestQuota()
         self._quota = NameQuota()
         for flow in self.rows.values():
             self._charge(flow)
@@ -128,12 +132,15 @@ class FlowTable:
         if flow.query and (query := self._quota.limit_query(source, flow.query)) != flow.query:
             return structs.replace(flow, query=query, is_nxdomain=False)
         if flow.destination.names:
-            return structs.replace(flow, destination=self._quota.limit_destination(source, flow.destination))
+            flow = structs.replace(flow, destination=self._quota.limit_destination(source, flow.destination))
+        if flow.request:
+            edge = *_end_keys(flow), flow.port, flow.verdict, flow.egress
+            return structs.replace(flow, request=self._request_quota.limit(edge, flow.request))
         return flow
 
-    def _worth(self, key: str) -> tuple[bool, int]:
+    def _worth(self, key: str) -> tuple[bool, bool, int]:
         flow = self.rows[key]
-        return not (flow.source.address or flow.destination.address or flow.query), flow.last_ns
+        return not flow.request, not (flow.source.address or flow.destination.address or flow.query), flow.last_ns
 
     def _shared(self, flow: RecordedFlow) -> RecordedFlow:
         """Return a flow whose ends are objects that others share."""
@@ -146,14 +153,18 @@ def _workload(end: RecordedPeer) -> str:
     return in_cluster(cluster_in(end.labels), end.workload)
 
 
-def key_of(flow: RecordedFlow) -> str:
-    """Return a short text that is the same for the same ends, names, port, verdict and policy."""
-    ends = [
+def _end_keys(flow: RecordedFlow) -> list[tuple[tuple[str, ...], str, str]]:
+    return [
         (end.labels, end.workload, "" if end.has_more_addresses else end.address)
         for end in (flow.source, flow.destination)
     ]
+
+
+def key_of(flow: RecordedFlow) -> str:
+    """Return a short text that stands for the ends, names, request, port, verdict and policy."""
+    request = (without_example(flow.request),) if flow.request else ()
     names = (flow.destination.names, flow.query) if flow.destination.names or flow.query else ()
-    parts = (ends, flow.protocol, flow.port, flow.verdict, flow.egress, flow.policy, *names)
+    parts = (_end_keys(flow), flow.protocol, flow.port, flow.verdict, flow.egress, flow.policy, *names, *request)
     return blake2b(msgspec.msgpack.encode(parts), digest_size=12).hexdigest()
 
 
@@ -176,6 +187,7 @@ def recorded(seen: DistinctFlow, labels_of: LabelsOf) -> RecordedFlow | None:
         seen.isolated_by,
         seen.query,
         seen.is_nxdomain,
+        seen.request,
     )
 
 

@@ -132,7 +132,7 @@ class Recorder:
 
     async def _take(self, report: RecordFlows) -> None:
         flows, deadline = [], asyncio.get_running_loop().time() + IDENTITY_SECONDS
-        for seen in (*report.flows, *report.queries):
+        for seen in (*report.flows, *report.queries, *report.requests):
             flow = await self._label(seen, deadline)
             if flow is None:
                 self._counters.unknown += 1

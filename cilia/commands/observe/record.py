@@ -11,8 +11,9 @@ from cilia.commands.observe.words import BY_DEFAULT, BY_RULE
 from cilia.commands.output import count, format_time, note, note_if_slow
 from cilia.commands.session import Session
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import DnsDetails, Flow, FlowKind
+from cilia.contracts.flow_events import HTTP, TLS, DnsDetails, Flow, FlowKind, HttpDetails
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
+from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES
 from cilia.errors import Unavailable
@@ -48,7 +49,13 @@ def as_event(flow: RecordedFlow) -> Flow:
         source_owner=_owner(source),
         destination_owner=_owner(destination),
         dns=DnsDetails(flow.query, "") if flow.query else None,
+        http=_details(flow.request) if flow.request else None,
     )
+
+
+def _details(request: RequestSummary) -> HttpDetails:
+    scheme = TLS if not request.method else "https" if request.is_tls else HTTP
+    return HttpDetails(scheme, request.method, path=request.path, server_name=request.server_name)
 
 
 def _owner(peer: RecordedPeer) -> str:

@@ -66,6 +66,9 @@ def add_verbs(verbs: Nouns) -> None:
         metavar="{denied,allowed,any,never}",
         help="exit with code 1 if a flow's verdict changes to this (default %(default)s)",
     )
+    diff.add_argument(
+        "--strict", action="store_true", help="also exit with code 1 if HTTP or TLS rules make a verdict uncertain"
+    )
     add_recorded(diff)
     add_output(diff, PolicyDiff)
     unused = command(
@@ -100,7 +103,7 @@ def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
         arguments.output.data(found)
     else:
         print_diff(arguments.output, found)
-    return int(arguments.fail_on.is_met(found))
+    return int(arguments.fail_on.is_met(found) or (arguments.strict and bool(found.uncertain)))
 
 
 def print_diff(output: Output, found: PolicyDiff) -> None:
@@ -108,6 +111,7 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
     columns = ("verdict", "source", "destination", "port", "count", "first seen", "last seen", "because of")
     rows = [("newly denied", *_cells(change)) for change in found.newly_denied]
     rows += [("newly allowed", *_cells(change)) for change in found.newly_allowed]
+    rows += [("uncertain", *_cells(change)) for change in found.uncertain]
     output.table(
         columns, rows, empty="no recorded flow changes its verdict", extra=("count", "last seen", "first seen")
     )
@@ -116,6 +120,11 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
         f"{found.still_allowed.flows} allowed ({count(found.still_allowed.count, 'time')}), "
         f"{found.still_denied.flows} denied ({count(found.still_denied.count, 'time')})"
     )
+    if found.uncertain:
+        note(
+            f"{count(len(found.uncertain), 'flow')} uncertain: requests are recorded only while a port is proxied, "
+            "and without host, headers and query (docs/http-tools.md)"
+        )
 
 
 def _cells(change: FlowChange) -> tuple[object, ...]:
@@ -124,12 +133,12 @@ def _cells(change: FlowChange) -> tuple[object, ...]:
     ]
     return (
         change.source,
-        with_names(change.destination, change.destination_names, change.query),
+        with_names(change.destination, change.destination_names, change.query, change.request),
         f"{change.port}/{change.protocol}",
         change.count,
         format_time(change.first_ns),
         format_time(change.last_ns),
-        _first(because) or "no longer isolated by any policy",
+        change.uncertainty or _first(because) or "no longer isolated by any policy",
     )
 
 
@@ -148,7 +157,14 @@ def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:
     if arguments.output.is_data:
         arguments.output.data(ordered)
     else:
-        rows = [(policy_name(use.policy), use.rule, use.flows, use.count, format_time(use.last_ns)) for use in ordered]
+        rows = [_use_cells(use) for use in ordered]
         arguments.output.table(("policy", "rule", "flows", "count", "last hit"), rows, empty="no rules")
         note(f"{len(unused)} of {len(uses)} rules unused")
+        if any(use.is_uncertain for use in uses):
+            note("'uncertain' means that the rule depends on requests, or on parts of them, that are not recorded")
     return int(arguments.fail and bool(unused))
+
+
+def _use_cells(use: RuleUse) -> tuple[object, ...]:
+    last = "uncertain" if use.is_uncertain else format_time(use.last_ns)
+    return policy_name(use.policy), f"{use.rule} {use.allows}".strip(), use.flows, use.count, last

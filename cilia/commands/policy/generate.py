@@ -1,6 +1,7 @@
 """``cilia policy generate``: least-privilege policies out of recorded flows."""
 
 import argparse
+from dataclasses import replace
 
 import yaml
 
@@ -46,6 +47,12 @@ def add_verbs(verbs: Nouns) -> None:
         default=DnsRules.RECORDED.value,
         help="queries that DNS rules allow; 'none' generates no DNS rule and no toFQDNs (default %(default)s)",
     )
+    parser.add_argument(
+        "--http",
+        choices=("recorded", "none"),
+        default="recorded",
+        help="requests and server names that rules allow; 'none' allows whole ports (default %(default)s)",
+    )
     add_recorded(parser, policies=False)
     add_output(parser, Proposal)
 
@@ -57,6 +64,8 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     except BadLabel as error:
         raise BadInput("--labels", str(error)) from error
     wanted = WorkloadFilter(arguments.namespace, arguments.workload, labels)
+    if arguments.http == "none":
+        recorded = replace(recorded, flows=[flow for flow in recorded.flows if not flow.request])
     proposal = generate(
         recorded.observed,
         wanted,
@@ -71,6 +80,8 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     else:
         print(yaml.safe_dump_all(proposal.policies, sort_keys=False, allow_unicode=True), end="")
     _note(proposal.proof)
+    for each in proposal.notes:
+        note(each)
     if any("toFQDNs" in rule for policy in proposal.policies for rule in policy["spec"]["egress"]):
         note(
             "toFQDNs allows only addresses that were looked up under a DNS rule: a pod that had none loses its "
@@ -86,7 +97,7 @@ def _note(proof: Proof) -> None:
     )
     for title, flows in (("NOT KEPT", proof.lost), ("OPENED", proof.opened)):
         for flow in flows:
-            destination = with_names(flow.destination, flow.destination_names, flow.query)
+            destination = with_names(flow.destination, flow.destination_names, flow.query, flow.request)
             note(f"{title}: {flow.source} -> {destination} {flow.port} ({flow.side})")
     if proof.opened_count > len(proof.opened):
         note(f"and {proof.opened_count - len(proof.opened)} more")

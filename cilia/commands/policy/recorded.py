@@ -67,7 +67,7 @@ def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> N
     parser.add_argument(
         "--flows",
         metavar="FILE",
-        help="read flows from this file (output of 'cilia flows --dns -o json') instead of a cluster",
+        help="read flows from this file (output of 'cilia flows --dns --requests -o json') instead of a cluster",
     )
     if policies:
         parser.add_argument(
@@ -116,7 +116,7 @@ def _is_since(arguments: argparse.Namespace, flow: RecordedFlow) -> bool:
 async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
     async with open_session(arguments) as session:
         rows = await session.read(POLICIES)
-        wanted = ListFlows(since_ns=arguments.since, with_queries=True)
+        wanted = ListFlows(since_ns=arguments.since, with_queries=True, with_requests=True)
         flows = await add_addresses(session, await fetch_flows(session, wanted))
         parsed = {key: load_policy(row) for key, row in rows.items()}
         for key, each in parsed.items():

@@ -12,7 +12,7 @@ from cilia.commands.arguments import (
     command,
     parse_count,
 )
-from cilia.commands.output import say
+from cilia.commands.output import count, note, say
 from cilia.commands.policy.changes import add_change, store
 from cilia.commands.policy.diff import print_diff
 from cilia.commands.policy.names import NAME, find_named
@@ -117,6 +117,9 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
             for key, each in found.items()
         ]
         arguments.output.table(columns, rows, empty="no shadow policies")
+        for key, each in found.items():
+            if each.uncertain:
+                note(f"{count(len(each.uncertain), 'flow')} uncertain; see 'cilia policy shadow {policy_name(key)}'")
 
 
 def _times(changes: tuple[FlowChange, ...]) -> int:
@@ -145,7 +148,9 @@ def describe_verdict(verdict: ShadowVerdict) -> str:
     flow = verdict.flow
     now, then = ("ALLOWED" if allowed else "DENIED" for allowed in (verdict.allowed, verdict.would_be))
     would = "as before" if now == then else f"would be {then}"
-    destination = with_names(name_of(flow.destination), flow.destination.names)
+    if verdict.uncertainty:
+        would = f"uncertain ({verdict.uncertainty})"
+    destination = with_names(name_of(flow.destination), flow.destination.names, request=str(flow.request or ""))
     peers = f"{name_of(flow.source)} -> {destination} {flow.port}/{flow.protocol}"
     return f"{peers} {now}, {would}, {flow.count} times: {', '.join(verdict.policies)}"
 

@@ -37,6 +37,8 @@ class SideVerdict:
     audited: bool = False
     """It is denied, but an audit lets it through."""
     proxied: ProxyRules = ()
+    denies_unmatched: bool = False
+    """Envoy denies the requests that ``proxied`` does not allow."""
     request: RequestVerdict | None = None
     """The result of ``proxied`` for the packet's request."""
     assumption: str = ""
@@ -59,6 +61,11 @@ class Judgement(NamedTuple):
     def allowed(self) -> bool:
         """Tell whether the flow passes."""
         return self.egress.allowed and self.ingress.allowed
+
+    @property
+    def is_assumed(self) -> bool:
+        """Whether the flow is allowed only under an assumption."""
+        return self.allowed and bool(self.egress.assumption or self.ingress.assumption)
 
     @property
     def deciding(self) -> tuple[SideVerdict, ...]:
@@ -130,7 +137,7 @@ class Judge:
             return SideVerdict(True, VerdictReason.MODE)
         applying = self.applying(subject)
         full = self._judge_under(applying, subject, peer, packet, egress=egress)
-        if full.allowed and not full.assumption:
+        if full.allowed and not full.proxied:
             return full
         enforced = full
         if applying.enforced is not None:
@@ -142,6 +149,7 @@ class Judge:
             allowed=True,
             audited=not full.allowed,
             proxied=enforced.proxied,
+            denies_unmatched=enforced.denies_unmatched and not self.engine.audit,
             request=enforced.request,
             assumption="" if self.engine.audit else enforced.assumption,
         )
@@ -176,7 +184,7 @@ class Judge:
             return SideVerdict(True, VerdictReason.RULE, plain, bypassed=bypassed)
         if is_from_host and default.allowed:
             return replace(default, bypassed=bypassed)
-        return _judge_proxied(proxied, packet, default)
+        return replace(_judge_proxied(proxied, packet, default), denies_unmatched=not default.allowed)
 
     def _default(self, applying: Applying, subject: Party, *, egress: bool, is_from_host: bool) -> SideVerdict:
         """Return the verdict if no rule matches."""

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from msgspec import structs
+
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.messages import Message
 from cilia.contracts.protocols import protocol_name
@@ -9,6 +11,7 @@ from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.judgement import Judgement
 from cilia.policy.observed.flows import ObservedFlow, name_of
 from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.uncertainty import find_uncertainty, may_allow_more
 
 
 class FlowChange(Message, frozen=True):
@@ -20,6 +23,8 @@ class FlowChange(Message, frozen=True):
         isolated_by: Keys of the policies that deny by default after the change.
         count, first_ns, last_ns: As recorded.
         query: If set, the flows are DNS queries for this name.
+        request: If set, the flows are such HTTP requests or TLS connections.
+        uncertainty: Why the record does not show the verdict after the change.
     """
 
     source: str
@@ -36,6 +41,8 @@ class FlowChange(Message, frozen=True):
     last_ns: int
     destination_names: tuple[str, ...] = ()
     query: str = ""
+    request: str = ""
+    uncertainty: str = ""
 
 
 class Tally(Message, frozen=True):
@@ -52,6 +59,8 @@ class PolicyDiff(Message, frozen=True):
     newly_allowed: tuple[FlowChange, ...]
     still_allowed: Tally
     still_denied: Tally
+    uncertain: tuple[FlowChange, ...] = ()
+    """Flows whose verdict may change, depending on something that is not recorded."""
 
 
 def compare(flows: Sequence[ObservedFlow], before: FlowJudge | None, after: FlowJudge) -> PolicyDiff:
@@ -65,15 +74,31 @@ def compare(flows: Sequence[ObservedFlow], before: FlowJudge | None, after: Flow
     """
     denied: list[FlowChange] = []
     allowed: list[FlowChange] = []
+    uncertain: list[FlowChange] = []
     same: dict[bool, list[ObservedFlow]] = {True: [], False: []}
     for flow in flows:
-        passed = flow.passed if before is None else before.judge_recorded(flow).allowed
-        judged = after.judge_recorded(flow)
-        if judged.allowed == passed:
+        old, judged = before.judge_recorded(flow) if before else None, after.judge_recorded(flow)
+        passed, uncertainty = _baseline(flow, old, judged)
+        if uncertainty and (passed or flow.request):
+            uncertain.append(structs.replace(_change(flow, judged), uncertainty=uncertainty))
+        elif judged.allowed == passed or (judged.is_assumed and not uncertainty):
             same[passed].append(flow)
         else:
             (allowed if judged.allowed else denied).append(_change(flow, judged))
-    return PolicyDiff(tuple(denied), tuple(allowed), _tally(same[True]), _tally(same[False]))
+    return PolicyDiff(tuple(denied), tuple(allowed), _tally(same[True]), _tally(same[False]), tuple(uncertain))
+
+
+def _baseline(flow: ObservedFlow, before: Judgement | None, after: Judgement) -> tuple[bool, str]:
+    """Return whether a flow passes before a change, and why its verdict after it is uncertain."""
+    if before is None or before.is_assumed:
+        # Only the record shows whether the assumption holds. If it held for some, those change.
+        passed = not after.allowed if flow.is_mixed and before else flow.passed
+        if before and not passed and may_allow_more(before, after):
+            before = None
+    else:
+        passed = before.allowed
+    is_known = flow.has_requests and not flow.request
+    return passed, "" if is_known else find_uncertainty(before, after, flow.packet)
 
 
 def change_policies(base: Mapping[str, Policy], puts: Iterable[Policy], removes: Iterable[str]) -> list[Policy]:
@@ -101,6 +126,7 @@ def _change(flow: ObservedFlow, judged: Judgement) -> FlowChange:
         flow.last_ns,
         flow.destination.names,
         flow.packet.query,
+        str(flow.request or ""),
     )
 
 

@@ -6,10 +6,12 @@ from dataclasses import dataclass, replace
 from msgspec import structs
 
 from cilia.contracts.flows import PolicyVerdict, RecordedFlow, RecordedPeer
+from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import POD_OF, in_cluster
 from cilia.contracts.protocols import protocol_number
 from cilia.policy.explain.packet import Packet
+from cilia.proxy.quota import without_example
 
 Resolvers = tuple[tuple[RecordedPeer, Packet], ...]
 
@@ -23,6 +25,9 @@ class ObservedFlow:
         count: Verdicts, each flow once, also where both its nodes reported it.
         first_ns, last_ns: Unix time.
         resolvers: For a destination with names, the DNS servers that the source has queried.
+        has_requests: Requests are recorded for its source, destination and port.
+        proxied_at: The sides that have reported its request, with True for egress.
+        is_mixed: Its request has both passed and been denied on one side.
     """
 
     source: RecordedPeer
@@ -33,6 +38,24 @@ class ObservedFlow:
     first_ns: int
     last_ns: int
     resolvers: Resolvers = ()
+    has_requests: bool = False
+    proxied_at: frozenset[bool] = frozenset()
+    is_mixed: bool = False
+
+    @property
+    def request(self) -> RequestSummary | None:
+        """The request that it counts, if it does not count connections or queries."""
+        return self.packet.request if isinstance(self.packet.request, RequestSummary) else None
+
+    @property
+    def edge(self) -> tuple[object, ...]:
+        """What a connection and its requests have in common."""
+        server = self.destination.labels, self.destination.names or self.destination.address
+        return self.source.labels, self.source.address, *server, self.packet.connection
+
+    def concerns(self, *, egress: bool) -> bool:
+        """Return True if a generated policy must decide it on a side."""
+        return egress in self.proxied_at if self.request else egress or not self.packet.query
 
     @property
     def passed(self) -> bool:
@@ -65,7 +88,8 @@ def gather(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
     resolvers: dict[tuple[str, ...], dict[tuple[RecordedPeer, Packet], None]] = {}
     together: dict[tuple[object, ...], list[RecordedFlow]] = {}
     for flow in flows:
-        key = (_key(flow.source), _key(flow.destination), flow.protocol, flow.port, flow.query)
+        request = flow.request and without_example(flow.request)
+        key = (_key(flow.source), _key(flow.destination), flow.protocol, flow.port, flow.query, request)
         together.setdefault(key, []).append(flow)
         if flow.query:
             asked.setdefault(flow.source.labels, set()).add(flow.query)
@@ -76,6 +100,8 @@ def gather(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
         replace(flow, resolvers=tuple(resolvers.get(flow.source.labels, ()))) if flow.destination.names else flow
         for flow in joined
     ]
+    if edges := {flow.edge for flow in joined if flow.request}:
+        joined = [replace(flow, has_requests=True) if flow.edge in edges else flow for flow in joined]
     return sorted(joined, key=lambda flow: (-flow.count, name_of(flow.source), name_of(flow.destination)))
 
 
@@ -95,10 +121,15 @@ def _key(end: RecordedPeer) -> tuple[object, ...]:
 def _join(group: list[RecordedFlow]) -> ObservedFlow:
     newest = max(group, key=lambda flow: flow.last_ns)
     first = min(flow.first_ns for flow in group)
-    packet = Packet(protocol_number(newest.protocol), newest.port, newest.query)
-    return ObservedFlow(
+    packet = Packet(protocol_number(newest.protocol), newest.port, newest.query, newest.request)
+    joined = ObservedFlow(
         newest.source, newest.destination, packet, _verdict(group), _count(group), first, newest.last_ns
     )
+    if not newest.request:
+        return joined
+    outcomes = {(flow.egress, flow.verdict is PolicyVerdict.DENIED) for flow in group}
+    sides = frozenset(egress for egress, _ in outcomes)
+    return replace(joined, proxied_at=sides, is_mixed=len(outcomes) > len(sides))
 
 
 def _verdict(group: list[RecordedFlow]) -> PolicyVerdict:

@@ -11,6 +11,7 @@ from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import PolicyPut, ServiceChanged
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
+from cilia.policy.explain.clauses import Clause
 from cilia.policy.explain.judgement import Judge, Judgement, SideVerdict
 from cilia.policy.explain.packet import Packet
 from cilia.policy.observed.flows import ObservedFlow, Resolvers
@@ -35,6 +36,11 @@ class FlowJudge:
     def rules(self) -> Iterable[RulePath]:
         """Every rule that can match something."""
         return self._judge.rules
+
+    @property
+    def clauses(self) -> Iterable[Clause]:
+        """Every clause of the HTTP and TLS rules."""
+        return self._judge.clauses
 
     def judge(
         self, source: RecordedPeer, destination: RecordedPeer, packet: Packet, *, resolvers: Resolvers = ()

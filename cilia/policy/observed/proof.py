@@ -9,7 +9,10 @@ from itertools import chain
 from random import Random
 from typing import Any, Final, TypeVar
 
+from msgspec import structs
+
 from cilia.contracts.flows import PolicyVerdict, RecordedPeer
+from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.messages import Message
 from cilia.policy.engine.clusters import NAMELESS, Home
 from cilia.policy.engine.options import Options
@@ -19,6 +22,7 @@ from cilia.policy.observed.flows import ObservedFlow, name_of
 from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.lookups import DnsRules, plan_lookups
 from cilia.policy.observed.proposal import WorkloadFilter, can_express, propose
+from cilia.policy.observed.request_rules import describe_limits, is_overflow, plan_requests
 
 MAX_PROBES: Final = 200_000
 """Maximum number of combinations of peers and ports that are tried."""
@@ -43,6 +47,7 @@ class ProbedFlow(Message, frozen=True):
     side: str
     destination_names: tuple[str, ...] = ()
     query: str = ""
+    request: str = ""
 
 
 class Proof(Message, frozen=True):
@@ -74,6 +79,8 @@ class Proposal(Message, frozen=True):
 
     policies: tuple[dict[str, Any], ...]
     proof: Proof
+    notes: tuple[str, ...] = ()
+    """What the generated HTTP and TLS rules cannot express."""
 
 
 def generate(
@@ -91,14 +98,16 @@ def generate(
         BadPolicy: The language refuses what is proposed; that is a fault of ours.
         BadFlows: An end of a flow is none.
     """
-    flows = plan_lookups(flows, wanted, dns)
+    flows = plan_lookups(plan_requests(flows), wanted, dns)
     by_meaningful_labels, by_all_labels = (
         propose(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home) for every in (False, True)
     )
     proposals = [_prove(by_meaningful_labels, flows, wanted, home)]
     if not proposals[0].proof.is_exact and by_all_labels != by_meaningful_labels:
         proposals.append(_prove(by_all_labels, flows, wanted, home))
-    return min(proposals, key=lambda each: (len(each.proof.lost), each.proof.opened_count))
+    best = min(proposals, key=lambda each: (len(each.proof.lost), each.proof.opened_count))
+    requests = [flow for flow in flows if flow.request and any(_sides([flow], wanted))]
+    return structs.replace(best, notes=tuple(describe_limits(requests)))
 
 
 def _prove(
@@ -116,6 +125,8 @@ def _prove(
         allowed.update((_party_key(source), peer, packet, egress) for peer in peers)
         if _passes(judge, source, destination, packet, egress):
             kept += 1
+            if isinstance(packet.request, RequestSummary) and is_overflow(packet.request):
+                opened.append(_describe(source, destination, packet, egress))
         else:
             lost.append(_describe(source, destination, packet, egress))
     for source, destination, packet, egress in _probes(flows, wanted):
@@ -139,7 +150,7 @@ def _passes(judge: FlowJudge, source: RecordedPeer, destination: RecordedPeer, p
 def _sides(flows: Iterable[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
     for flow in flows:
         for end, egress in ((flow.source, True), (flow.destination, False)):
-            if wanted.admits(end) and (egress or not flow.packet.query):
+            if wanted.admits(end) and flow.concerns(egress=egress):
                 yield flow.source, flow.destination, flow.packet, egress
 
 
@@ -158,7 +169,7 @@ def _combinations(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iter
     """Yield flows between the workloads and all peers, at each recorded port and the next."""
     peers = _peers(flows, wanted)
     subjects = [end for end in peers if wanted.admits(end)]
-    seen = {flow.packet for flow in flows if not flow.packet.query}
+    seen = {flow.packet.connection for flow in flows if not flow.packet.query}
     seen |= {Packet(packet.protocol, packet.port + 1) for packet in seen if packet.port < 65_535}
     packets = sorted(filter(can_express, seen), key=lambda packet: (packet.protocol, packet.port))
     for number in _sample(range(len(subjects) * len(peers) * len(packets)), MAX_PROBES // 2):
@@ -198,4 +209,12 @@ def _party_key(end: RecordedPeer) -> tuple[tuple[str, ...], str]:
 
 def _describe(source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool) -> ProbedFlow:
     side = "egress" if egress else "ingress"
-    return ProbedFlow(name_of(source), name_of(destination), str(packet), side, destination.names, packet.query)
+    return ProbedFlow(
+        name_of(source),
+        name_of(destination),
+        str(packet),
+        side,
+        destination.names,
+        packet.query,
+        str(packet.request or ""),
+    )

@@ -6,12 +6,14 @@ differently.
 """
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import collapse_addresses, ip_network
 from typing import Any, Final
 
 from cilia.contracts.flows import PolicyVerdict, RecordedPeer
+from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, NAMESPACE_LABELS, Label, parse_labels
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
@@ -19,7 +21,9 @@ from cilia.policy.engine.clusters import NAMELESS, Home
 from cilia.policy.engine.rules import RESERVED, Prefix
 from cilia.policy.explain.names import name_selector
 from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.suggestion import layer7_fields
 from cilia.policy.observed.flows import ObservedFlow
+from cilia.policy.observed.request_rules import can_name, rules_for
 
 COPY_LABELS: Final = frozenset(
     {
@@ -113,7 +117,7 @@ def propose(
         if flow.verdict is not PolicyVerdict.ALLOWED:
             continue
         for end, peer, egress in ((flow.source, flow.destination, True), (flow.destination, flow.source, False)):
-            if wanted.admits(end) and (egress or not flow.packet.query):
+            if wanted.admits(end) and flow.concerns(egress=egress):
                 record(end, peer, flow.packet, egress)
     names = _name_policies(traffic_of)
     return [
@@ -125,6 +129,8 @@ def can_express(packet: Packet) -> bool:
     """Tell whether a rule can name the port: a port or type 0 means every one, and not all
     protocols have a name.
     """
+    if isinstance(packet.request, RequestSummary) and not can_name(packet.request):
+        return False
     name = protocol_name(packet.protocol)
     if name in TRANSPORTS or packet.protocol in (IpProtocol.ICMP, IpProtocol.ICMPV6):
         return packet.port > 0 and "?" not in packet.query
@@ -148,7 +154,7 @@ def _policy(selection: Selection, traffic: WorkloadTraffic, name: str, max_prefi
 def _rules(peers: Mapping[PeerKey, set[Packet]], field: str, namespace: str, max_prefixes: int) -> Iterator[Json]:
     """Yield rules; peers of one kind with the same ports share one."""
     peers_by_packets: dict[tuple[str, tuple[Packet, ...]], list[Any]] = {}
-    for (kind, peer), seen in peers.items():
+    for (kind, peer), seen in _share_requests(peers, max_prefixes).items():
         peers_by_packets.setdefault((kind, tuple(sorted(seen, key=_sort_key))), []).append(peer)
     for (kind, packets), members in sorted(
         peers_by_packets.items(), key=lambda item: (item[0][0] != "Endpoints", str(item))
@@ -156,6 +162,17 @@ def _rules(peers: Mapping[PeerKey, set[Packet]], field: str, namespace: str, max
         named = _name_peers(kind, members, namespace, max_prefixes)
         for ports in _ports(packets):
             yield {field + kind_: values for kind_, values in named.items()} | ports
+
+
+def _share_requests(peers: Mapping[PeerKey, set[Packet]], max_prefixes: int) -> Mapping[PeerKey, set[Packet]]:
+    """Give all external peers of a port the same requests, if they are too many for a rule each."""
+    external = {peer: seen for peer, seen in peers.items() if peer[0] == "CIDR"}
+    users = Counter(packet for seen in external.values() for packet in seen if not packet.request)
+    shared: dict[Packet, set[Packet]] = {}
+    for packet in (packet for seen in external.values() for packet in seen if packet.request):
+        if users[packet.connection] > max_prefixes:
+            shared.setdefault(packet.connection, set()).add(packet)
+    return {**peers, **{peer: seen.union(*(shared.get(each, ()) for each in seen)) for peer, seen in external.items()}}
 
 
 def _name_peers(kind: str, members: list[Any], namespace: str, max_prefixes: int) -> dict[str, list[Any]]:
@@ -191,16 +208,24 @@ def _endpoint_selector(selection: Selection, namespace: str) -> Json:
 
 
 def _ports(packets: Sequence[Packet]) -> Iterator[Json]:
-    """Yield the ports of a peer. DNS, other transport ports and ICMP each get their own rule."""
+    """Yield the ports of a peer. DNS, HTTP, other ports and ICMP each get their own rule."""
     queries: dict[Packet, list[str]] = {}
+    requests: dict[Packet, list[RequestSummary]] = {}
     for packet in packets:
         if packet.query:
             queries.setdefault(Packet(packet.protocol, packet.port), []).append(packet.query)
+        elif isinstance(packet.request, RequestSummary):
+            requests.setdefault(packet.connection, []).append(packet.request)
     yield from _dns_rules(queries)
+    for packet, recorded in requests.items():
+        for rule in rules_for(recorded):
+            yield {"toPorts": [{"ports": [{"port": str(packet.port), "protocol": "TCP"}], **layer7_fields(rule)}]}
     transports = [
         {"port": str(packet.port if name in TRANSPORTS else 0), "protocol": name}
         for packet in packets
-        if (name := _port_protocol(packet)) is not None and Packet(packet.protocol, packet.port) not in queries
+        if (name := _port_protocol(packet)) is not None
+        and packet.connection not in queries
+        and packet.connection not in requests
     ]
     if transports:
         yield {"toPorts": [{"ports": transports[at : at + 40]} for at in range(0, len(transports), 40)]}
@@ -228,7 +253,7 @@ def _port_protocol(packet: Packet) -> str | None:
 
 
 def _sort_key(packet: Packet) -> tuple[int, int, str]:
-    return packet.protocol, packet.port, packet.query
+    return packet.protocol, packet.port, packet.query or str(packet.request or "")
 
 
 def _peer_key(end: RecordedPeer, every_label: bool, home: Home) -> PeerKey:

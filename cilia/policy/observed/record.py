@@ -7,11 +7,14 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.flows import PolicyVerdict, RecordedFlow
+from cilia.contracts.http_requests import UNKNOWN, RequestSummary
 from cilia.contracts.labels import parse_labels
-from cilia.contracts.protocols import protocol_number
+from cilia.contracts.protocols import IpProtocol, protocol_number
 from cilia.contracts.times import parse_rfc3339
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.names import ROOT, is_name
+from cilia.policy.explain.request_input import TOKEN
+from cilia.proxy.limits import compile_expression
 
 _BAD_VERDICT: Final = re.compile(r"Invalid enum value (?P<value>.*) - at `\$\[(?P<flow>\d+)\]\.verdict`")
 _FLOWS: Final = msgspec.json.Decoder(list[RecordedFlow])
@@ -65,6 +68,8 @@ def _check(flow: RecordedFlow) -> None:
     if not 0 <= flow.port <= 65_535:
         raise ValueError(f"port: {flow.port} is not in 0..65535")
     protocol_number(flow.protocol)
+    if flow.request:
+        _check_request(flow, flow.request)
     query = () if flow.query in ("", "*") else (flow.query.removeprefix("*."),)
     for field, names in (("query", query), ("destination.names", flow.destination.names)):
         for name in names:
@@ -78,3 +83,18 @@ def _check(flow: RecordedFlow) -> None:
         parse_labels(end.labels)
         for prefix in end.prefixes:
             ip_network(prefix)
+
+
+def _check_request(flow: RecordedFlow, request: RequestSummary) -> None:
+    if flow.query or protocol_number(flow.protocol) != IpProtocol.TCP:
+        raise ValueError("request: needs the protocol TCP, and cannot be combined with query")
+    if request.method != UNKNOWN and not TOKEN.fullmatch(request.method) and (request.method or not request.is_tls):
+        raise ValueError(f"request.method: {request.method!r} is not an HTTP method")
+    if request.path[:1] not in "/*" or "?" in request.path:
+        raise ValueError(f"request.path: {request.path!r} is not a path without a query")
+    if request.path_pattern and compile_expression(request.path_pattern) is None:
+        raise ValueError(f"request.path_pattern: {request.path_pattern!r} is not valid RE2")
+    if (name := request.server_name) not in ("", "*") and not is_name(name.removeprefix("*.")):
+        raise ValueError(f"request.server_name: {name!r} is not a DNS name in lower case without a final dot")
+    if name and not request.is_tls:
+        raise ValueError(f"request.server_name: {name!r} needs is_tls")

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from cilia.contracts.flows import RecordedFlow, ShadowVerdict
+from cilia.contracts.flows import PolicyVerdict, RecordedFlow, ShadowVerdict
 from cilia.contracts.protocols import protocol_number
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Options
@@ -13,8 +13,9 @@ from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.judgement import Judgement
 from cilia.policy.explain.packet import Packet
 from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.uncertainty import find_uncertainty
 
-Known = tuple[bool, bool, tuple[str, ...]]
+Known = tuple[bool, bool, tuple[str, ...], str]
 
 
 class Shadows:
@@ -49,20 +50,24 @@ class Shadows:
         if not self._keys:
             return None
         source, destination = (structs.replace(end, identity=0) for end in (flow.source, flow.destination))
-        key = (source, destination, flow.protocol, flow.port)
+        key = (source, destination, flow.protocol, flow.port, flow.request and (flow.request, flow.verdict))
         known = self._known.get(key)
         if known is None:
-            packet = Packet(protocol_number(flow.protocol), flow.port)
-            then = self._then.judge(source, destination, packet)
+            packet = Packet(protocol_number(flow.protocol), flow.port, request=flow.request)
+            now, then = (judge.judge(source, destination, packet) for judge in (self._now, self._then))
+            was_proxied = not flow.request and any(side.proxied for side in now)  # its requests get verdicts
+            is_denied = now.is_assumed and flow.verdict is PolicyVerdict.DENIED
+            uncertainty = "" if was_proxied else find_uncertainty(None if is_denied else now, then, packet)
             known = (
-                self._now.judge(source, destination, packet).allowed,
+                now.allowed and not is_denied,
                 then.allowed,
                 tuple(sorted(self._keys & _deciding(then))),
+                uncertainty,
             )
             if len(self._known) < self._remember:
                 self._known[key] = known
-        allowed, would_be, policies = known
-        return ShadowVerdict(flow, allowed, would_be, policies) if policies else None
+        allowed, would_be, policies, uncertainty = known
+        return ShadowVerdict(flow, allowed, would_be, policies, uncertainty) if policies else None
 
     def judge_all(self, flows: Iterable[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
         """Return the verdicts on those flows in which a policy in shadow has a say."""

@@ -1,9 +1,12 @@
 """Counts the recorded flows that each rule decides, and finds the time of the latest."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from cilia.contracts.explanations import RulePath
+from cilia.contracts.flows import PolicyVerdict
 from cilia.contracts.messages import Message
+from cilia.policy.explain.clauses import Clause, clauses_of, describe_clause
+from cilia.policy.explain.judgement import SideVerdict
 from cilia.policy.observed.flows import ObservedFlow
 from cilia.policy.observed.judge import FlowJudge
 
@@ -15,6 +18,8 @@ class RuleUse(Message, frozen=True):
         flows: Distinct recorded flows that it matches and decides; 0: it is unused.
         count: How often they were seen.
         last_ns: When one was seen last, Unix time; 0: never.
+        allows: If set, this is about one HTTP rule or server name within the rule.
+        is_uncertain: The flows may use it, but the record does not show that any did.
     """
 
     policy: str
@@ -22,6 +27,8 @@ class RuleUse(Message, frozen=True):
     flows: int = 0
     count: int = 0
     last_ns: int = 0
+    allows: str = ""
+    is_uncertain: bool = False
 
 
 def use_rules(judge: FlowJudge, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
@@ -33,13 +40,31 @@ def use_rules(judge: FlowJudge, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
     Raises:
         BadFlows: An end of a flow is none.
     """
-    hits: dict[RulePath, list[ObservedFlow]] = {rule: [] for rule in judge.rules}
+    hits: dict[RulePath | Clause, list[ObservedFlow]] = {rule: [] for rule in judge.rules}
+    hits |= {clause: [] for clause in judge.clauses if clause.path in hits}
+    certain: set[RulePath | Clause] = set()
     for flow in flows:
-        for rule in {rule for side in judge.judge_recorded(flow).deciding for rule in side.rules}:
-            hits[rule].append(flow)
-    return [_use(rule, deciding) for rule, deciding in hits.items()]
+        for side in judge.judge_recorded(flow).deciding:
+            for used, is_certain in _used(flow, side):
+                hits[used].append(flow)
+                if is_certain:
+                    certain.add(used)
+    return [_use(used, deciding, is_certain=used in certain) for used, deciding in hits.items()]
 
 
-def _use(rule: RulePath, flows: list[ObservedFlow]) -> RuleUse:
-    last = max((flow.last_ns for flow in flows), default=0)
-    return RuleUse(rule.policy, rule.rule, len(flows), sum(flow.count for flow in flows), last)
+def _used(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePath | Clause, bool]]:
+    """Yield the rules and clauses that a flow uses on one side, and whether that is certain."""
+    if side.request:
+        clauses = side.request.clauses
+        is_certain = not side.request.assumption or (len(clauses) == 1 and flow.verdict is PolicyVerdict.ALLOWED)
+        yield from ((each, is_certain) for each in (*side.rules, *clauses))
+    elif not side.proxied:
+        yield from ((each, True) for each in side.rules)
+    elif not flow.has_requests:
+        yield from ((each, False) for each in (*side.rules, *clauses_of(side.proxied)))
+
+
+def _use(used: RulePath | Clause, flows: list[ObservedFlow], *, is_certain: bool) -> RuleUse:
+    rule, allows = (used.path, describe_clause(used.rule)) if isinstance(used, Clause) else (used, "")
+    last, count = max((flow.last_ns for flow in flows), default=0), sum(flow.count for flow in flows)
+    return RuleUse(rule.policy, rule.rule, len(flows), count, last, allows, bool(flows) and not is_certain)

@@ -2,8 +2,8 @@
 
 Millions of events reduce to thousands of *distinct flows*. New flows go to the recorder promptly,
 and counts of known flows periodically. Memory is bounded by evicting the least recently seen flows.
-Flows with external peers and DNS queries are evicted first, so that a scan cannot displace the
-cluster's own traffic.
+HTTP requests are evicted first, and then flows with external peers and DNS queries, so that a scan
+cannot displace the cluster's own traffic.
 """
 
 from collections import OrderedDict
@@ -19,6 +19,7 @@ from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import DnsDetails, Flow
 from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict
+from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.identities import Reserved, is_remote_node
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
@@ -27,6 +28,7 @@ from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.dns.message import Rcode
 from cilia.dns.quota import NameQuota
 from cilia.metrics import counter
+from cilia.proxy.quota import RequestQuota, summarise, without_example
 from services.agent.flows.sides import sides_of
 
 VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
@@ -39,6 +41,8 @@ VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
 """Kind, and the reason or whether it is audited -> verdict; other drops are not policy's."""
 LAST_POD: Final = (1 << 24) - 1
 """Identities above it stand for prefixes."""
+MAX_REQUEST_CHARACTERS: Final = 50_000
+"""Total length of the requests in a report, so that it fits into a message."""
 HOST: Final = Reserved.HOST.value
 WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
 
@@ -47,6 +51,7 @@ PortsOf = Callable[[Event, int], NamedPorts]
 """Returns the named ports of an event's source (0) or destination (1)."""
 Key = tuple[FlowPeer, FlowPeer, int, int, PolicyVerdict, bool, str, str]
 """Source, destination, protocol, port, verdict, whether at egress, policy, and DNS query."""
+RequestKey = tuple[Key, RequestSummary]
 
 
 @dataclass(slots=True)
@@ -73,6 +78,7 @@ class Row:
     is_nxdomain: bool = False
     example: str = ""
     """One address of a destination that has too many. Its key then has no address."""
+    request: RequestSummary | None = None
 
 
 class DistinctFlows:
@@ -90,6 +96,8 @@ class DistinctFlows:
         self._ports_of = ports_of
         self._inside: OrderedDict[Key, Row] = OrderedDict()
         self._outside: OrderedDict[Key, Row] = OrderedDict()
+        self._requests: OrderedDict[RequestKey, Row] = OrderedDict()
+        self._request_quota = RequestQuota()
         self._quota = NameQuota()
         self._asked: dict[tuple[int, str], Key] = {}
         """Keys of recent queries by endpoint ID and name, to which their answers are applied."""
@@ -98,7 +106,7 @@ class DistinctFlows:
         self.counters = DistinctCounters()
 
     def __len__(self) -> int:
-        return len(self._inside) + len(self._outside)
+        return len(self._inside) + len(self._outside) + len(self._requests)
 
     @property
     def has_fresh(self) -> bool:
@@ -119,6 +127,28 @@ class DistinctFlows:
             self._count(ingress, flow)
         else:
             self._count(event, flow)
+
+    def add_request(self, event: Event, flow: Flow, count: int) -> None:
+        """Count an HTTP request or a TLS connection that stands for ``count`` similar ones."""
+        if event.audited and flow.policy:  # a rule has allowed it, and only logs a header
+            event = event._replace(audited=False)
+        key = key_of(event, flow, self._host_identity)
+        if key is None or flow.http is None or not (key[0].identity and key[1].identity):
+            return
+        if self._request_quota.size > 4 * self._limit:  # most of its rows have been evicted
+            self._request_quota = RequestQuota()
+        example, key = key[1].address, self._within_quota(key)
+        request = self._request_quota.limit(key[:6], summarise(flow.http))
+        request_key = key, without_example(request)
+        row = self._requests.get(request_key)
+        if row is None:
+            self._make_room()
+            ports = () if example else self._ports_of(event, 1)
+            row = self._requests[request_key] = Row(ports, 0, flow.time_ns, 0, (), example=example, request=request)
+            self._fresh += 1
+        row.pending += count
+        row.last_ns, row.isolated_by = max(row.last_ns, flow.time_ns), flow.isolated_by
+        self._requests.move_to_end(request_key)
 
     def _count(self, event: Event, flow: Flow) -> None:
         key = key_of(event, flow, self._host_identity)
@@ -149,12 +179,15 @@ class DistinctFlows:
             everything: What it has heard of before as well, if it was seen again.
         """
         taken: list[DistinctFlow] = []
-        for rows in (self._inside, self._outside):
-            for key, row in rows.items():
-                if len(taken) == most:
+        room = MAX_REQUEST_CHARACTERS
+        requests = ((key, row) for (key, _), row in self._requests.items())
+        for rows in (self._inside.items(), self._outside.items(), requests):
+            for key, row in rows:
+                if len(taken) == most or room < 0:
                     break
                 if not row.is_known or (everything and row.pending):
                     taken.append(_seen(key, row))
+                    room -= len(str(row.request or ""))
                     self._fresh -= not row.is_known
                     row.pending, row.is_known = 0, True
         lost, self._lost = self._lost, 0
@@ -183,7 +216,7 @@ class DistinctFlows:
     def _make_room(self) -> None:
         if len(self) < self._limit:
             return
-        _, row = (self._outside or self._inside).popitem(last=False)
+        _, row = (self._requests or self._outside or self._inside).popitem(last=False)
         self.counters.evicted += 1
         if row.pending:
             self.counters.lost += 1
@@ -253,4 +286,5 @@ def _seen(key: Key, row: Row) -> DistinctFlow:
         row.isolated_by,
         query,
         row.is_nxdomain,
+        row.request,
     )

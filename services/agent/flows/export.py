@@ -74,9 +74,10 @@ class FlowExport:
         if not flows and not lost:
             return None
         self._batches += 1
-        connections = tuple(flow for flow in flows if not flow.query)
+        connections = tuple(flow for flow in flows if not flow.query and not flow.request)
         queries = tuple(flow for flow in flows if flow.query)
-        return RecordFlows(self._node, connections, f"{self._life}-{self._batches}", lost, queries)
+        requests = tuple(flow for flow in flows if flow.request)
+        return RecordFlows(self._node, connections, f"{self._life}-{self._batches}", lost, queries, requests)
 
     async def send(self, batch: RecordFlows) -> bool:
         """Send a batch; tell whether the recorder has it now."""

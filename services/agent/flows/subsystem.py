@@ -82,7 +82,7 @@ class FlowSubsystem(Subsystem):
             dns=self._dns_source(),
         )
         self.sinks = self._reader.sinks
-        self.request_sinks: list[RequestSink] = []
+        self.request_sinks: list[RequestSink] = [self._distinct.add_request] if self._records else []
         self.observers = self._reader.observers
         self.observers.recent, self.observers.agent_run = self._recent.flows, run
         self._exporter = RecordExporter(

@@ -1,0 +1,44 @@
+"""Finds out when the record does not show what HTTP and TLS rules would do to a flow."""
+
+from typing import Final
+
+from cilia.contracts.http_requests import RequestSummary
+from cilia.contracts.layer7 import Layer7Rule
+from cilia.policy.explain.clauses import clauses_of
+from cilia.policy.explain.judgement import Judgement, SideVerdict
+from cilia.policy.explain.packet import Packet
+
+NOT_RECORDED: Final = "HTTP or TLS rules apply, but its requests are not recorded"
+
+
+def find_uncertainty(before: Judgement | None, after: Judgement, packet: Packet) -> str:
+    """Return why a flow may be denied although ``after`` allows it, or the empty string.
+
+    A side that keeps all the clauses that could have allowed the flow denies nothing new.
+    """
+    if not after.allowed:
+        return ""
+    old_sides = before if before is not None and before.allowed else (None, None)
+    for old, new in zip(old_sides, after, strict=True):
+        if not new.proxied or (old is not None and _keeps_clauses(old, new)):
+            continue
+        if not isinstance(packet.request, RequestSummary):
+            return NOT_RECORDED
+        if new.assumption:
+            return f"allowed only if {new.assumption}"
+    return ""
+
+
+def may_allow_more(before: Judgement, after: Judgement) -> bool:
+    """Return True if a request that failed an unrecorded condition has other conditions now."""
+    return any(old.assumption and not _keeps_clauses(new, old) for old, new in zip(before, after, strict=True))
+
+
+def _keeps_clauses(old: SideVerdict, new: SideVerdict) -> bool:
+    if not old.proxied or (new.denies_unmatched and not old.denies_unmatched):
+        return False
+    return _clauses(old) <= _clauses(new)
+
+
+def _clauses(side: SideVerdict) -> set[Layer7Rule]:
+    return {each.rule for each in (side.request.clauses if side.request else clauses_of(side.proxied))}
