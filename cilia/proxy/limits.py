@@ -15,7 +15,7 @@ def rule_problem(http: HttpRule) -> str:
     """Return why Envoy cannot enforce a rule, or the empty string."""
     for field, expression in (("method", http.method), ("path", http.path), ("host", http.host)):
         if expression and compile_expression(expression) is None:
-            return f"{field} {expression!r} is not valid RE2"
+            return f"{field} {expression!r} is not valid RE2 for single bytes"
     for header in http.headers:
         if not _HEADER_NAME.fullmatch(header.name):
             return f"{header.name!r} is not a header name"
@@ -32,12 +32,14 @@ def rule_problem(http: HttpRule) -> str:
 
 @lru_cache(maxsize=1024)
 def compile_expression(expression: str) -> Any:
-    """Return an RE2 program, or None if the expression is not valid."""
+    """Return an RE2 program for bytes, or None if the expression is not valid."""
     import re2
 
     options = re2.Options()
     options.log_errors = False
     try:
-        return re2.compile(expression, options)
+        re2.compile(expression, options)  # Older versions of Envoy match UTF-8.
+        options.encoding = re2.Options.Encoding.LATIN1
+        return re2.compile(expression.encode(), options)
     except re2.error:
         return None

@@ -105,11 +105,11 @@ def _headers(request: Request, *, scheme: str) -> dict[str, str]:
     for name, value in request.headers.items() if isinstance(request.headers, Mapping) else request.headers:
         name, value = name.lower(), value.strip(" \t")
         joined[name] = f"{joined[name]},{value}" if name in joined else value
+    joined.setdefault("x-forwarded-proto", scheme)
     return joined | {
         ":method": request.method,
         ":path": normalise_path(request.path),
         ":authority": request.host or joined.get("host", ""),
-        ":scheme": joined.setdefault("x-forwarded-proto", scheme),
     }
 
 
@@ -117,7 +117,7 @@ def _http_matches(http: HttpRule, headers: dict[str, str], secrets: Secrets | No
     if rule_problem(http) or (headers[":method"] == "CONNECT" and not allows_tunnel(http)):
         return False
     for name, expression in ((":method", http.method), (":path", http.path), (":authority", http.host)):
-        if expression and not compile_expression(expression).fullmatch(headers[name]):
+        if expression and not compile_expression(expression).fullmatch(headers[name].encode(errors="replace")):
             return False
     for header in http.headers:
         try:

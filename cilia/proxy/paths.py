@@ -5,6 +5,10 @@ import string
 from typing import Final
 from urllib.parse import quote
 
+HIDDEN_PARENT: Final = "/..;"
+"""Servlet containers read this as ``/..``. It survives normalisation if its dots were escaped."""
+_DOT_PARAMETERS: Final = re.compile(r"(/\.\.?);[^/]*")
+_NESTED_ESCAPE: Final = re.compile(r"%(?![0-9a-f]{2})(?=(?:[0-9a-f]|%3[0-9]|%[46][1-6]){2})", re.IGNORECASE)
 _UNRESERVED: Final = string.ascii_letters + string.digits + "-._~"
 _UNESCAPED: Final = "!$%&'()*+,/:;=@[]"
 _ESCAPE: Final = re.compile(r"%([0-9a-fA-F]{2})")
@@ -15,7 +19,8 @@ _INVALID: Final = re.compile(r"[^!-~]|#|^[^?]*%00")
 def normalise_path(target: str) -> str:
     """Resolve dot segments, merge slashes and decode needless escapes. The query is unchanged."""
     path, mark, query = target.partition("?")
-    path = _ESCAPED_SLASH.sub("/", path).replace("\\", "/")
+    path = _DOT_PARAMETERS.sub(r"\1", _ESCAPED_SLASH.sub("/", path)).replace("\\", "/")
+    path = _NESTED_ESCAPE.sub("%25", path)
     path = _ESCAPE.sub(_decode_unreserved, quote(path, safe=_UNESCAPED, errors="replace"))
     segments = path.removeprefix("/").split("/")
     kept: list[str] = []
@@ -26,7 +31,8 @@ def normalise_path(target: str) -> str:
             kept.append(segment)
     if segments[-1] in (".", ".."):
         kept.append("")
-    return re.sub("/+", "/", "/" + "/".join(kept)) + mark + query
+    ends_with_slash = len(kept) > 1 and not kept[-1]  # Envoy leaves "//" as it is.
+    return "/" + "/".join(filter(None, kept)) + "/" * ends_with_slash + mark + query
 
 
 def path_problem(target: str) -> str:
@@ -35,6 +41,8 @@ def path_problem(target: str) -> str:
         return "the path is not valid"
     if _ESCAPED_SLASH.search(target.partition("?")[0]):
         return f"the path has an escaped slash, so the client is redirected to {normalise_path(target)}"
+    if HIDDEN_PARENT in normalise_path(target).partition("?")[0]:
+        return f"the path contains {HIDDEN_PARENT}"
     return ""
 
 

@@ -46,7 +46,8 @@ _PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["p
 _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
 _OWN_SUITES: Final = tuple(
-    f"tests/cluster/{each}" for each in ("balancing", "bgp", "cni", "encryption", "mesh", "programs", "resolvers")
+    f"tests/cluster/{each}"
+    for each in ("balancing", "bgp", "cni", "encryption", "http", "mesh", "programs", "resolvers")
 )
 
 SUITES: Final = (
@@ -180,6 +181,14 @@ SUITES: Final = (
         f"pytest -n 2 {_BY_CLUSTER} tests/cluster/encryption",
         minutes=16,
         tests=("tests/cluster/encryption",),
+    ),
+    Suite(
+        "http",
+        "HTTP and TLS rules with Envoy, curl, h2load, grpcurl, WebSockets and nginx; restarts",
+        "pytest tests/proxy tests/cluster/http",
+        minutes=10,
+        tests=("tests/proxy", "tests/cluster/http"),
+        packages=("http",),
     ),
     Suite(
         "kubernetes",

@@ -42,6 +42,7 @@ _CONNECTION_MANAGER: Final[Message] = {
     "common_http_protocol_options": protocols.HTTP,
     "http_protocol_options": protocols.HTTP1
     | {
+        "allow_custom_methods": True,
         "accept_http_10": True,
         "default_host_for_http_10": "localhost",
         # Another protocol could carry requests past the rules. Ignoring the offer is valid HTTP.

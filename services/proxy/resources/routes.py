@@ -1,5 +1,6 @@
 """HTTP rules as routes. Envoy applies new routes from the next request of an open connection."""
 
+import re
 from collections.abc import Iterator
 from itertools import product
 from typing import Final
@@ -8,6 +9,7 @@ from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7
 from cilia.proxy.access_log import Action, route_name
 from cilia.proxy.credentials import BadSecret, header_value, terminating_credentials
 from cilia.proxy.limits import rule_problem
+from cilia.proxy.paths import HIDDEN_PARENT
 from cilia.proxy.precedence import allows_tunnel, expects_tls, header_name, is_conditional, request_order
 from services.proxy.resources import clusters, tls
 from services.proxy.resources.messages import CLUSTER, NEVER, Message, digest
@@ -30,7 +32,7 @@ def route_configuration(translation: Translation) -> Message:
     """Return a listener's routes, and add the clusters that they use."""
     policy = translation.listener.policy
     has_tls = any(map(expects_tls, policy.rules))
-    routes: list[Message] = []
+    routes = [_hidden_parent_route()]
     unmatched: dict[object, list[Message]] = {}
     for rule, http in request_order(policy):
         scope = _scope(rule) if has_tls else {}
@@ -42,6 +44,13 @@ def route_configuration(translation: Translation) -> Message:
     routes += (route for each in unmatched.values() for route in each)
     routes += _every_request({}, _DENIAL)
     return {"name": translation.name("routes"), "virtual_hosts": [{"name": "all", "domains": ["*"], "routes": routes}]}
+
+
+def _hidden_parent_route() -> Message:
+    # The cheap condition comes first, so that other requests do not run the expression.
+    conditions = ({"string_match": {"contains": HIDDEN_PARENT}}, _regex(f"[^?]*{re.escape(HIDDEN_PARENT)}.*"))
+    headers = [{"name": ":path", **each} for each in conditions]
+    return {"match": _ANY_PATH | {"headers": headers}, "direct_response": {"status": 400}}
 
 
 def _every_request(scope: Message, action: Message) -> list[Message]:

@@ -1,0 +1,118 @@
+"""What a client and a server see of a rule that allows their traffic."""
+
+import socket
+from contextlib import ExitStack
+
+import pytest
+
+from laboratory.wait import block_until
+from tests.proxy.resources.peers import OK, accept, ask, read_until, request, status
+from tests.proxy.resources.rig import CLIENT, allow
+
+ADDED = [("x-forwarded-proto", "http")]
+
+
+@pytest.fixture(autouse=True)
+def allow_everything(rig, port):
+    rig.apply(port, allow())
+
+
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("egress", [False, True])
+def test_upstream_socket_has_the_clients_address_and_a_mark_only_for_ingress(rig, port, listening, version, egress):
+    rig.apply(port, allow(), egress=egress)
+    with rig.connect(port, version) as client:
+        client.sendall(request())
+        with accept(listening) as server:
+            assert server.getpeername()[0].removeprefix("::ffff:") == CLIENT[version]
+            command = ("ss", "-Htneo", f"sport = {port} or dport = {port}")
+            block_until(lambda: rig.run(rig.proxy, *command).count("keepalive") == 2)
+            assert rig.run(rig.proxy, *command).count("fwmark:0x1 ") == (not egress)
+
+
+def test_headers_keep_their_case_order_and_values(rig, port, server):
+    names = ("X-miXed", "under_score", "x-envoy-retry-on", "X-Request-Id", "X-Forwarded-For", "X-Forwarded-Client-Cert")
+    headers = [
+        *((name, "10.9.9.9") for name in names),
+        ("X-Forwarded-Proto", "https"),
+        ("Cookie", "a"),
+        ("Cookie", "b"),
+    ]
+    server.answer = b"HTTP/1.1 200 Fine\r\nSERVER: mine\r\nDate: now\r\nContent-Length: 0\r\n\r\n"
+    with rig.connect(port) as client:
+        client.sendall(request(headers=headers))
+        assert read_until(client) == server.answer
+    assert server.requests == [request(headers=headers)]
+
+
+def test_many_large_headers_pass_in_both_directions(rig, port, server):
+    headers = [(f"X-{number}", "a" * 300) for number in range(300)]
+    server.answer = OK[:-2] + request(headers=headers).split(b"\r\n", 2)[2]
+    assert status(rig, port, headers=headers) == 200
+    assert server.requests == [request(headers=headers + ADDED)]
+
+
+def test_http_1_0_and_unregistered_methods_are_forwarded(rig, port, server):
+    with rig.connect(port) as client:
+        client.sendall(b"LIST / HTTP/1.0\r\n\r\n")
+        assert read_until(client).startswith(b"HTTP/1.0 200")
+
+
+@pytest.mark.parametrize(("answer", "expected"), [(OK.replace(b"200", b"500"), 500), (b"", 503)])
+def test_failed_request_is_not_repeated_even_if_the_client_asks(rig, port, server, answer, expected):
+    server.answer = answer
+    headers = [("x-envoy-retry-on", "5xx"), ("x-cilia-proxy-retry-on", "5xx")]
+    assert status(rig, port, method="POST", headers=headers) == expected
+    assert len(server.requests) == 1
+
+
+@pytest.mark.parametrize("answer", [OK[:-2] + b"Connection: Close\r\n\r\n", b"", None])
+def test_client_is_told_to_reconnect_when_the_server_closes_or_is_gone(rig, port, listening, answer):
+    target = port + 1000 if answer is None else port
+    rig.apply(target, allow())
+    with rig.connect(target) as client:
+        client.sendall(request())
+        if answer is not None:
+            with accept(listening) as server:
+                read_until(server)
+                server.sendall(answer)
+        assert b"connection: close" in read_until(client, b"the end").lower()
+
+
+def test_idle_upstream_connection_is_closed_while_the_client_goes_on(rig, port, server):
+    with rig.connect(port) as client:
+        assert ask(client) == 200
+        block_until(lambda: not rig.run(rig.server, "ss", "-Htn", f"sport = {port}"))
+        assert ask(client) == 200
+
+
+def test_100_continue_comes_from_the_server_and_trailers_pass(rig, port, listening):
+    body = b"1\r\na\r\n0\r\nsum: 1\r\n\r\n"
+    with rig.connect(port) as client:
+        client.sendall(request(method="PUT", headers=[("Expect", "100-continue"), ("Transfer-Encoding", "chunked")]))
+        with accept(listening) as server:
+            assert b"Expect: 100-continue" in read_until(server)
+            server.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
+            assert read_until(client).startswith(b"HTTP/1.1 100")
+            client.sendall(body)
+            assert read_until(server) == body
+            server.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
+            assert read_until(client).startswith(b"HTTP/1.1 200")
+            assert read_until(client) == body
+
+
+def test_half_close_cancels_an_http_request_at_both_ends(rig, port, listening):
+    with rig.connect(port) as client:
+        client.sendall(request())
+        with accept(listening) as server:
+            read_until(server)
+            client.shutdown(socket.SHUT_WR)
+            assert read_until(client) == read_until(server) == b""
+
+
+@pytest.mark.usefixtures("many_files")
+def test_more_requests_than_envoys_default_limit_are_open_at_once(rig, port, listening):
+    with ExitStack() as stack:
+        for _ in range(1100):
+            stack.enter_context(rig.connect(port)).sendall(request())
+            assert stack.enter_context(accept(listening)).recv(3) == b"GET"
