@@ -67,7 +67,9 @@ def add_verbs(verbs: Nouns) -> None:
         help="exit with code 1 if a flow's verdict changes to this (default %(default)s)",
     )
     diff.add_argument(
-        "--strict", action="store_true", help="also exit with code 1 if HTTP or TLS rules make a verdict uncertain"
+        "--require-certain",
+        action="store_true",
+        help="also exit with code 1 if HTTP or TLS rules make a verdict uncertain",
     )
     add_recorded(diff)
     add_output(diff, PolicyDiff)
@@ -103,7 +105,7 @@ def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
         arguments.output.data(found)
     else:
         print_diff(arguments.output, found)
-    return int(arguments.fail_on.is_met(found) or (arguments.strict and bool(found.uncertain)))
+    return int(arguments.fail_on.is_met(found) or (arguments.require_certain and bool(found.uncertain)))
 
 
 def print_diff(output: Output, found: PolicyDiff) -> None:
