@@ -34,6 +34,7 @@ x-service: &service
     CILIA_HUBBLE_EXPORT_DENYLIST:
     CILIA_HUBBLE_EXPORT_FIELDMASK:
     CILIA_DNS_START_PROCESS: "false"
+    CILIA_PROXY_START_PROCESS: "false"
     CILIA_POOL6: default6  # remove this on a kernel without IPv6
   healthcheck: &healthcheck
     test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/9090; printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
@@ -71,6 +72,12 @@ x-dns: &dns
   user: root
   cap_add: [BPF, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, SYS_ADMIN]
   security_opt: [no-new-privileges, apparmor=unconfined, systempaths=unconfined]
+
+# A node's Envoy, which runs while the node has HTTP or TLS rules (docs/internals/proxy.md).
+x-proxy: &proxy
+  <<: *dns
+  command: cilia-proxy-on-demand
+  cap_add: [BPF, KILL, NET_ADMIN, NET_RAW, SETGID, SETUID, SYS_ADMIN, SYS_PTRACE]
 
 x-pods: &pods /run/docker/netns:/run/docker/netns:ro,rslave
 # The machine's root cgroup, at which a node's sockets are balanced: a container's own is only the agent's.
@@ -197,6 +204,9 @@ services:
   dns1: {<<: *dns, network_mode: "service:node1", volumes: ["pins1:/sys/fs/bpf", "state1:/var/lib/cilia"]}
   dns2: {<<: *dns, network_mode: "service:node2", volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia"]}
   dns3: {<<: *dns, network_mode: "service:node3", volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia"]}
+  proxy1: {<<: *proxy, network_mode: "service:node1", volumes: ["pins1:/sys/fs/bpf", "state1:/var/lib/cilia"]}
+  proxy2: {<<: *proxy, network_mode: "service:node2", volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia"]}
+  proxy3: {<<: *proxy, network_mode: "service:node3", volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia"]}
 
   # The profile `bgp`: a BGP speaker on each node (docs/services/bgp.md).
   bgp1:
@@ -296,6 +306,11 @@ services:
     volumes: ["west-pins:/sys/fs/bpf", "west-state:/var/lib/cilia", *pods, *cgroups, {<<: *west-tls, volume: {subpath: agent.node1}}]
   west-dns:
     <<: *dns
+    profiles: [mesh]
+    network_mode: service:west-node
+    volumes: ["west-pins:/sys/fs/bpf", "west-state:/var/lib/cilia"]
+  west-proxy:
+    <<: *proxy
     profiles: [mesh]
     network_mode: service:west-node
     volumes: ["west-pins:/sys/fs/bpf", "west-state:/var/lib/cilia"]

@@ -55,5 +55,6 @@ install_program python
 install_program cilia "-m cilia.commands.cli"
 install_program cilia-agent "-m services.agent"
 install_program cilia-dns "-m services.dns"
+install_program cilia-proxy "-m services.proxy"
 
 start_systemd

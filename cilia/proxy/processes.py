@@ -25,7 +25,7 @@ class EnvoyRecord(Struct, kw_only=True):
     birth: str
     """Distinguishes the process from later ones with its PID."""
     fingerprint: str
-    """Hash of the program and its options."""
+    """Hash of the program and its options, followed by the ID of its container."""
     workers: int
     turn: int = 0
     """0 until it gets connections. The Envoy with the highest turn gets the new ones."""

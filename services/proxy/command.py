@@ -46,9 +46,9 @@ def envoy_command(settings: ProxySettings, slot: int) -> list[str]:
 
 
 def fingerprint(settings: ProxySettings) -> str:
-    """Hash the command line, the program's file and the container. Raises Failure or OSError."""
+    """Identify the command line, the program and the container. Raises Failure or OSError."""
     command = envoy_command(settings, 0)
     file = os.stat(command[0])
     container = os.environ.get("ENVOY_CONTAINER", "")  # set by cilia-proxy-on-demand
-    facts = command, file.st_ino, file.st_size, file.st_mtime_ns, container
-    return hashlib.blake2b(msgspec.json.encode(facts), digest_size=12).hexdigest()
+    facts = command, file.st_ino, file.st_size, file.st_mtime_ns
+    return hashlib.blake2b(msgspec.json.encode(facts), digest_size=12).hexdigest() + container

@@ -205,12 +205,15 @@ def test_the_units_are_whole_and_exposed_little(machine: Machine) -> None:
         "/etc/systemd/system/cilia@ipam.service",
         "cilia-dns.path",
         "cilia-dns.service",
+        "cilia-proxy.path",
+        "cilia-proxy.service",
     )
     verified = machine.run("systemd-analyze", "verify", "--man=no", *units)
     assert (verified.returncode, verified.stderr) == (0, "")
     for unit, most in (
         ("cilia-agent.service", 55),
         ("cilia-dns.service", 50),
+        ("cilia-proxy.service", 55),
         ("cilia@.service", 15),
         ("cilia-credentials@.service", 30),
     ):

@@ -17,7 +17,7 @@ from typing import Final
 
 from cilia import __version__
 from laboratory.wait import block_until
-from tests.compose import application, names, speakers
+from tests.compose import application, http_rules, names, speakers
 from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
@@ -202,8 +202,8 @@ def restart_each(cluster: ComposeCluster) -> None:
 def lose_nodes(cluster: ComposeCluster) -> None:
     """a node is killed, one removed with its volumes: the third has its maps, and all are back"""
     before = cluster.maps(1)
-    cluster.compose("kill", "node2", "agent2", "dns2")
-    cluster.compose("rm", "--stop", "--force", "node3", "agent3", "dns3")
+    cluster.compose("kill", "node2", "agent2", "dns2", "proxy2")
+    cluster.compose("rm", "--stop", "--force", "node3", "agent3", "dns3", "proxy3")
     cluster.engine.run("docker", "volume", "rm", "cilia_pins3", "cilia_state3")
     cluster.cilia("node", "delete", "--force", "node3")  # a node without its state is another one
     assert not cluster.reached("frontend", "catalog")
@@ -271,6 +271,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     application.refuse_options,
     application.publish_by_labels,
     *names.STEPS,
+    http_rules.enforce_http_rule,
     application.restart_application,
     application.stop_agent_and_driver,
     replace_agents,

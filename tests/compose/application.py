@@ -127,11 +127,12 @@ def stop_agent_and_driver(cluster):
 
 def start_agent_too_early(cluster):
     """the driver starts an agent that Docker tried before its node"""
-    cluster.compose("stop", "agent3", "dns3", "node3")
+    cluster.compose("stop", "agent3", "dns3", "proxy3", "node3")
     assert cluster.engine.attempt("docker", "start", "cilia-agent3-1").returncode
     assert cluster.engine.attempt("docker", "start", "cilia-dns3-1").returncode
+    assert cluster.engine.attempt("docker", "start", "cilia-proxy3-1").returncode
     shell(cluster, "docker start cilia-node3-1 && docker restart cilia-driver-1")
-    block_until(lambda: len(cluster.compose("ps", "--quiet", "agent3", "dns3").split()) == 2)
+    block_until(lambda: len(cluster.compose("ps", "--quiet", "agent3", "dns3", "proxy3").split()) == 3)
 
 
 def restart_docker(cluster):

@@ -57,7 +57,7 @@ def test_the_installation_has_units_chart_and_examples_but_no_test_helpers(insta
 
 def test_every_component_starts_and_prints_its_help(installed):
     programs = [path.name for path in installed.prefix.glob("bin/cilia-*")]
-    assert {"cilia-agent", "cilia-dns", "cilia-dns-on-demand"} <= set(programs)
+    assert {"cilia-agent", "cilia-dns", "cilia-dns-on-demand", "cilia-proxy", "cilia-proxy-on-demand"} <= set(programs)
     for program in programs:
         assert "usage" in installed.run(program, "--help")
 

@@ -104,10 +104,10 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
     if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
         put_release(programs, installed_values(programs) or {})  # now the chart finds its policy's kind
     ours = "--selector=app.kubernetes.io/name=cilia"
-    wait("rollout", "status", "deployments,daemonsets", f"{ours},app.kubernetes.io/component notin (agent,bgp,dns)")
+    wait("rollout", "status", "deployments,daemonsets", f"{ours},app.kubernetes.io/component notin (agent,bgp,dns,proxy)")
     if arguments.wait:
         note("waiting for the agents")
         wait("rollout", "status", "daemonset/cilia-agent")
-        wait("rollout", "status", "daemonsets", f"{ours},app.kubernetes.io/component=dns")
+        wait("rollout", "status", "daemonsets", f"{ours},app.kubernetes.io/component in (dns,proxy)")
     context = f":{programs.context}" if programs.context else ""
     note(f"done; check it with 'cilia --cluster k8s{context} status'")

@@ -120,6 +120,14 @@ dns:
     enabled: true
     resources: {requests: {cpu: 1m, memory: 8Mi}}
 
+# The DaemonSet that runs Envoy on nodes with HTTP or TLS rules (docs/kubernetes/chart.md).
+envoy:
+  # With false, policies with such rules are refused.
+  enabled: true
+  # Time that the connections of a replaced pod have to end.
+  drainSeconds: 120
+  resources: {requests: {cpu: 10m, memory: 8Mi}}
+
 # Flows as JSON lines in a file on each node (docs/export.md). The keys are those of Cilium's hubble.export.static.
 hubbleExport:
   enabled: false

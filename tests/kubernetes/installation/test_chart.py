@@ -39,6 +39,7 @@ VARIANTS = {"one node": values(1), "usual": values(), "everything": EVERYTHING, 
 PROGRAMS = {
     **{f"{name}/{name}": f"services.{name}.__main__" for name in (*ELECTED, "hubble", "agent")},
     "dns/dns": "services.dns.__main__",
+    "proxy/proxy": "services.proxy.__main__",
     "nats/issuer": "services.kubernetes.enrolment.__main__",
     "agent/enrolment": "services.kubernetes.enrolment.applicant",
     "cleanup/teardown": "services.agent.teardown",
@@ -84,6 +85,14 @@ def test_dns_values_reach_the_agent(apiserver: ApiServer, given: Json | None, ex
     agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
     assert load(Config, (), environment(agent, "a.example", "192.0.2.1")).dns == expected
     assert ("DaemonSet/cilia-dns" in objects) != expected.start_process
+
+
+@pytest.mark.parametrize(("given", "is_on"), [({}, True), (None, True), ({"enabled": False}, False)])
+def test_the_agent_finds_envoy_only_with_its_daemonset(apiserver: ApiServer, given: Json | None, is_on: bool) -> None:
+    objects = render(apiserver, values(envoy=given))
+    agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
+    proxy = load(Config, (), environment(agent, "a.example", "192.0.2.1")).proxy
+    assert ("DaemonSet/cilia-proxy" in objects, proxy.envoy == "envoy", proxy.start_process) == (is_on, is_on, False)
 
 
 @pytest.mark.parametrize(
@@ -145,6 +154,7 @@ def test_containers_have_these_privileges_and_no_others(apiserver: ApiServer) ->
         "agent/enrolment": [],
         "dns/dns": ["BPF", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_ADMIN"],
         "etcd/directory": ["CHOWN"],
+        "proxy/proxy": ["BPF", "KILL", "NET_ADMIN", "NET_RAW", "SETGID", "SETUID", "SYS_ADMIN", "SYS_PTRACE"],
     }
 
 
@@ -158,8 +168,9 @@ def test_ordinary_nodes_get_no_key_and_no_token_that_the_api_server_takes(apiser
                 "cilia-issuer",
                 {"secret": {"name": "cilia-trust"}},
             )
-        elif name == "dns/dns":
-            assert [each["hostPath"]["path"] for each in pod["volumes"]] == ["/var/lib/cilia/dns", "/sys/fs/bpf"]
+        elif name in ("dns/dns", "proxy/proxy"):
+            state = f"/var/lib/cilia/{name.partition('/')[0]}"
+            assert [each["hostPath"]["path"] for each in pod["volumes"]] == [state, "/sys/fs/bpf"]
         else:
             terms = pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
             assert {term["matchFields"][0]["values"][0] for term in terms["nodeSelectorTerms"]} <= {"node1", "node2"}

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -104,10 +105,13 @@ class Node:
         load(OBJECTS / "proxy.o", LoadOptions(pin_directory=self.pins, private_maps=frozenset({"listeners"}))).close()
 
     def start(self, *prefix, program=("-m", "services.proxy")):
+        self.run(*prefix, sys.executable, *program, "--directory", self.directory)
+
+    def run(self, *command):
         with inside(self.netns):
-            command = [*prefix, sys.executable, *program, "--directory", self.directory]
-            self.supervisor = self._stack.enter_context(subprocess.Popen(command))
-        self._stack.callback(self.supervisor.kill)
+            process = self.supervisor = self._stack.enter_context(subprocess.Popen(command, process_group=0))
+        self._stack.callback(lambda: process.poll() is None and os.killpg(process.pid, signal.SIGKILL))
+        return process
 
     def serve(self, *listeners):
         self.write(*listeners)

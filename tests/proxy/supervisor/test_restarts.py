@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -13,6 +14,7 @@ from cilia.proxy.processes import LOOKUP_PIN, read_birth
 from laboratory.envoy import envoy_path
 from laboratory.wait import block_until
 from tests.proxy.supervisor.node import SECOND, get, ip, listener
+from tools.tree import ROOT
 
 
 @contextmanager
@@ -75,6 +77,21 @@ def test_replaced_envoy_gets_rules_while_it_drains_and_no_request_fails(node):
         idle.close()
         block_until(lambda: old not in node.envoys())
     assert (read_birth(old), node.status().problems) == (None, ())
+
+
+def test_stopped_container_waits_until_the_next_one_has_drained_its_envoy(node, tmp_path):
+    install(tmp_path / "cilia-proxy", f'exec {sys.executable} -m services.proxy "$@"')
+    variables = f"PATH={tmp_path}:{os.environ['PATH']}", "HANDOVER_SECONDS=60"
+    command = "env", *variables, ROOT / "deploy/cilia-proxy-on-demand", node.directory
+    first = node.run(*command)
+    node.write(listener("/a"))
+    node.wait_until_served()
+    (old,) = node.envoys()
+    with no_failed_request(node):
+        node.run(*command)
+        first.terminate()
+        assert (first.wait(), read_birth(old)) == (0, None)
+    assert (len(node.envoys()), node.status().problems) == (1, ())
 
 
 def test_broken_program_leaves_the_old_envoy_serving_until_it_is_replaced(node, tmp_path):

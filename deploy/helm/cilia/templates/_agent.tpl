@@ -11,10 +11,14 @@
   "cni.configuration" "/etc/cni/net.d/05-cilia.conflist"
   "balancer.cgroup" "/run/cgroup"
   "dns.start_process" (eq (toString ((.Values.dns).proxy).enabled) "false")
+  "proxy.start_process" false
   "telemetry.listen" (printf "$(NODE_ADDRESS):%d" (int .Values.agent.port))
 }}
 {{- range $name, $value := omit (.Values.dns | default dict) "proxy" }}
   {{- $_ := set $own (printf "dns.%s" (snakecase $name)) $value }}
+{{- end }}
+{{- if eq (toString (.Values.envoy).enabled) "false" }}
+  {{- $_ := set $own "proxy.envoy" "/envoy-is-disabled-in-the-chart" }}
 {{- end }}
 {{- if (.Values.hubbleExport).enabled }}
   {{- range $name, $value := omit .Values.hubbleExport "enabled" }}

@@ -12,14 +12,14 @@ spec:
     spec:
       {{- include "cilia.nodePod" . | nindent 6 }}
       terminationGracePeriodSeconds: 1
-      # It waits for the node's agent, DNS proxy and etcd to end.
+      # It waits for the node's agent, proxies and etcd to end.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: cilia}
-                matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [agent, dns, etcd]}]
+                matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [agent, dns, etcd, proxy]}]
       initContainers:
         - name: teardown
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}

@@ -1,0 +1,34 @@
+"""Envoy under the units of ``deploy/systemd``."""
+
+import pytest
+
+from laboratory.envoy import envoy_path
+from laboratory.pool import Configuration
+from laboratory.wait import block_until
+from tests.cluster.http.web import PUBLIC, assert_filtered, connect, policy
+from tests.cluster.test_systemd import agent_problem, machine  # noqa: F401
+
+pytestmark = pytest.mark.cluster
+ALTERS_CLUSTER = True
+CLUSTER_CONFIG = Configuration(nodes=2, agent_settings=(("proxy-envoy", str(envoy_path())),))
+
+
+@pytest.mark.usefixtures("seen")
+def test_unit_starts_on_demand_and_its_restart_keeps_connections(cluster, policies, machine, client, server):  # noqa: F811
+    state = cluster.layout.node_state("node1")
+    machine.systemctl("stop", "cilia-agent", "cilia-proxy.path")
+    machine.run("mount", "--bind", str(state), "/var/lib/cilia").check_returncode()
+    machine.systemctl("start", "cilia-agent")
+    block_until(lambda: not agent_problem(cluster))
+    assert not machine.main_pid("cilia-proxy")
+    policies.apply(policy("egress", PUBLIC))
+    with connect(client, server.ipv4) as connection:
+        for command in ("restart",), ("kill", "--kill-who=main", "--signal=KILL"):
+            machine.systemctl(*command, "cilia-proxy")
+            assert_filtered(client, server.ipv6)
+            policies.apply(policy("egress", PUBLIC, {"path": f"/{command[0]}"}))
+            assert connection.status(f"/{command[0]}") == 200
+    machine.systemctl("stop", "cilia-agent")
+    (state / "proxy/state.json").unlink()
+    block_until(lambda: not machine.main_pid("cilia-proxy"))
+    assert not list(state.glob("proxy/envoy*"))
