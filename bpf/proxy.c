@@ -27,7 +27,8 @@ struct {
 } listeners SEC(".maps");
 
 /* The context is volatile because the verifier allows only direct 32-bit loads of addresses. */
-static __always_inline void read_tuple(const volatile struct bpf_sk_lookup *ctx, struct handshake_key *key)
+static __always_inline void read_tuple(const volatile struct bpf_sk_lookup *ctx,
+				       struct handshake_key *key)
 {
 	__be32 *client = (__be32 *)&key->client, *server = (__be32 *)&key->server;
 	__be32 client4 = ctx->remote_ip4, server4 = ctx->local_ip4;
@@ -51,7 +52,7 @@ static __always_inline void read_tuple(const volatile struct bpf_sk_lookup *ctx,
 SEC("sk_lookup")
 int select_listener(struct bpf_sk_lookup *ctx)
 {
-	struct listener_key listener = { .family = ctx->family };
+	struct listener_key listener = {.family = ctx->family};
 	struct handshake_key tuple;
 	struct bpf_sock *socket;
 	const __u32 *id;

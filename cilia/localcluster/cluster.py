@@ -433,8 +433,10 @@ def _claim(layout: Layout) -> None:
 
 def remove(layout: Layout) -> None:
     """Remove whatever bears a cluster's name, in its state file or not."""
-    left = [StartedProcess((), "", pid, start_time(pid) or 0) for pid in marked_pids(layout.name)]
-    processes.end(left, grace_seconds=0.5)
+    for _ in range(3):  # until they end, an agent may start cilia-proxy, and that may start Envoy
+        if not (left := marked_pids(layout.name)):
+            break
+        processes.end([StartedProcess((), "", pid, start_time(pid) or 0) for pid in left], grace_seconds=0.5)
     for namespace in namespaces_of(layout):
         delete_namespace(namespace)
     detach_below(layout.directory)

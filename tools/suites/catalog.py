@@ -188,7 +188,7 @@ SUITES: Final = (
         "pytest tests/proxy tests/cluster/http",
         minutes=10,
         tests=("tests/proxy", "tests/cluster/http"),
-        packages=("http",),
+        packages=("http", "systemd"),
     ),
     Suite(
         "kubernetes",

@@ -104,7 +104,9 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
     if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
         put_release(programs, installed_values(programs) or {})  # now the chart finds its policy's kind
     ours = "--selector=app.kubernetes.io/name=cilia"
-    wait("rollout", "status", "deployments,daemonsets", f"{ours},app.kubernetes.io/component notin (agent,bgp,dns,proxy)")
+    wait(
+        "rollout", "status", "deployments,daemonsets", f"{ours},app.kubernetes.io/component notin (agent,bgp,dns,proxy)"
+    )
     if arguments.wait:
         note("waiting for the agents")
         wait("rollout", "status", "daemonset/cilia-agent")

@@ -2,15 +2,12 @@
 
 import pytest
 
-from laboratory.envoy import envoy_path
-from laboratory.pool import Configuration
 from laboratory.wait import block_until
 from tests.cluster.http.web import PUBLIC, assert_filtered, connect, policy
 from tests.cluster.test_systemd import agent_problem, machine  # noqa: F401
 
 pytestmark = pytest.mark.cluster
 ALTERS_CLUSTER = True
-CLUSTER_CONFIG = Configuration(nodes=2, agent_settings=(("proxy-envoy", str(envoy_path())),))
 
 
 @pytest.mark.usefixtures("seen")
