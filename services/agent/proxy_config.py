@@ -4,6 +4,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from cilia.errors import BadConfig
+from cilia.proxy.access_log import check_header_names
+
 
 class ProxyConfig(Struct, frozen=True, kw_only=True):
     """Envoy, which enforces HTTP and TLS rules."""
@@ -22,3 +25,10 @@ class ProxyConfig(Struct, frozen=True, kw_only=True):
     """Include query strings in flows. They may contain credentials."""
     flow_headers: tuple[str, ...] = ()
     """Names of the request headers that flows include."""
+
+    def __post_init__(self) -> None:
+        try:
+            check_header_names(self.flow_headers)
+        except ValueError as error:
+            names = ",".join(self.flow_headers)
+            raise BadConfig("proxy.flow_headers", names, source="configuration", reason=str(error)) from None

@@ -5,6 +5,7 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import Browser, Error, Page, expect
 
+from cilia.contracts.flow_events import HttpDetails
 from laboratory.page.browser import with_query
 from services.hubble.web.choice import read_filter
 from services.hubble.web.view import View
@@ -48,3 +49,13 @@ def test_markup_is_shown_as_text_and_would_not_run_anyway(page: Page, link: str,
     tolerated.append("Content Security Policy")
     page.evaluate("document.body.append(Object.assign(document.createElement('script'), {text: 'window.ran = 1'}))")
     assert page.evaluate("window.ran") is None
+
+
+def test_a_request_is_a_row_with_its_url_as_text(page: Page, link: str) -> None:
+    view = View(read_filter("--protocol http"), 0.0, counts_past=True)
+    view.hear([replace(DENIED, http=HttpDetails("http", "GET", "db", f"/{MARKUP}", protocol="HTTP/1.1"))])
+    update = msgspec.json.encode(view.take(0.0)) + b"\n"
+    page.route("**/api/flows?*", lambda route: route.fulfill(body=update))
+    page.goto(link)
+    expect(page.locator("tbody tr")).to_contain_text(f"GET http://db/{MARKUP}: no rule allows the request")
+    expect(page.locator("main img, main script")).to_have_count(0)

@@ -1,0 +1,143 @@
+"""HTTP and TLS flows in Hubble's API, the history, the exports, the page and the CLI's words."""
+
+import json
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from cilia.commands.observe.words import describe_flow
+from cilia.contracts.flow_events import HttpDetails, ObserveFlows
+from cilia.errors import BadInput
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.events import events_of, main_event
+from cilia.hubble.flows import response_of
+from cilia.hubble.json_lines import LineEncoder
+from cilia.selection import Selection
+from services.hubble.otlp.config import OtlpConfig
+from services.hubble.otlp.records import record_of
+from services.hubble.web.choice import read_filter
+from services.hubble.web.links import Links
+from tests.fakes.collector import attributes
+from tests.unit.hubble.api.samples import ALLOWED, DENIED, TRACED, selected
+from tests.unit.hubble.api.test_wire import read
+from tests.unit.hubble.history.archives import ALL, NOW, in_memory, joined, pages
+
+ENCODER = FlowEncoder("east", lambda _: ())
+GET = HttpDetails("http", "GET", "db", "/v1/a", "x=1", "HTTP/2")
+URL = "http://db/v1/a?x=1"
+FLOWS = {
+    "q": replace(ALLOWED, kind=TRACED.kind, http=replace(GET, headers=(("accept", "a:b"),))),
+    "r": replace(ALLOWED, kind=TRACED.kind, policy="", is_reply=True, http=replace(GET, status=503, latency_us=2500)),
+    "d": replace(DENIED, http=HttpDetails("https", "PUT", "db", "/admin", protocol="HTTP/1.1")),
+    "s": replace(DENIED, http=HttpDetails("tls", server_name="bad.test")),
+    "p": replace(ALLOWED, next_hop="proxy"),
+}
+
+
+@pytest.mark.parametrize(
+    ("letter", "expected"),
+    [
+        ("q", {10: 2, 19: {1: 129}, 15: {1: 1, 101: {2: "GET", 3: URL, 4: "HTTP/2", 5: {1: "accept", 2: "a:b"}}}}),
+        ("r", {15: {1: 2, 2: 2_500_000, 101: {1: 503, 2: "GET", 3: URL, 4: "HTTP/2"}}}),
+        ("r", {100000: f"HTTP/2 503 2ms (GET {URL})"}),
+        ("d", {2: 2, 19: {1: 129}, 25: 133}),
+        ("s", {2: 2, 15: {1: 1}, 100000: "TLS bad.test"}),
+        ("p", {2: 5}),
+    ],
+)
+def test_http_fields_have_the_published_numbers(letter, expected):
+    response = ENCODER.encode(main_event(FLOWS[letter]))
+    assert response == response_of(main_event(FLOWS[letter]), "east")
+    found = read(response.flow.SerializeToString(), expected)
+    assert {number: found.get(number) for number in expected} == expected
+
+
+def test_a_redirected_connection_has_a_verdict_and_a_trace_to_the_proxy():
+    assert ENCODER.encode(events_of(FLOWS["p"])[-1]).flow.trace_observation_point == 1
+    for flow in (*FLOWS.values(), ALLOWED):
+        assert bool(selected(flow, whitelist=[{"verdict": ["REDIRECTED"]}])) == (flow is FLOWS["p"])
+
+
+@pytest.mark.parametrize(
+    ("given", "letters"),
+    [
+        ({"protocol": ["HTTP"], "destination_port": ["80"]}, "qrd"),
+        ({"protocol": ["tls", "dns"]}, "s"),
+        ({"event_type": [{"type": 129}]}, "qrds"),
+        ({"http_status_code": ["404", "50+"], "event_type": [{"type": 129}]}, "r"),
+        ({"http_method": ["get"], "protocol": ["tcp"]}, "qr"),
+        ({"http_method": ["get"], "protocol": ["dns"]}, ""),
+        ({"http_method": ["PUT"], "http_path": ["a"]}, "d"),
+        ({"http_path": [r"\d/a$"]}, "qr"),
+        ({"http_url": ["^https|bad"]}, "d"),
+        ({"http_header": [{"key": "Accept", "value": "a:b"}]}, "q"),
+        ({"experimental": {"cel_expression": ["_flow.l7.http.code > 500u"]}}, "r"),
+    ],
+)
+def test_an_api_filter_allows_and_denies_the_same_flows(given, letters):
+    for field, expected in (("whitelist", {*letters}), ("blacklist", {*FLOWS} - {*letters})):
+        assert {letter for letter, flow in FLOWS.items() if selected(flow, **{field: [given]})} == expected
+
+
+@pytest.mark.parametrize(
+    ("field", "value"), [("http_status_code", "5xx"), ("http_path", "(?=a)"), ("http_method", "G T")]
+)
+def test_an_invalid_filter_is_refused_with_its_field_and_value(field, value):
+    with pytest.raises(BadInput, match=field) as raised:
+        selected(ALLOWED, whitelist=[{field: [value]}])
+    assert value in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("options", "letters"),
+    [
+        ("", "qrdsp"),
+        ("--type l7 --not --protocol tls", "qrd"),
+        ("--protocol http --drops", "d"),
+        ("--http-method GET,PUT --not --http-status 5+", "qd"),
+        ("--http-path /a --http-url x=1", "qr"),
+        ("--http-header 'accept: a:b'", "q"),
+    ],
+)
+def test_the_history_returns_whole_flows_for_the_options_of_the_cli(options, letters):
+    flows = {letter: replace(flow, time_ns=NOW + at) for at, (letter, flow) in enumerate(FLOWS.items())}
+    with in_memory(flows.values()) as sql:
+        assert joined(pages(sql, replace(ALL, wanted=read_filter(options).wanted))) == [flows[each] for each in letters]
+
+
+def test_older_observers_get_no_http_flows_and_older_agents_see_no_new_field():
+    for wanted in (ObserveFlows(), ObserveFlows().with_dns(), OtlpConfig().wanted):
+        assert Selection(wanted).select([*FLOWS.values()]) == [FLOWS["p"]]
+    assert msgspec.json.encode(read_filter("--http-status 5+").wanted.filters) == b'[{"headers":["http-status=5+"]}]'
+
+
+@pytest.mark.parametrize(
+    ("letter", "text"),
+    [
+        ("q", f"HTTP/2 GET {URL} FORWARDED at "),
+        ("r", f"HTTP/2 503 2ms (GET {URL}) FORWARDED"),
+        ("d", "PUT https://db/admin DROPPED at egress of shop/web-1: no rule allows the request"),
+        ("s", "TLS bad.test DROPPED at egress of shop/web-1: no rule allows the server name"),
+        ("p", "(to the proxy)"),
+    ],
+)
+def test_the_cli_describes_a_flow(letter, text):
+    assert text in describe_flow(FLOWS[letter])
+
+
+def test_both_exports_have_the_response():
+    (line,) = LineEncoder("east", lambda _: ()).encode(FLOWS["r"])
+    assert json.loads(line)["flow"]["l7"]["http"]["code"] == 503
+    assert Selection(OtlpConfig(http=True).wanted).matches(FLOWS["r"])
+    expected = {"url.full": URL, "http.response.status_code": 503, "cilia.http.latency_us": 2500}
+    assert attributes(record_of(FLOWS["r"], 1).attributes).items() >= expected.items()
+
+
+def test_a_denial_has_its_own_link_on_the_map_until_the_same_request_is_allowed():
+    links, later = Links(is_one_sided=False, unix_ns=lambda: 1 << 62), DENIED.time_ns + 10**10
+    for flow in (FLOWS["q"], FLOWS["d"], replace(FLOWS["q"], time_ns=later)):
+        links.add(flow, 1)
+    assert [(link.port, link.verdict) for link in links.take()] == [("HTTP request", "dropped")]
+    links.add(replace(FLOWS["q"], time_ns=later, http=FLOWS["d"].http), 1)
+    assert [link.verdict for link in links.take()] == ["forwarded"]
