@@ -8,6 +8,10 @@ export interface Question {
   port: string;
   names: string;
   query: string;
+  method: string;
+  path: string;
+  host: string;
+  server_name: string;
 }
 
 export interface Link {

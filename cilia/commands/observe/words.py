@@ -165,7 +165,17 @@ def explain_arguments(flow: Flow) -> list[str]:
         return []
     initiator, responder = by_role(flow)
     query = (f"--query={flow.dns.query}",) if flow.dns else ()  # a name can start with a dash
-    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", name_port(flow), *query]
+    request = (f"--{field.replace('_', '-')}={value}" for field, value in request_of(flow).items())
+    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", name_port(flow), *query, *request]
+
+
+def request_of(flow: Flow) -> dict[str, str]:
+    """Return the known parts of a flow's request, as ``cilia policy explain`` takes them."""
+    if (http := flow.http) is None:
+        return {}
+    path = f"{http.path}?{http.query}" if http.query else http.path
+    parts = {"method": http.method, "path": path, "host": http.host, "server_name": http.server_name}
+    return {field: value for field, value in parts.items() if value}
 
 
 def name_port(flow: Flow) -> str:

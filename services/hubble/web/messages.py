@@ -20,6 +20,10 @@ class Question(Message, frozen=True):
     names: str = ""
     """DNS names of the destination, separated by commas."""
     query: str = ""
+    method: str = ""
+    path: str = ""
+    host: str = ""
+    server_name: str = ""
 
 
 class Link(Message, frozen=True):

@@ -13,12 +13,14 @@ from cilia.commands.observe.words import (
     describe_verdict,
     name_end,
     name_port,
+    request_of,
     with_port,
 )
 from cilia.contracts.flow_events import TLS, Flow, FlowKind, FlowVerdict
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import policy_name
 from cilia.hubble.events import events_of
+from cilia.proxy.access_log import MAX_PATH
 from cilia.selection import End
 from cilia.traffic import named_pair_of
 from services.hubble.web.messages import Decision, Party, Question, Row
@@ -93,7 +95,9 @@ def cause_of(flow: Flow) -> str:
     if flow.totals:
         return _cut(describe_verdict(flow))
     cause = describe_cause(flow) if flow.direction else flow.reason
-    return _cut(": ".join(filter(None, (describe_packet(flow), cause))) if flow.is_layer7 else cause)
+    if flow.http:  # a long URL must not push out the cause
+        return ": ".join(filter(None, (_cut(describe_packet(flow)), _cut(cause))))
+    return _cut(": ".join(filter(None, (describe_packet(flow), cause))) if flow.dns else cause)
 
 
 def question_of(flow: Flow) -> Question | None:
@@ -105,7 +109,8 @@ def question_of(flow: Flow) -> Question | None:
     if len(names) > MAX_TEXT_LENGTH:
         names = names[:MAX_TEXT_LENGTH].rpartition(",")[0]
     query = flow.dns.query if flow.dns else ""
-    return Question(*map(_cut, (name_end(source), name_end(destination), name_port(flow), names, query)))
+    request = {field: value[:MAX_PATH] for field, value in request_of(flow).items()}
+    return Question(*map(_cut, (name_end(source), name_end(destination), name_port(flow), names, query)), **request)
 
 
 def _cut(text: str) -> str:

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.observe.words import describe_flow
+from cilia.commands.observe.words import describe_flow, explain_arguments
 from cilia.contracts.flow_events import HttpDetails, ObserveFlows
 from cilia.errors import BadInput
 from cilia.hubble.encoder import FlowEncoder
@@ -124,6 +124,11 @@ def test_older_observers_get_no_http_flows_and_older_agents_see_no_new_field():
 )
 def test_the_cli_describes_a_flow(letter, text):
     assert text in describe_flow(FLOWS[letter])
+
+
+def test_the_hint_for_a_denial_has_its_request():
+    assert explain_arguments(FLOWS["d"])[6:] == ["--method=PUT", "--path=/admin", "--host=db"]
+    assert explain_arguments(FLOWS["s"])[6:] == ["--server-name=bad.test"]
 
 
 def test_both_exports_have_the_response():
