@@ -5,14 +5,14 @@ from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
-from tests.proxy.resources.conftest import listening, port, rig, server
-from tests.proxy.resources.peers import accept, ask, read_until, request
-from tests.proxy.resources.rig import CLIENT, SERVER, SETTINGS, allow
 
 from cilia.contracts.layer7 import Layer7Rule
 from cilia.proxy.access_log import MAX_LINE, MAX_PATH
 from cilia.proxy.files import ACCESS_LOG, LogSettings
 from laboratory.wait import block_until
+from tests.proxy.resources.conftest import listening, port, rig, server
+from tests.proxy.resources.peers import accept, ask, read_until, request
+from tests.proxy.resources.rig import CLIENT, SERVER, SETTINGS, allow
 from tests.unit.agent.flows.access_log import Pipeline
 
 __all__ = ["listening", "port", "rig", "server"]

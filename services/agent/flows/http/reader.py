@@ -14,8 +14,10 @@ from services.agent.flows.http.secret_headers import SecretHeaders
 
 CHECK_SECONDS: Final = 1.0
 """Interval at which the loop checks whether the directory and the pipe exist."""
-BURST_SECONDS: Final = 1.0
-"""Pauses that the loop may owe before it takes one, so that a burst does not fill the pipe."""
+BURST_SECONDS: Final = 4.0
+"""Pauses that the loop may owe before it takes one. From half of this on, allowed requests are only
+counted, because a pause could fill the pipe and lose denials.
+"""
 
 
 class LogReader:
@@ -54,9 +56,9 @@ class LogReader:
         while not pipe.is_removed:
             await pipe.wait(CHECK_SECONDS)
             if lines := pipe.read():
-                began = time.thread_time()
-                await self._requests.add(lines, self._secret_headers.names())
+                began, is_busy = time.thread_time(), rested - time.monotonic() > BURST_SECONDS / 2
+                await self._requests.add(lines, self._secret_headers.names(), is_busy=is_busy)
                 # The time includes other tasks that ran while names were fetched.
-                owed = min((time.thread_time() - began) / self._share, BURST_SECONDS)
+                owed = min((time.thread_time() - began) / self._share, BURST_SECONDS / 4)
                 rested = max(rested, time.monotonic()) + owed
                 await asyncio.sleep(max(rested - BURST_SECONDS - time.monotonic(), 0))

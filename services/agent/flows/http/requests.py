@@ -54,13 +54,18 @@ class RequestFlows:
         self._open = OpenRequests()
         self.counters = RequestCounters()
 
-    async def add(self, lines: bytes, hidden: Set[str] | None) -> None:
-        """Process whole lines. ``hidden`` names the headers to leave out; None means all."""
+    async def add(self, lines: bytes, hidden: Set[str] | None, *, is_busy: bool = False) -> None:
+        """Process whole lines.
+
+        Args:
+            hidden: Names of the headers to leave out; None means all.
+            is_busy: Make no flows of allowed requests.
+        """
         groups, damaged = group_lines(lines)
         self.counters.damaged += damaged
         await self._count([group for group in groups if not group.head.is_open])
         if self._sinks or self._reader.is_wanted:
-            await self._report(self._sample(groups, hidden))
+            await self._report(self._sample(groups, hidden, is_busy=is_busy))
         self._reader.unreported_http = self.counters.damaged, self.counters.limited * FLOWS_PER_REQUEST
 
     async def _count(self, groups: Sequence[Group]) -> None:
@@ -74,12 +79,15 @@ class RequestFlows:
         for group, flow in zip(groups, ends, strict=True):
             self._metrics.add_requests(group.head, flow, count=len(group.rows), latencies_us=group.latencies_us())
 
-    def _sample(self, groups: Sequence[Group], hidden: Set[str] | None) -> list[tuple[LoggedRequest, int]]:
+    def _sample(
+        self, groups: Sequence[Group], hidden: Set[str] | None, *, is_busy: bool
+    ) -> list[tuple[LoggedRequest, int]]:
         """Decode the lines within the budget. A request's first line comes before its last."""
         self._budget.refill(self._clock())
         chosen = []
         for group in sorted(groups, key=lambda group: not group.head.is_open):
-            granted = self._budget.take(group.head, len(group.rows))
+            is_skipped = is_busy and group.head.action is Action.ALLOW
+            granted = 0 if is_skipped else self._budget.take(group.head, len(group.rows))
             self.counters.limited += len(group.rows) - granted
             for line, count in group.sample(granted):
                 try:

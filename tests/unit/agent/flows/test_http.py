@@ -82,6 +82,12 @@ async def test_a_flood_is_counted_and_hides_no_denial_rare_path_or_other_pod():
     assert len(await pipeline.see(line() * 1000)) == 10
 
 
+async def test_a_busy_reader_reports_denials_and_counts_the_rest():
+    pipeline = Pipeline()
+    await pipeline.requests.add(line() + DENIED, None, is_busy=True)
+    assert (pipeline.summaries, pipeline.requests.counters.limited) == ([("/admin", 1)], 1)
+
+
 async def test_a_queue_full_of_allowed_requests_takes_a_denial():
     pipeline = Pipeline(rates=(0, 0))
     await pipeline.requests.add(line() * (HTTP_QUEUE_FLOWS // 4 + 1), None)
