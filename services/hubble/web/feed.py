@@ -156,7 +156,7 @@ class Feed:
             return [flow async for item in items if isinstance(item, list) for flow in item]
 
     async def _read_record(self, choice: Choice, view: View, news: Wakeup) -> None:
-        selection, query = Selection(choice.wanted), ListFlows(with_queries=True)
+        selection, query = Selection(choice.wanted), ListFlows(with_queries=True, with_requests=True)
         try:
             while not view.links.refused:
                 page = await self.session.request("recorder", "flows", query, FlowPage)

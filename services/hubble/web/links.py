@@ -27,8 +27,8 @@ Key = tuple[str, str, str]
 
 
 def _request_in(question: Question | None) -> Question | None:
-    """Return a question without its pods, which differ between the flows of one link."""
-    return question and replace(question, source="", destination="")
+    """Return a question without its pods and its host, which differ between the flows of one link."""
+    return question and replace(question, source="", destination="", host="")
 
 
 class Links:

@@ -10,6 +10,7 @@ from cilia.commands.session import Session
 from cilia.contracts import timeline
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, Side
 from cilia.contracts.flow_events import FlowVerdict
+from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import POLICIES, policy_name, policy_object_key
 from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastPolicy
@@ -30,12 +31,14 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
         Refused, Unavailable: The question makes no sense, or nobody answers it.
     """
     names = tuple(filter(None, question.names.split(",")))
+    request = HttpRequest(question.method, question.path, question.host, server_name=question.server_name)
     flow = ExplainFlow(
         PeerSelector(question.source),
         PeerSelector(question.destination),
         question.port,
         names=names,
         query=question.query,
+        request=None if request == HttpRequest() else request,
     )
     if time_ns:
         explained = await session.request("hubble", "verdict-at", ExplainAt(time_ns, flow), Explained)

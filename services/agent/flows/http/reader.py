@@ -6,8 +6,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+from cilia.notify import Wakeup
 from cilia.proxy.access_log import FLUSH_MILLISECONDS
-from cilia.proxy.files import ACCESS_LOG, STATE_FILE
+from cilia.proxy.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE
+from services.agent.flows.http.discards import follow_discards
 from services.agent.flows.http.pipe import LogPipe
 from services.agent.flows.http.requests import RequestFlows
 from services.agent.flows.http.secret_headers import SecretHeaders
@@ -32,6 +34,7 @@ class LogReader:
         self._requests = requests
         self._share = share
         self._secret_headers = SecretHeaders(directory / STATE_FILE)
+        self._has_read = Wakeup()
         self.problem = ""
 
     async def run(self) -> None:
@@ -46,6 +49,10 @@ class LogReader:
                 self.problem = f"failed to read Envoy's access log, so there are no HTTP flows; will retry: {error}"
             await asyncio.sleep(CHECK_SECONDS)
 
+    async def count_discards(self) -> None:
+        """Count the lines that never reached the agent, until cancelled."""
+        await follow_discards(self._directory / CONTROL_SOCKET, self._has_read, self._requests.add_discarded)
+
     async def catch_up(self) -> None:
         """Give a running Envoy the time to log the requests that have ended."""
         if (self._directory / STATE_FILE).exists():
@@ -56,6 +63,7 @@ class LogReader:
         while not pipe.is_removed:
             await pipe.wait(CHECK_SECONDS)
             if lines := pipe.read():
+                self._has_read.set()
                 began, is_busy = time.thread_time(), rested - time.monotonic() > BURST_SECONDS / 2
                 await self._requests.add(lines, self._secret_headers.names(), is_busy=is_busy)
                 # The time includes other tasks that ran while names were fetched.

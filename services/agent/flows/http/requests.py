@@ -25,6 +25,7 @@ class RequestCounters:
     requests: int = counter("finished requests and TLS connections in Envoy's access log")
     denied: int = counter("requests and TLS connections that no rule allowed, other than audited ones")
     limited: int = counter("lines of the access log that became no flows because of the rate limit")
+    discarded: int = counter("lines of the access log that cilia-proxy discarded")
     damaged: int = counter("incomplete lines of the access log; each marks a gap of unknown length")
 
 
@@ -66,7 +67,16 @@ class RequestFlows:
         await self._count([group for group in groups if not group.head.is_open])
         if self._sinks or self._reader.is_wanted:
             await self._report(self._sample(groups, hidden, is_busy=is_busy))
-        self._reader.unreported_http = self.counters.damaged, self.counters.limited * FLOWS_PER_REQUEST
+        self._tell_observers()
+
+    def add_discarded(self, lines: int) -> None:
+        """Count lines that ``cilia-proxy`` took out of the full pipe."""
+        self.counters.discarded += lines
+        self._tell_observers()
+
+    def _tell_observers(self) -> None:
+        lost = self.counters.damaged + self.counters.discarded
+        self._reader.unreported_http = lost * FLOWS_PER_REQUEST, self.counters.limited * FLOWS_PER_REQUEST
 
     async def _count(self, groups: Sequence[Group]) -> None:
         self.counters.requests += sum(len(group.rows) for group in groups)

@@ -34,8 +34,8 @@ class HttpFlowSubsystem(Subsystem):
         return self._ct4.lookup(key) if isinstance(key, Ct4Key) else self._ct6.lookup(key)
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loop that reads the log."""
-        return {"HTTP flows": self._log.run} if self._is_enabled else {}
+        """Return the loops that read the log and count its losses."""
+        return {"HTTP flows": self._log.run, "lost HTTP flows": self._log.count_discards} if self._is_enabled else {}
 
     def warnings(self) -> Iterable[str]:
         """Return why the log cannot be read."""

@@ -12,10 +12,12 @@ from cilia.abi.structs import CT_ENTRY, CtEntry, CtTwin
 from cilia.contracts.flow_events import HttpDetails
 from cilia.contracts.layer7 import HeaderMatch, HttpRule, Layer7, Layer7Rule, SecretRef
 from cilia.errors import BadConfig
-from cilia.proxy.files import ACCESS_LOG, Listener
+from cilia.notify import Wakeup
+from cilia.proxy.files import ACCESS_LOG, Listener, ProxyStatus
 from cilia.relay.live import meanwhile
 from services.agent.address import number, packed
 from services.agent.conntrack.twins import key_between
+from services.agent.flows.http.discards import follow_discards
 from services.agent.flows.http.pipe import LogPipe
 from services.agent.flows.http.reader import LogReader
 from services.agent.flows.http.secret_headers import SecretHeaders
@@ -158,6 +160,23 @@ async def test_a_header_that_a_secret_supplies_is_hidden_even_after_its_rule_is_
 def test_header_names_that_cannot_be_logged_are_refused(names):
     with pytest.raises(BadConfig, match="flow_headers"):
         ProxyConfig(flow_headers=names)
+
+
+async def test_discarded_lines_are_counted_across_a_restart_of_the_supervisor(tmp_path, monkeypatch):
+    monkeypatch.setattr("services.agent.flows.http.discards.ASK_SECONDS", 0)
+    totals, added, has_read, path = [5, 8, 2], asyncio.Queue(), Wakeup(), tmp_path / "s"
+
+    def answer(_, writer):
+        writer.write(msgspec.json.encode(ProxyStatus(discarded_flows=totals.pop(0))))
+        writer.close()
+
+    async with (
+        await asyncio.start_unix_server(answer, path),
+        meanwhile(follow_discards(path, has_read, added.put_nowait)),
+    ):
+        for expected in (5, 3, 2):
+            has_read.set()
+            assert await asyncio.wait_for(added.get(), 20) == expected
 
 
 def test_the_pipe_returns_whole_lines_and_bounds_a_partial_one(tmp_path):

@@ -1,0 +1,35 @@
+"""Asks ``cilia-proxy`` how many lines of the access log it has discarded."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cilia.notify import Wakeup
+from cilia.proxy.files import SYNC_SECONDS, ProxyStatus
+
+log = logging.getLogger(__name__)
+
+ASK_SECONDS: Final = 5.0
+
+
+async def follow_discards(control_socket: Path, has_read: Wakeup, add: Callable[[int], None]) -> None:
+    """Pass each increase of the number to ``add``, until cancelled. An idle log causes no work."""
+    known = 0
+    while True:
+        await has_read.wait()
+        await asyncio.sleep(ASK_SECONDS)
+        try:
+            async with asyncio.timeout(2 * SYNC_SECONDS):
+                reader, writer = await asyncio.open_unix_connection(control_socket)
+                with closing(writer):
+                    total = msgspec.json.decode(await reader.read(), type=ProxyStatus).discarded_flows
+        except (OSError, msgspec.DecodeError) as error:
+            log.debug("failed to ask cilia-proxy for discarded flows, will retry: %s", error)
+            continue
+        add(total - known if total >= known else total)  # a restarted cilia-proxy counts from 0
+        known = total
