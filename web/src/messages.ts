@@ -175,6 +175,8 @@ export interface FlowChange {
   isolated_by: string[];
   destination_names: string[];
   query: string;
+  request: string;
+  uncertainty: string;
   count: number;
 }
 
@@ -185,6 +187,7 @@ export interface Tally {
 export interface PolicyDiff {
   newly_denied: FlowChange[];
   newly_allowed: FlowChange[];
+  uncertain: FlowChange[];
   still_allowed: Tally;
   still_denied: Tally;
 }

@@ -27,7 +27,7 @@ Key = tuple[str, str, str]
 
 
 def _request_in(question: Question | None) -> Question | None:
-    """Return a question without its pods and its host, which differ between the flows of one link."""
+    """Return a question without its pods and its host, which differ within a link."""
     return question and replace(question, source="", destination="", host="")
 
 

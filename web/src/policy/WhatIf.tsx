@@ -95,7 +95,8 @@ function Outcome({ diff, notes }: Trial) {
       ))}
       <Changes title="Flows that would be denied" changes={diff.newly_denied} />
       <Changes title="Flows that would be allowed" changes={diff.newly_allowed} />
-      {!diff.newly_denied.length && !diff.newly_allowed.length && (
+      <Changes title="Flows whose verdict may change" changes={diff.uncertain} />
+      {!diff.newly_denied.length && !diff.newly_allowed.length && !diff.uncertain.length && (
         <p class="empty">No recorded flow changes its verdict.</p>
       )}
     </>
@@ -121,12 +122,13 @@ function Changes({ title, changes }: { title: string; changes: FlowChange[] }) {
             <td>
               <Name name={change.destination_names.join(", ") || change.destination} />
               {change.query && ` (query ${change.query})`}
+              {change.request && ` (${change.request})`}
             </td>
             <td>
               {change.port}/{change.protocol}
             </td>
             <td>{change.count}×</td>
-            <td class="because">{because(change)}</td>
+            <td class="because">{change.uncertainty || because(change)}</td>
           </tr>
         ))}
       </Table>

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +10,7 @@ import msgspec
 
 from cilia.notify import Wakeup
 from cilia.proxy.files import SYNC_SECONDS, ProxyStatus
+from services.agent.companion import read_socket
 
 log = logging.getLogger(__name__)
 
@@ -24,10 +24,8 @@ async def follow_discards(control_socket: Path, has_read: Wakeup, add: Callable[
         await has_read.wait()
         await asyncio.sleep(ASK_SECONDS)
         try:
-            async with asyncio.timeout(2 * SYNC_SECONDS):
-                reader, writer = await asyncio.open_unix_connection(control_socket)
-                with closing(writer):
-                    total = msgspec.json.decode(await reader.read(), type=ProxyStatus).discarded_flows
+            answer = await read_socket(control_socket, 2 * SYNC_SECONDS)
+            total = msgspec.json.decode(answer, type=ProxyStatus).discarded_flows
         except (OSError, msgspec.DecodeError) as error:
             log.debug("failed to ask cilia-proxy for discarded flows, will retry: %s", error)
             continue
