@@ -1,0 +1,134 @@
+"""Requests while the agent, the supervisor and Envoy restart, freeze and die."""
+
+import os
+import shutil
+import signal
+import socket
+import struct
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from threading import Event
+
+import pytest
+from cilia.proxy.processes import MAX_ENVOYS, read_birth, read_record
+
+from cilia.proxy.files import CONTROL_SOCKET, STATE_FILE, proxy_directory
+from laboratory.wait import block_until
+from tests.cluster.http.web import PUBLIC, connect, policy, status
+
+pytestmark = pytest.mark.cluster
+ALTERS_CLUSTER = True
+
+
+@pytest.fixture
+def directory(cluster, policies, client, seen):
+    """The proxy directory of the server's node, which enforces PUBLIC."""
+    policies.apply(policy("ingress", PUBLIC, peers={}))
+    return proxy_directory(cluster.layout.node_state("node2"))
+
+
+def supervisor_in(directory):
+    with suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
+        probe.connect(str(directory / CONTROL_SOCKET))
+        return struct.unpack("3i", probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+    return 0
+
+
+def envoy_in(directory):
+    """Return the ID of the Envoy that gets new connections, or 0."""
+    records = filter(None, (read_record(directory, slot) for slot in range(MAX_ENVOYS)))
+    return max(((each.turn, each.pid) for each in records if each.turn), default=(0, 0))[1]
+
+
+@contextmanager
+def no_failed_request(client, server, *, on_one_connection=True):
+    """Send allowed and denied requests on new connections, and on an old one."""
+    done = Event()
+
+    def ask(old):
+        is_last = False
+        while not is_last:
+            is_last = done.wait(0.01)
+            assert [status(client, server.ipv6), status(client, server.ipv4, "/admin")] == [200, 403]
+            assert not on_one_connection or [old.status(), old.status("/admin")] == [200, 403]
+
+    with connect(client, server.ipv4) as old, ThreadPoolExecutor() as threads:
+        asking = threads.submit(ask, old)
+        try:
+            yield
+        finally:
+            done.set()
+        asking.result()
+
+
+def test_the_agent_and_the_supervisor_restart_also_without_the_bus(cluster, policies, client, server, directory):
+    envoy = envoy_in(directory)
+    with no_failed_request(client, server):
+        cluster.restart("agent/node2")
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            os.kill(former := block_until(lambda: supervisor_in(directory)), number)
+            block_until(lambda former=former: supervisor_in(directory) not in (0, former))
+        cluster.freeze("nats")
+        try:
+            cluster.kill("agent/node2")
+            os.kill(former := block_until(lambda: supervisor_in(directory)), signal.SIGKILL)
+            cluster.start("agent/node2", wait=False)
+            block_until(lambda: supervisor_in(directory) not in (0, former))
+        finally:
+            cluster.thaw("nats")
+        block_until(lambda: not policies.cilia("status").returncode)
+        policies.apply(policy("ingress", PUBLIC, {"path": "/new"}, peers={}))
+    assert (status(client, server.ipv4, "/new"), envoy_in(directory)) == (200, envoy)
+
+
+def test_another_envoy_program_takes_over(cluster, client, server, directory, envoy, tmp_path):
+    former = envoy_in(directory)
+    with no_failed_request(client, server, on_one_connection=False), connect(client, server.ipv4) as old:
+        assert old.status() == 200
+        cluster.restart("agent/node2", settings={"proxy-envoy": shutil.copy(envoy, tmp_path)})
+        block_until(lambda: envoy_in(directory) != former)
+        assert old.status() == 200
+    block_until(lambda: not read_birth(former))
+
+
+def test_a_dead_envoy_fails_closed_and_returns_without_the_agent(cluster, policies, client, server, seen, directory):
+    os.kill(supervisor := block_until(lambda: supervisor_in(directory)), signal.SIGSTOP)
+    try:
+        os.kill(block_until(lambda: envoy_in(directory)), signal.SIGKILL)
+        block_until(lambda: "HTTP or TLS rules" in policies.cilia("status").stdout)
+        assert {status(client, address, "/admin") for address in server.addresses} == {"reset"}
+        assert status(cluster.host("node2"), server.ipv4, "/healthz") == 200
+        cluster.kill("agent/node2")
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+    block_until(lambda: status(client, server.ipv4, "/admin") == 403)
+    cluster.start("agent/node2")
+    assert [each.path for each in seen] == ["/healthz"]
+
+
+def test_a_frozen_supervisor_delays_the_acknowledgement_but_no_revocation(policies, client, server, serve, directory):
+    serve(server, 81)
+    policies.apply(policy("ingress", port=81, name="plain"))
+    os.kill(supervisor := block_until(lambda: supervisor_in(directory)), signal.SIGSTOP)
+    change = policy("ingress", {"path": "/new"}, peers={}) + policy("ingress", port=82, name="plain")
+    try:
+        run = policies.cilia("policy", "apply", "-f", "-", "--wait", "--timeout", "10s", text=change)
+        assert (bool(run.returncode), "node2" in run.stdout + run.stderr) == (True, True), run
+        block_until(lambda: status(client, server.ipv4, port=81, seconds=0.3) == "dropped")
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+    policies.apply(change)
+    assert [status(client, server.ipv4, path) for path in ("/public", "/new")] == [403, 200]
+
+
+def test_a_damaged_state_file_is_written_again(client, server, directory):
+    with no_failed_request(client, server):
+        (directory / STATE_FILE).write_text("{")
+        block_until(lambda: "public" in (directory / STATE_FILE).read_text())
+
+
+def test_no_process_stays_after_the_last_rule(policies, directory):
+    processes = envoy_in(directory), supervisor_in(directory)
+    assert all(map(read_birth, processes))
+    policies.delete_all()
+    block_until(lambda: not any(map(read_birth, processes)))
