@@ -1,0 +1,1 @@
+"""The cost of HTTP rules; see :mod:`bench.http.__main__`."""
