@@ -1,0 +1,35 @@
+"""Examples of verdicts. tests/proxy compares the same code with a real Envoy."""
+
+import pytest
+
+from cilia.contracts.layer7 import HeaderMatch, HttpRule, Layer7, Layer7Rule, SecretRef
+from cilia.proxy.matching import Request, match_request, normalise_path
+
+
+def policy_of(**conditions):
+    return Layer7((Layer7Rule(http=(HttpRule(**conditions),)),))
+
+
+@pytest.mark.parametrize("path", ["/a/../b", "/a/%2e%2E/b", "/a\\..\\b", "/a/..;x/b", "//%62", "/../b"])
+def test_path_is_normalised_and_its_query_is_not(path):
+    assert normalise_path(f"{path}?{path}") == f"/b?{path}"
+
+
+@pytest.mark.parametrize("path", ["/a%2Fb", "/%00", "/a#b", "/ä", "a", "/%2e%2e;/b"])
+def test_ambiguous_path_is_refused_under_a_rule_for_everything(path):
+    assert match_request(policy_of(), Request(path=path)).is_refused
+
+
+def test_expression_matches_the_whole_path_with_its_query():
+    allowed = [path for path in ("/a", "/ab", "/a?x") if match_request(policy_of(path="/a"), Request(path=path)).rule]
+    assert allowed == ["/a"]
+
+
+@pytest.mark.parametrize(
+    ("secrets", "expected"),
+    [({}, ["spare"]), ({"n/s": {"a": b"real"}}, ["real"]), ({"n/s": {}}, []), (None, ["spare", "real"])],
+)
+def test_value_stands_in_only_for_a_missing_secret(secrets, expected):
+    policy = policy_of(headers=(HeaderMatch("Key", "spare", SecretRef("n", "s")),))
+    matches = {value: match_request(policy, Request(headers={"key": value}), secrets) for value in ("spare", "real")}
+    assert [value for value, match in matches.items() if match.rule] == expected
