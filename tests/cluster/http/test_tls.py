@@ -14,6 +14,8 @@ from tests.cluster.http.web import PORT, PUBLIC, connect, policy, status
 from tests.cluster.resolvers.site import Site, address
 from tests.unit.policy import corpus
 
+pytestmark = pytest.mark.cluster
+
 NAME, OTHER = "web.test", "other.test"
 FRONT, BACK = self_signed(NAME, OTHER, "wrong.test"), self_signed(NAME, OTHER, "one.one.one.one")
 """The certificates of Envoy and of the server."""
