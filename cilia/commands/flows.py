@@ -21,7 +21,15 @@ from cilia.contracts.flows import ListFlows, RecordedFlow
 from cilia.errors import BadInput
 from cilia.selection import Selection, ends_of
 
-NOT_RECORDED: Final = ("--node", "--from-port", "--tcp-flags", "--ip-version")
+NOT_RECORDED: Final = (
+    "--node",
+    "--from-port",
+    "--tcp-flags",
+    "--ip-version",
+    "--http-status",
+    "--http-url",
+    "--http-header",
+)
 BY_POD: Final = ("pod", "ip", "endpoint")
 """Subjects that may mean single pods, of which the record has the workloads."""
 POLL_SECONDS: Final = 1.0

@@ -182,7 +182,7 @@ class ShadowVerdict(Message, frozen=True):
     policies: tuple[str, ...]
     """Keys of the shadow policies that decide, by a matching rule or by default deny."""
     uncertainty: str = ""
-    """Why HTTP or TLS rules may deny the flow although ``would_be`` is true."""
+    """Why ``would_be`` may be wrong, if HTTP or TLS rules need more than is recorded."""
 
 
 class ShadowVerdicts(Message, frozen=True):

@@ -37,19 +37,22 @@ def explain(policies: Policies, source: str, destination: str, port: str) -> dic
 
 
 def explain_all(cluster: LocalCluster, attempts: Sequence[Attempt]) -> dict[Attempt, bool]:
+    flows = [
+        ExplainFlow(PeerSelector(each.source), PeerSelector(each.destination), f"{each.port}/{each.protocol}")
+        for each in attempts
+    ]
+    return {attempt: answer.allowed for attempt, answer in zip(attempts, explain_flows(cluster, flows), strict=True)}
+
+
+def explain_flows(cluster: LocalCluster, flows: Sequence[ExplainFlow]) -> list[Explained]:
     """Ask the service about many flows over one connection; the command line asks no other way."""
 
-    async def ask() -> dict[Attempt, bool]:
+    async def ask() -> list[Explained]:
         async with connect_bus(BusConfig(urls=(cluster.state.nats,)), cluster=cluster.layout.name, name="test") as bus:
             subject = bus.subjects.request("policy", "explain")
-            requests = [
-                ExplainFlow(PeerSelector(each.source), PeerSelector(each.destination), f"{each.port}/{each.protocol}")
-                for each in attempts
-            ]
-            answers = await asyncio.gather(*(bus.request(subject, each, Explained) for each in requests))
-            return {attempt: answer.allowed for attempt, answer in zip(attempts, answers, strict=True)}
+            return await asyncio.gather(*(bus.request(subject, each, Explained) for each in flows))
 
-    def in_hub() -> dict[Attempt, bool]:
+    def in_hub() -> list[Explained]:
         enter(netns_path(cluster.layout.hub))
         return asyncio.run(ask())
 

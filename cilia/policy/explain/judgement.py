@@ -163,6 +163,7 @@ class Judge:
             if rule.egress == egress and self._rule_matches(rule, subject, peer, packet)
         ]
         is_from_host = not egress and peer.peer.identity == HOST
+        proxied = tuple((path, rule.layer7) for path, rule in matching if rule.layer7)
         if denying := _distinct(
             path
             for path, rule in matching
@@ -170,8 +171,11 @@ class Judge:
         ):
             if is_from_host and self.engine.options.probes_pass:
                 return SideVerdict(True, VerdictReason.HOST)
-            return SideVerdict(False, VerdictReason.RULE, denying)
-        proxied = tuple((path, rule.layer7) for path, rule in matching if rule.layer7)
+            denied = SideVerdict(False, VerdictReason.RULE, denying)
+            if self.engine.audit and len(proxied) == len(matching):  # only authentication fails, and Envoy forwards
+                found = _judge_proxied(proxied, packet, denied)
+                return replace(found, allowed=False, rules=denying) if found.allowed else found
+            return denied
         if matching and not proxied:
             return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in matching))
         default = self._default(applying, subject, egress=egress, is_from_host=is_from_host)

@@ -12,6 +12,7 @@ from cilia.policy.explain.names import ROOT, BadName, read_name
 
 TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 """A method or a header name (RFC 9110, section 5.6.2)."""
+_METHOD: Final = re.compile(r"[-_0-9A-Z]+")
 _HOST: Final = re.compile(r"[-._~%:\[\]0-9A-Za-z]*")
 
 
@@ -61,7 +62,7 @@ def read_request(request: HttpRequest | None, protocol: int, query: str) -> Http
 
 
 def _check(request: HttpRequest) -> None:
-    if not TOKEN.fullmatch(request.method) or request.method != request.method.upper():
+    if not _METHOD.fullmatch(request.method):
         raise BadRequest("method", request.method, "must be one HTTP method in upper case, such as GET")
     if not request.path.startswith("/") or not request.path.isprintable() or " " in request.path:
         raise BadRequest("path", request.path, "must begin with / and have no spaces, such as /v1/items?page=2")

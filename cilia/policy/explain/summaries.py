@@ -17,7 +17,9 @@ _ODD_QUERY: Final = "?a=1&B=/%20.-_+?"
 
 def matches(expression: str, value: str) -> bool:
     """Return True if a field of an HTTP rule is empty or matches a whole value."""
-    return not expression or bool((program := compile_expression(expression)) and program.fullmatch(value))
+    return not expression or bool(
+        (program := compile_expression(expression)) and program.fullmatch(value.encode(errors="replace"))
+    )
 
 
 def match_summary(clause: Clause, request: RequestSummary) -> str | None:

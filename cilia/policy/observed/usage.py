@@ -9,6 +9,7 @@ from cilia.policy.explain.clauses import Clause, clauses_of, describe_clause
 from cilia.policy.explain.judgement import SideVerdict
 from cilia.policy.observed.flows import ObservedFlow
 from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.uncertainty import may_hide_use
 
 
 class RuleUse(Message, frozen=True):
@@ -58,6 +59,10 @@ def _used(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePath | Cl
         clauses = side.request.clauses
         is_certain = not side.request.assumption or (len(clauses) == 1 and flow.verdict is PolicyVerdict.ALLOWED)
         yield from ((each, is_certain) for each in (*side.rules, *clauses))
+        if (request := flow.request) and (request.path_pattern or "*" in request.server_name):
+            hidden = {each for each in clauses_of(side.proxied) if may_hide_use(request, each)} - {*clauses}
+            paths = {each.path for each in hidden} - {*side.rules}
+            yield from ((each, False) for each in (*paths, *hidden))
     elif not side.proxied:
         yield from ((each, True) for each in side.rules)
     elif not flow.has_requests:

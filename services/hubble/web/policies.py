@@ -1,14 +1,14 @@
 """Policies for the page: why a flow has its verdict, now or in the past, and when they changed."""
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from cilia.commands.policy.explain import describe_mismatch, describe_reason
 from cilia.commands.screen.data import dump_yaml
 from cilia.commands.session import Session
 from cilia.contracts import timeline
-from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, Side
+from cilia.contracts.explanations import Explained, ExplainFlow, MismatchKind, PeerSelector, Side
 from cilia.contracts.flow_events import FlowVerdict
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.messages import Empty
@@ -68,8 +68,16 @@ def ruling_of(side: Side) -> Ruling:
             Citation(near.policy, near.rule, (*map(describe_mismatch, near.mismatches),)) for near in side.nearest
         ],
         suggestion=side.suggestion,
-        notes=side.notes,
+        notes=(*_proxy_notes(side), *side.notes),
     )
+
+
+def _proxy_notes(side: Side) -> Iterator[str]:
+    if side.is_proxied:
+        allowed = "; ".join(each.allows for each in side.clauses)
+        yield "proxied by Envoy" + (allowed and f", which allows: {allowed}")
+    if any(each.kind is MismatchKind.HEADER for near in side.nearest for each in near.mismatches):
+        yield "the request's headers are not known here; pass them to 'cilia policy explain --header'"
 
 
 async def _read_documents(session: Session, keys: Collection[str], time_ns: int) -> dict[str, str]:

@@ -1,0 +1,190 @@
+"""Explanations and test cases with HTTP requests and server names."""
+
+from random import Random
+
+import msgspec
+import pytest
+
+from cilia.commands.policy.explain import describe_explanation
+from cilia.contracts.explanations import ExplainFlow, PeerSelector
+from cilia.contracts.http_requests import HttpRequest
+from cilia.contracts.layer7 import Unmatched
+from cilia.policy.engine.events import ModeSet
+from cilia.policy.engine.options import Mode
+from cilia.policy.errors import PolicyError
+from cilia.policy.explain.explanation import explain_flow
+from cilia.policy.simulate.cases import run_cases
+from cilia.policy.simulate.cluster import build_cluster
+from cilia.policy.simulate.description import Description
+from cilia.policy.simulate.verdicts import judge_all
+from cilia.proxy.matching import Request, match_request
+from services.hubble.web.policies import ruling_of
+from tests.unit.policy.explain.test_names import API, dns_rule, egress
+from tests.unit.policy.observed.record import ingress, policy, run, write
+
+PODS = [{"namespace": "shop", "name": name, "labels": {"app": name}} for name in ("web", "db")]
+SECRET = {"secret": {"name": "key"}}
+TOKEN = {"name": "X-Token", **SECRET}
+ORDERS = {"method": "POST", "path": "/orders", "host": "db", "headers": ["X-Tenant: a"]}
+ORDER = {"method": "POST", "path": "/orders", "host": "db", "headers": (("x-tenant", "a"),)}
+CASE = {"sources": ["shop/web"], "destinations": ["shop/db"], "ports": ["80"], "expect": "allowed"}
+
+
+def port(*http, **fields):
+    rules = {"rules": {"http": list(http)}} if http else {}
+    return {"toPorts": [{"ports": [{"port": "80", "protocol": "TCP"}], **rules, **fields}]}
+
+
+def into_db(*rules):
+    return policy("db", ingress("db", *rules))
+
+
+def cluster_with(*policies, more="", **fields):
+    description = msgspec.convert({"pods": PODS, "policies": policies, **fields}, Description)
+    return build_cluster(description, more_policies=more)
+
+
+def ask(cluster, source="shop/web", destination="shop/db", number="80", **request):
+    flow = ExplainFlow(PeerSelector(source), PeerSelector(destination), number, request=HttpRequest(**request))
+    return explain_flow(cluster.engine, flow, cluster)
+
+
+def random_policy(random, name, direction):
+    subject, word = ("db", "from") if direction == "ingress" else ("web", "to")
+    peers = [{}, {f"{word}Endpoints": [{}]}, {f"{word}Entities": ["world", "host"]}]
+    spec = {
+        "endpointSelector": {"matchLabels": {"app": subject}},
+        "enableDefaultDeny": {direction: random.random() < 0.6},
+    }
+    if random.random() < 0.15:
+        spec[f"{direction}Deny"] = [random.choice(peers) | port()]
+    else:
+        rule = random.choice([port(), port({"path": "/a"}), port({"path": "/b"}), port(serverNames=[API])])
+        if direction == "egress" and random.random() < 0.3:
+            spec[direction] = [rule | {"toFQDNs": [{"matchName": API}]}, dns_rule("*", {})]
+        else:
+            required = {"authentication": {"mode": "required"}} if random.random() < 0.1 else {}
+            spec[direction] = [random.choice(peers) | rule | required]
+    return policy(name, spec, **({"cilia.io/audit": "true"} if random.random() < 0.25 else {}))
+
+
+@pytest.mark.parametrize("direction", ["ingress", "egress"])
+def test_verdicts_agree_with_the_policy_map_on_random_rules(direction):
+    for seed in range(60):
+        random = Random(seed)
+        policies = [random_policy(random, name, direction) for name in "abc"[: random.randint(1, 3)]]
+        cluster = cluster_with(*policies)
+        cluster.engine.apply([ModeSet(Mode.DEFAULT, audit=seed % 5 == 0)])
+        for ends in (("shop/web", "shop/db"), ("host", "shop/db"), ("world", "shop/db"), ("shop/web", API)):
+            verdict = getattr(cluster.judge(*map(cluster.find_destination, ends), protocol=6, port=80), direction)
+            if verdict is None:
+                continue
+            side, layer7 = getattr(ask(cluster, *ends), direction), verdict.layer7
+            assert (side.allowed, side.is_proxied) == (verdict.allowed, bool(layer7)), (seed, ends, policies)
+            for request in ({"path": "/a"}, {"path": "/c"}, {"path": "/a%2f"}, {"server_name": API}) if layer7 else ():
+                match = match_request(layer7, Request(**request))
+                passes = bool(match.rule) or not (match.is_refused or layer7.unmatched is Unmatched.DENY)
+                assert getattr(ask(cluster, *ends, **request), direction).allowed == passes, (seed, ends, request)
+
+
+def test_a_connection_is_shown_as_proxied_with_its_rules():
+    cluster, clause = cluster_with(into_db(port(ORDERS))), "method POST, path /orders, host db, header X-Tenant: a"
+    first, *lines = describe_explanation(ask(cluster))
+    assert first.endswith("ALLOWED, subject to HTTP or TLS rules")
+    assert clause in "".join(lines)
+    assert clause in "".join(ruling_of(ask(cluster).ingress).notes)
+    assert next(judge_all(cluster, ["80"])).ingress.verdict == "proxied"
+
+
+@pytest.mark.parametrize(
+    ("change", "kind"),
+    [
+        ({"method": "PUT"}, "method"),
+        ({"path": "/orders?x=1"}, "path"),
+        ({"path": "/x/../a+(b).c"}, "path"),
+        ({"host": "db:80"}, "host"),
+        ({"headers": (("X-Tenant", "marker"),)}, "header"),
+    ],
+)
+def test_the_differing_field_is_named_at_both_ends_and_the_suggestions_allow_only_that_request(change, kind):
+    policies = egress(port({"path": "/other"}, ORDERS)), into_db(port(ORDERS))
+    assert ask(cluster_with(*policies), **ORDER).allowed
+    found = ask(cluster_with(*policies), **ORDER | change)
+    assert "marker" not in repr(found)
+    for side in (found.egress, found.ingress):
+        assert (side.allowed, [each.kind for each in side.nearest[0].mismatches]) == (False, [kind])
+    repaired = cluster_with(*policies, more=f"{found.egress.suggestion}---\n{found.ingress.suggestion}")
+    assert ask(repaired, **ORDER | change).allowed
+    assert not ask(repaired, **ORDER | change | {"path": "/admin"}).allowed
+
+
+def test_a_suggestion_keeps_terminating_tls():
+    rule = port({"path": "/a"}, serverNames=[API], terminatingTLS=SECRET, originatingTLS=SECRET)
+    rules = egress(rule | {"toFQDNs": [{"matchName": API}]}, dns_rule("*", {}))
+    request = {"destination": API, "server_name": API}
+    assert "HTTP rules limit" in ask(cluster_with(rules), **request).egress.notes[0]
+    repaired = cluster_with(rules, more=ask(cluster_with(rules), path="/b", **request).egress.suggestion)
+    assert [ask(repaired, path=path, **request).allowed for path in ("/a", "/b", "/c")] == [True, True, False]
+
+
+def test_another_server_name_is_denied_and_suggested():
+    rules = egress(port(serverNames=["*.a.test"]))
+    side = ask(cluster_with(rules), server_name="B.test.").egress
+    assert [(each.wanted, each.found) for each in side.nearest[0].mismatches] == [("*.a.test", "b.test")]
+    assert ask(cluster_with(rules, more=side.suggestion), server_name="b.test").allowed
+
+
+def test_a_verdict_is_conditional_only_if_it_depends_on_a_secret():
+    cluster, headers = cluster_with(into_db(port({"headerMatches": [TOKEN]}, {"path": "/open"}))), (("X-Token", "1"),)
+    assert not ask(cluster, path="/").allowed
+    assert "ALLOWED if the header X-Token equals the secret shop/key" in next(
+        describe_explanation(ask(cluster, headers=headers))
+    )
+    assert not ask(cluster, path="/open", headers=headers).assumption
+
+
+def test_ingress_sees_the_request_as_egress_has_changed_it():
+    adding = egress(port({"headerMatches": [TOKEN | {"mismatch": "REPLACE"}]}, terminatingTLS=SECRET))
+    found = ask(cluster_with(adding, into_db(port({"headerMatches": [TOKEN]}))), path="/", server_name=API)
+    assert (found.allowed, found.assumption) == (True, "")
+
+
+def test_a_plain_allow_is_reported_to_lift_http_rules():
+    side = ask(cluster_with(into_db(port(ORDERS), port())), path="/admin").ingress
+    assert (side.allowed, side.is_proxied) == (True, False)
+    assert "spec.ingress[0] do not apply" in side.notes[0]
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"method": "get"}, "method 'get'"),
+        ({"method": "GET."}, "method 'GET.'"),
+        ({"path": "orders"}, "path 'orders'"),
+        ({"host": "http://db"}, "host 'http://db'"),
+        ({"host": "a", "headers": ["Host: b"]}, "only one host"),
+        ({"headers": ["X-Tenant"]}, "header 'X-Tenant'"),
+        ({"server_name": "*.test"}, "server name"),
+        ({"path": "/", "ports": ["80/UDP"]}, "need a TCP port"),
+        ({"path": "/", "queries": [API]}, "cannot be combined"),
+    ],
+)
+def test_an_invalid_request_is_refused_with_its_case(fields, message):
+    with pytest.raises(PolicyError, match=f"case 1: .*{message}"):
+        run_cases(cluster_with(cases=[CASE | fields]))
+
+
+def test_cases_take_requests_with_headers_in_each_form():
+    forms = ({"X-Tenant": "a"}, ["X-Tenant: a"], [{"X-Tenant": "a"}], [])
+    results = run_cases(
+        cluster_with(into_db(port(ORDERS)), cases=[*(CASE | ORDERS | {"headers": each} for each in forms), CASE])
+    )
+    assert [each.case for each in results.broken] == ["case 4"]
+    assert results.notes[0].startswith("case 5 tests only a connection")
+
+
+def test_the_command_line_takes_a_request(tmp_path):
+    file = write(tmp_path / "cluster.json", {"pods": PODS, "policies": [into_db(port(ORDERS))]})
+    request = ("--method", "POST", "--path", "//orders", "--host", "db", "--header", "X-Tenant: a")
+    done = run("explain", "-f", file, "shop/web", "shop/db", "80", *request, "--expect", "allowed")
+    assert (done.returncode, "normalised to /orders" in done.stdout) == (0, True)
