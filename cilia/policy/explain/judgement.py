@@ -164,6 +164,13 @@ class Judge:
         ]
         is_from_host = not egress and peer.peer.identity == HOST
         proxied = tuple((path, rule.layer7) for path, rule in matching if rule.layer7)
+        plain = [(path, rule) for path, rule in matching if not rule.layer7] if proxied else matching
+        # The data plane looks for plain rules by name only under default deny, and then stops.
+        if proxied and plain and all(rule.fqdns or rule.dns for _, rule in plain):
+            if self._default(applying, subject, egress=egress, is_from_host=False).allowed:
+                plain = []
+            else:
+                matching = plain
         if denying := _distinct(
             path
             for path, rule in matching
@@ -172,7 +179,7 @@ class Judge:
             if is_from_host and self.engine.options.probes_pass:
                 return SideVerdict(True, VerdictReason.HOST)
             denied = SideVerdict(False, VerdictReason.RULE, denying)
-            if self.engine.audit and len(proxied) == len(matching):  # only authentication fails, and Envoy forwards
+            if self.engine.audit and not plain:  # only authentication fails, and Envoy forwards
                 found = _judge_proxied(proxied, packet, denied)
                 return replace(found, allowed=False, rules=denying) if found.allowed else found
             return denied
@@ -182,10 +189,9 @@ class Judge:
         if not matching:
             return default
         bypassed = _distinct(path for path, _ in proxied)
-        # Without default deny, the data plane does not look for plain rules by name.
-        if any(not rule.layer7 and not (default.allowed and (rule.fqdns or rule.dns)) for _, rule in matching):
-            plain = _distinct(path for path, rule in matching if not rule.layer7 or rule.requires_authentication)
-            return SideVerdict(True, VerdictReason.RULE, plain, bypassed=bypassed)
+        if plain:
+            paths = _distinct(path for path, rule in matching if not rule.layer7 or rule.requires_authentication)
+            return SideVerdict(True, VerdictReason.RULE, paths, bypassed=bypassed)
         if is_from_host and default.allowed:
             return replace(default, bypassed=bypassed)
         return replace(_judge_proxied(proxied, packet, default), denies_unmatched=not default.allowed)

@@ -153,6 +153,7 @@ def test_a_denial_names_what_isolates_what_comes_near_and_what_would_allow_it(cl
         (VerdictReason.OPEN, "no policy isolates shop/db in this direction"),
         (VerdictReason.HOST, "a node always reaches its own pods"),
         (VerdictReason.HAIRPIN, "a pod can always reach itself through its Service"),
+        (VerdictReason.REFUSED, "before it applies HTTP rules"),
         (VerdictReason.MODE, "enforcement is off"),
         (VerdictReason.PROHIBITED, "such packets are always dropped between these peers, regardless of policy"),
         (VerdictReason.NOT_ENFORCED, "shop/db is not an endpoint of the cluster; no policy is enforced there"),

@@ -70,7 +70,7 @@ def random_policy(random, name, direction):
 
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
 def test_verdicts_agree_with_the_policy_map_on_random_rules(direction):
-    for seed in range(60):
+    for seed in (*range(60), 265, 531):  # the last two combine authentication with audit and names
         random = Random(seed)
         policies = [random_policy(random, name, direction) for name in "abc"[: random.randint(1, 3)]]
         cluster = cluster_with(*policies)
