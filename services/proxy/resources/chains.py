@@ -5,7 +5,7 @@ from typing import Final
 from cilia.contracts.layer7 import Layer7Rule, TlsContext, Unmatched
 from cilia.proxy.access_log import Action, http_log_fields, route_name, tls_log_fields
 from cilia.proxy.precedence import expects_tls
-from services.proxy.resources import clusters, protocols, tls
+from services.proxy.resources import clusters, protocols, reconnection, tls
 from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NEVER, Message, digest, extension
 from services.proxy.resources.routes import CONNECTION_STATE
 from services.proxy.resources.translation import Translation
@@ -15,29 +15,13 @@ _SENT_NAME: Final = "envoy.network.upstream_server_name"
 _VERIFIED_NAME: Final = "envoy.network.upstream_subject_alt_names"
 _NOT_WEBSOCKET: Final = r"(?i)[^w].*|.{0,8}|.{10,}"
 
-# A client's connection is tied to one backend. If that backend stops, the client must reconnect to
-# get another, but Envoy alone would keep the connection and answer 503 for ever.
-_FORWARD_CLOSE: Final = """
-jit.off()
-function envoy_on_response(stream)
-  local connection = stream:headers():get("connection")
-  if connection and connection:lower():find("close", 1, true) then
-    stream:streamInfo():drainConnectionUponCompletion()
-  end
-end
-"""
-_CLOSE_ON_FAILURE: Final = {
-    "filter": {"response_flag_filter": {"flags": ["UF", "UC"]}},
-    "headers_to_add": [{"header": {"key": "connection", "value": "close"}}],
-}
-
 _CONNECTION_MANAGER: Final[Message] = {
     "stat_prefix": "http",
     "http_filters": [
-        extension("filters.http.lua.v3.Lua", default_source_code={"inline_string": _FORWARD_CLOSE}),
+        reconnection.FORWARD_CLOSE,
         extension("filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False),
     ],
-    "local_reply_config": {"mappers": [_CLOSE_ON_FAILURE]},
+    "local_reply_config": {"mappers": [reconnection.CLOSE_ON_FAILURE]},
     "forward_client_cert_details": "ALWAYS_FORWARD_ONLY",
     "common_http_protocol_options": protocols.HTTP,
     "http_protocol_options": protocols.HTTP1

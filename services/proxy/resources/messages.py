@@ -25,6 +25,8 @@ _MODULES: Final = (
     "config.listener.v3.listener",
     "config.route.v3.route",
     "extensions.access_loggers.file.v3.file",
+    "extensions.common.matching.v3.extension_matcher",
+    "extensions.filters.common.matcher.action.v3.skip_action",
     "extensions.filters.http.lua.v3.lua",
     "extensions.filters.http.router.v3.router",
     "extensions.filters.listener.original_dst.v3.original_dst",
@@ -37,6 +39,7 @@ _MODULES: Final = (
     "extensions.matching.common_inputs.network.v3.network_inputs",
     "extensions.transport_sockets.tls.v3.tls",
     "extensions.upstreams.http.v3.http_protocol_options",
+    "type.matcher.v3.http_inputs",
 )
 
 

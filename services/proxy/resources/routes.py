@@ -17,6 +17,7 @@ from services.proxy.resources.translation import Translation
 
 CONNECTION_STATE: Final = "cilia.connection"
 """Filter state on listeners with TLS rules: ``<digest of terminatingTLS>/<server name>``."""
+_LITERAL: Final = re.compile(r"[-/_0-9A-Za-z]+")
 _ANY_PATH: Final[Message] = {"prefix": ""}
 _TUNNEL: Final[Message] = {"connect_matcher": {}}
 _DENIAL: Final[Message] = {
@@ -131,4 +132,6 @@ def _equals(header: _Header) -> Message:
 
 
 def _regex(expression: str) -> Message:
+    if _LITERAL.fullmatch(expression):  # a comparison is faster than RE2
+        return {"string_match": {"exact": expression}}
     return {"string_match": {"safe_regex": {"regex": expression}}}

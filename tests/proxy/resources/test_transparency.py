@@ -4,6 +4,7 @@ import socket
 from contextlib import ExitStack
 
 import pytest
+from h2.connection import H2Connection
 
 from laboratory.wait import block_until
 from tests.proxy.resources.peers import OK, accept, ask, read_until, request, status
@@ -77,6 +78,17 @@ def test_client_is_told_to_reconnect_when_the_server_closes_or_is_gone(rig, port
                 read_until(server)
                 server.sendall(answer)
         assert b"connection: close" in read_until(client, b"the end").lower()
+
+
+def test_grpc_client_gets_goaway_when_the_server_is_gone(rig, port):
+    session = H2Connection()
+    session.initiate_connection()
+    target = {":method": "POST", ":scheme": "http", ":authority": "a", ":path": "/a/b"}
+    session.send_headers(1, [*target.items(), ("content-type", "application/grpc")], end_stream=True)
+    goaway = bytes.fromhex("000008 07 00 00000000")
+    with rig.connect(port) as client:
+        client.sendall(session.data_to_send())
+        assert read_until(client, goaway).endswith(goaway)
 
 
 def test_idle_upstream_connection_is_closed_while_the_client_goes_on(rig, port, server):
