@@ -122,6 +122,9 @@ class ProxySubsystem(Subsystem):
         elif self._failing_since is None:
             yield self._process.problem
         yield from self._secrets.problems()
+        for subject, known in self._subjects.items():
+            if not all(policy.rules for policy in known.policies):
+                yield f"the HTTP or TLS rules of identity {subject} for one port exceed the limits, and allow nothing"
 
     def measure(self, metrics: Metrics) -> None:
         """Export the number of listeners, and whether Envoy works."""
