@@ -9,6 +9,7 @@ import pytest
 
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
+from laboratory.firewalls import KUBE_PROXY
 from tests.cluster.http import CLUSTER_CONFIG
 from tests.cluster.http.web import PORT, PUBLIC, assert_filtered, connect, policy, status
 
@@ -17,7 +18,7 @@ _THROUGH_STACK = (*CLUSTER_CONFIG.agent_settings, ("host-routing", "stack"))
 CLUSTER_CONFIGS = {
     "overlay": CLUSTER_CONFIG,
     "native": replace(CLUSTER_CONFIG, routing="native"),
-    "stack": replace(CLUSTER_CONFIG, routing="native", agent_settings=_THROUGH_STACK),
+    "stack": replace(CLUSTER_CONFIG, routing="native", agent_settings=_THROUGH_STACK, firewall=KUBE_PROXY),
 }
 ANYBODY = {}
 

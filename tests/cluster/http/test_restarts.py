@@ -81,11 +81,11 @@ def test_the_agent_and_the_supervisor_restart_also_without_the_bus(cluster, poli
     assert (status(client, server.ipv4, "/new"), envoy_in(directory)) == (200, envoy)
 
 
-def test_another_envoy_program_takes_over(cluster, client, server, directory, envoy, tmp_path):
-    former = envoy_in(directory)
+def test_another_envoy_program_takes_over(cluster, client, server, directory, envoy, tmp_path_factory):
+    former, copy = envoy_in(directory), shutil.copy(envoy, tmp_path_factory.mktemp("envoy"))
     with no_failed_request(client, server, on_one_connection=False), connect(client, server.ipv4) as old:
         assert old.status() == 200
-        cluster.restart("agent/node2", settings={"proxy-envoy": shutil.copy(envoy, tmp_path)})
+        cluster.restart("agent/node2", settings={"proxy-envoy": copy})
         block_until(lambda: envoy_in(directory) != former)
         assert old.status() == 200
     block_until(lambda: not read_birth(former))
