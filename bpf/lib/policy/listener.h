@@ -21,11 +21,11 @@
 #include "maps/endpoint.h"
 #include "maps/http_proxy.h"
 
-/* Copy the longest match of `peer` to `decision->proxy`; returns false if there is none. */
-__noinline bool find_proxy_rule(const struct policy_query *query, struct decision *decision,
-				__u32 peer)
+/* Copy the entry of `peer` with one shape to `decision->proxy`; returns false if there is none. */
+__noinline bool probe_proxy_rule(const struct policy_query *query, struct decision *decision,
+				 __u32 peer, __u32 shape)
 {
-	struct policy_key key = {.protocol = PROXY_RULE_PROTOCOL};
+	struct policy_key key = {.protocol = PROXY_RULE_PROTOCOL, .shape = shape};
 	const struct policy_entry *entry;
 
 	if (!query || !decision)
@@ -33,19 +33,26 @@ __noinline bool find_proxy_rule(const struct policy_query *query, struct decisio
 	key.slot = query->slot;
 	key.set = query->version.set;
 	key.direction = query->direction;
-#pragma nounroll
-	for (__u32 shape = SHAPE_PORT; shape >= SHAPE_PROTOCOL; shape--) {
-		if (!(query->version.shapes >> shape & 1))
-			continue;
-		key.shape = shape;
-		key.port = query->port & bpf_htons(0xffff << (SHAPE_PORT - shape));
-		entry = find_entry(&key, peer);
-		if (entry) {
-			decision->proxy.rule = *entry;
-			decision->proxy.match = shape | (peer ? MATCH_PEER : 0);
+	key.port = query->port & bpf_htons(0xffff << (SHAPE_PORT - shape));
+	entry = find_entry(&key, peer);
+	if (!entry)
+		return false;
+	decision->proxy.rule = *entry;
+	decision->proxy.match = shape | (peer ? MATCH_PEER : 0);
+	return true;
+}
+
+/* Find the longest match of `peer`. Linux 6.1 rejects the compiler's layout of this as a loop. */
+__noinline bool find_proxy_rule(const struct policy_query *query, struct decision *decision,
+				__u32 peer)
+{
+	if (!query)
+		return false;
+#pragma unroll
+	for (__u32 shape = SHAPE_PORT; shape >= SHAPE_PROTOCOL; shape--)
+		if (query->version.shapes >> shape & 1 &&
+		    probe_proxy_rule(query, decision, peer, shape))
 			return true;
-		}
-	}
 	return false;
 }
 
