@@ -45,6 +45,7 @@ class SecretCache:
         self._values = dict(known)
         self._wanted: dict[str, int] = {}  # name -> revision of its value, or 0
         self._failures: dict[str, str] = {}
+        self._doubtful: set[str] = set()
         self._denied_since: dict[str, float] = {}
         self._version: int | None = None  # None while a response is outstanding
         self._wakeup = Wakeup()
@@ -57,13 +58,24 @@ class SecretCache:
             self._backoff.reset()
             self._wakeup.set()
         self._wanted = {name: self._wanted.get(name, 0) for name in names}
+        self._doubtful &= names
         for each in (self._values, self._failures, self._denied_since):
             for name in each.keys() - names:
                 del each[name]
 
+    def renew(self, refs: Iterable[SecretRef]) -> None:
+        """Treat secrets as unsettled until the next response. They may be outdated, because the node
+        is refused the secrets of listeners that only linger.
+        """
+        if names := self._wanted.keys() & map(str, refs):
+            self._doubtful |= names
+            self._denied_since = {name: since for name, since in self._denied_since.items() if name not in names}
+            self._backoff.reset()
+            self._wakeup.set()
+
     def are_settled(self, refs: Iterable[SecretRef]) -> bool:
         """Return True if each secret has a value, is missing, or could not be fetched."""
-        return all(name in self._values or name in self._failures for name in map(str, refs))
+        return ((self._values.keys() | self._failures.keys()) - self._doubtful).issuperset(map(str, refs))
 
     def values(self) -> Secrets:
         """Return the secrets that have a value."""
@@ -104,8 +116,10 @@ class SecretCache:
         request, self._version = FetchSecrets(self._node, dict(self._wanted)), None
         subject = self._bus.subjects.request("policy", "secret-fetch")
         before = dict(self._values), dict(self._failures)
+        doubtful = set(self._doubtful)
         try:
-            self._take(await self._bus.request(subject, request, SecretsFetched, timeout=REQUEST_SECONDS))
+            self._take(reply := await self._bus.request(subject, request, SecretsFetched, timeout=REQUEST_SECONDS))
+            self._doubtful -= doubtful.difference(reply.denied, reply.postponed)
         except (Refused, Unavailable) as error:
             if not self._backoff.failures:
                 log.warning("failed to fetch secrets, will retry: %s", error)
@@ -113,7 +127,7 @@ class SecretCache:
             remedy = "; run 'cilia pki init' to update the permissions" if is_forbidden else ""
             for name in request.known:
                 self._fail(name, f"could not be fetched: {error}{remedy}")
-        if before != (self._values, self._failures):
+        if doubtful or before != (self._values, self._failures):
             self._changed()
         return self._version is not None
 
@@ -136,5 +150,6 @@ class SecretCache:
             self._version = reply.version
 
     def _fail(self, name: str, reason: str) -> None:
+        self._doubtful.discard(name)
         if name in self._wanted and name not in self._values:
             self._failures[name] = reason

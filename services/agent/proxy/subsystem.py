@@ -90,7 +90,8 @@ class ProxySubsystem(Subsystem):
             del self._subjects[subject]
             self._table.assign(subject, {}, {})
         elif entries and (not known or known.entries != entries):
-            self._subjects[subject] = _Subject(entries)
+            self._subjects[subject] = fresh = _Subject(entries)
+            self._secrets.renew(secrets_of(fresh.policies) - secrets_of(known.policies if known else ()))
             self._wakeup.set()
 
     def redirects(self, subject: Identity, /) -> Redirects | None:

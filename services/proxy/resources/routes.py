@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7Rule, Unmatched
 from cilia.proxy.access_log import Action, route_name
-from cilia.proxy.credentials import BadSecret, header_value, terminating_credentials
+from cilia.proxy.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
 from cilia.proxy.limits import rule_problem
 from cilia.proxy.paths import HIDDEN_PARENT
 from cilia.proxy.precedence import allows_tunnel, expects_tls, header_name, is_conditional, request_order
@@ -72,7 +72,10 @@ def _action(translation: Translation, rule: Layer7Rule) -> Message:
             terminating_credentials(rule.terminating, translation.secrets)
         if rule.originating:
             cluster = translation.name("https", rule.originating)
-            translation.add(CLUSTER, clusters.http_cluster(cluster, tls.originate(translation, rule.originating)))
+            resource = clusters.http_cluster(cluster, tls.originate(translation, rule.originating))
+            # Other CAs must change the cluster, or pooled connections would outlast the trust.
+            trusted = digest(originating_credentials(rule.originating, translation.secrets).authorities)
+            translation.add(CLUSTER, resource | {"metadata": {"filter_metadata": {"cilia": {"trusted": trusted}}}})
     except BadSecret as error:
         translation.report(error)
         return _DENIAL
