@@ -311,6 +311,7 @@ class LocalCluster:
         named_ports: tuple[tuple[str, str, int], ...] = (),
         addresses: tuple[str, ...] = (),
         owner: str = "",
+        service_account: str = "",
     ) -> Pod:
         """Make a pod: a network namespace that the node's agent has connected, policy in force.
 
@@ -323,7 +324,16 @@ class LocalCluster:
             Refused: The agent said no.
         """
         pod = create_pod(
-            self.layout, node, namespace, name, labels, namespace_labels or {}, named_ports, addresses, owner=owner
+            self.layout,
+            node,
+            namespace,
+            name,
+            labels,
+            namespace_labels or {},
+            named_ports,
+            addresses,
+            owner=owner,
+            service_account=service_account,
         )
         self.pods.append(pod)
         return pod

@@ -52,6 +52,7 @@ def create_pod(
     addresses: tuple[str, ...] = (),
     *,
     owner: str = "",
+    service_account: str = "",
 ) -> Pod:
     """Make a network namespace and have the node's agent connect it.
 
@@ -69,6 +70,7 @@ def create_pod(
         named_ports=named_ports,
         addresses=addresses,
         owner=owner,
+        service_account=service_account,
     )
     try:
         endpoint = agent_client.call(layout.agent_socket(node), "endpoint-create", request, LocalEndpoint)

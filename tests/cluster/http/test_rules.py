@@ -5,7 +5,6 @@ from contextlib import ExitStack
 import pytest
 
 from cilia.contracts.agent import AuditEndpoint, LocalEndpoint
-from cilia.contracts.labels import SERVICE_ACCOUNT
 from laboratory.wait import block_until
 from tests.cluster.http.web import PORT, PUBLIC, connect, policy, status
 from tests.unit.policy import corpus
@@ -101,8 +100,8 @@ EXAMPLES = {
     "getting-started/l7-policy.yaml": ({"id": "goodclient"}, {"id": "web-server"}, 8181, GET_PUBLIC),
     "getting-started/cilium_dkr_demo_l7-policy-230817.yaml": ({"id": "app2"}, {"id": "app1"}, 80, GET_PUBLIC),
     "kubernetes/serviceaccount/serviceaccount-policy.yaml": (
-        {SERVICE_ACCOUNT: "luke"},
-        {SERVICE_ACCOUNT: "leia"},
+        {},
+        {},
         80,
         GET_PUBLIC,
     ),
@@ -117,7 +116,8 @@ WITH_HEADERS = {
 def test_an_example_of_cilium(cluster, policies, serve, example):
     of_client, of_server, port, expected = EXAMPLES[example]
     policies.apply((corpus.directory() / "cilium-policies" / example).read_text())
-    client, server = cluster.pod("node1", "default", "a", of_client), cluster.pod("node2", "default", "b", of_server)
+    client = cluster.pod("node1", "default", "a", of_client, service_account="luke")
+    server = cluster.pod("node2", "default", "b", of_server, service_account="leia")
     serve(server, port)
     with connect(client, server.ipv4, port) as connection:
         assert {(method, path): connection.status(path, method) for method, path in expected} == expected
