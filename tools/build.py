@@ -21,6 +21,9 @@ NATIVE = Path("cilia/datapath/native")
 OBJECTS = Path("cilia/datapath/objects")
 PLUGIN = Path("cilia/cni/cilia-cni")
 PAGE = Path("services/hubble/web/static/index.html")
+ENVOY_API = Path("services/proxy/xds/envoy.binpb")
+XDS_PROTOS = Path(sys.prefix, "share/xds-protos")
+"""Where tools/bootstrap puts that package. An isolated build has it among its requirements."""
 EXTENSION = "cilia.datapath._libbpf"
 
 CLANG_FLAGS = ("-O2", "-g", "-target", "bpf", "-mcpu=v3", "-fno-strict-aliasing", "-Wall", "-Wextra", "-Werror")
@@ -134,6 +137,16 @@ def build_page(root: Path = ROOT, *, force: bool = False) -> list[Path]:
     return [root / PAGE]
 
 
+def build_envoy_api(root: Path = ROOT, *, force: bool = False) -> list[Path]:
+    """Bring the descriptors of Envoy's API up to date with tools/envoy_api.py."""
+    script = root / "tools/envoy_api.py"
+    if not force and not is_stale(root / ENVOY_API, [script]):
+        return []
+    search = os.pathsep.join(filter(None, (str(XDS_PROTOS), os.environ.get("PYTHONPATH"))))
+    subprocess.run([sys.executable, "-P", script], env=os.environ | {"PYTHONPATH": search}, check=True)
+    return [root / ENVOY_API]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--force", action="store_true", help="compile everything, however new it is")
@@ -142,7 +155,7 @@ def main() -> int:
     try:
         if arguments.npm:
             run_npm(arguments.npm)
-        steps = (build_objects, build_extension, build_plugin, build_page)
+        steps = (build_objects, build_extension, build_plugin, build_page, build_envoy_api)
         built = [path for step in steps for path in step(force=arguments.force)]
     except subprocess.CalledProcessError as refused:
         print(f"build: {' '.join(map(str, refused.cmd))}: exit {refused.returncode}", file=sys.stderr)

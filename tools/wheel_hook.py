@@ -47,7 +47,13 @@ class WheelHook(package_contents.ContentsHook):
         """
         check_prerequisites()
         super().initialize(version, build_data)
-        for step in (build.build_objects, build.build_extension, build.build_plugin, build.build_page):
+        for step in (
+            build.build_objects,
+            build.build_extension,
+            build.build_plugin,
+            build.build_page,
+            build.build_envoy_api,
+        ):
             step()
         build_data["pure_python"] = False
         build_data["tag"] = f"cp311-abi3-linux_{build.MACHINE}"  # cffi uses only Python's stable ABI

@@ -21,7 +21,7 @@ from tools.tree import ROOT
 
 PAGES = sorted(str(path.relative_to(ROOT)) for pattern in PAPERS for path in ROOT.glob(pattern))
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-COMMAND = re.compile(r"(?:^|\| |&& )cilia ([^|&>\n]*)", re.MULTILINE)
+COMMAND = re.compile(r"(?:^|\| |&& )cilia ([^|&<>\n]*)", re.MULTILINE)
 
 
 def prose(path: Path) -> str:

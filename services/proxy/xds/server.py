@@ -6,10 +6,10 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 from grpclib.const import Cardinality, Handler
 from grpclib.server import Server, Stream
 
+from services.proxy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 from services.proxy.xds.session import Key, Resource, Session, Update
 
 _METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"

@@ -7,14 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import grpc
-from envoy.service.discovery.v3 import ads_pb2_grpc, discovery_pb2
 
 from services.proxy.resources import CLUSTER, LISTENER, ROUTES, SECRET, pack
+from services.proxy.xds.schema import DeltaDiscoveryRequest, DeltaDiscoveryResponse
 
 TYPES = (SECRET, CLUSTER, LISTENER, ROUTES)
 
 
-class Xds(ads_pb2_grpc.AggregatedDiscoveryServiceServicer):
+class Xds:
     def __init__(self, path):
         self.rejections = []
         self._resources = {}
@@ -22,7 +22,10 @@ class Xds(ads_pb2_grpc.AggregatedDiscoveryServiceServicer):
         self._events = queue.SimpleQueue()
         self._nonces = itertools.count()
         self._server = grpc.server(ThreadPoolExecutor(2))
-        ads_pb2_grpc.add_AggregatedDiscoveryServiceServicer_to_server(self, self._server)
+        codecs = DeltaDiscoveryRequest.FromString, DeltaDiscoveryResponse.SerializeToString
+        methods = {"DeltaAggregatedResources": grpc.stream_stream_rpc_method_handler(self._stream, *codecs)}
+        service = grpc.method_handlers_generic_handler("envoy.service.discovery.v3.AggregatedDiscoveryService", methods)
+        self._server.add_generic_rpc_handlers([service])
         self._server.add_insecure_port(f"unix:{path}")
         self._server.start()
 
@@ -36,7 +39,7 @@ class Xds(ads_pb2_grpc.AggregatedDiscoveryServiceServicer):
     def is_settled(self):
         return self._settled is self._resources
 
-    def DeltaAggregatedResources(self, requests, context):  # noqa: N802
+    def _stream(self, requests, context):
         events = self._events = queue.SimpleQueue()
         threading.Thread(target=_read, args=(requests, events), daemon=True).start()
         subscribed, sent, pending = {}, {kind: {} for kind in TYPES}, set()
@@ -77,6 +80,4 @@ def _delta(kind, old, new, nonce):
         if old.get(name) != each
     ]
     removed = old.keys() - new.keys()
-    return discovery_pb2.DeltaDiscoveryResponse(
-        type_url=kind, nonce=nonce, resources=changed, removed_resources=removed
-    )
+    return DeltaDiscoveryResponse(type_url=kind, nonce=nonce, resources=changed, removed_resources=removed)

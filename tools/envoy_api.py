@@ -1,0 +1,54 @@
+"""Extract the descriptors of the parts of Envoy's API that cilia-proxy uses.
+
+tools/build.py runs this. The descriptors come from PyPI's xds-protos, which only the build may use:
+it overwrites opentelemetry-proto with older files, and so breaks the OTLP export.
+"""
+
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+
+TARGET: Final = Path(__file__).parents[1] / "services/proxy/xds/envoy.binpb"
+_MODULES: Final = (
+    "config.cluster.v3.cluster",
+    "config.listener.v3.listener",
+    "config.route.v3.route",
+    "extensions.access_loggers.file.v3.file",
+    "extensions.common.matching.v3.extension_matcher",
+    "extensions.filters.common.matcher.action.v3.skip_action",
+    "extensions.filters.http.lua.v3.lua",
+    "extensions.filters.http.router.v3.router",
+    "extensions.filters.listener.original_dst.v3.original_dst",
+    "extensions.filters.listener.original_src.v3.original_src",
+    "extensions.filters.listener.tls_inspector.v3.tls_inspector",
+    "extensions.filters.network.http_connection_manager.v3.http_connection_manager",
+    "extensions.filters.network.set_filter_state.v3.set_filter_state",
+    "extensions.filters.network.tcp_proxy.v3.tcp_proxy",
+    "extensions.http.header_formatters.preserve_case.v3.preserve_case",
+    "extensions.matching.common_inputs.network.v3.network_inputs",
+    "extensions.transport_sockets.tls.v3.tls",
+    "extensions.upstreams.http.v3.http_protocol_options",
+    "service.discovery.v3.discovery",
+    "type.matcher.v3.http_inputs",
+)
+
+
+def main() -> None:
+    """Write the files, each after those that it imports."""
+    files: dict[str, FileDescriptorProto] = {}
+
+    def add(file: Any) -> None:
+        if file.name not in files:
+            for each in file.dependencies:
+                add(each)
+            files[file.name] = FileDescriptorProto.FromString(file.serialized_pb)
+
+    for name in _MODULES:
+        add(import_module(f"envoy.{name}_pb2").DESCRIPTOR)
+    TARGET.write_bytes(FileDescriptorSet(file=files.values()).SerializeToString(deterministic=True))
+
+
+if __name__ == "__main__":
+    main()
