@@ -21,7 +21,6 @@
 #include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/drop_reasons.h"
-#include "lib/base/likely.h"
 #include "lib/base/mark.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
@@ -168,8 +167,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	decision->routed_hop =
 	    has_routed_end(decision) ? choose_routed_hop(ctx, state, old) : NEXT_HOP_HOST;
 	fill_entry(entry, packet, lookup, old, decision);
-	if (unlikely(involves_proxy(&decision->proxy)) &&
-	    !add_proxy(entry, decision, packet, lookup->from))
+	if (involves_proxy(&decision->proxy) && !add_proxy(entry, decision, packet, lookup->from))
 		return -DROP_CT_INVALID;
 	if (known)
 		copy_quota_owner(entry, known);

@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/proxied.h"
@@ -31,7 +31,8 @@ __noinline int recall_proxy(struct proxy_decision *proxy, const struct ct_entry 
 
 static __always_inline bool involves_proxy(const struct proxy_decision *proxy)
 {
-	return proxy->listener | proxy->is_upstream | proxy->was_accepted | proxy->is_broken;
+	return unlikely(proxy->listener | proxy->is_upstream | proxy->was_accepted |
+			proxy->is_broken);
 }
 
 /* Put Envoy into a filled entry; returns false if the packet's sender may not use that entry.

@@ -29,7 +29,10 @@ def _digest(*parts: object) -> bytes:
 
 
 def _name_of(subject: Identity, key: PolicyKey, policy: Layer7) -> str:
-    shapes = {_digest(rule.peers, rule.server_names, rule.terminating, rule.originating) for rule in policy.rules}
+    shapes = {
+        _digest(rule.peers, bool(rule.http), rule.server_names, rule.terminating, rule.originating)
+        for rule in policy.rules
+    }
     return _digest(subject, key.egress, key.port, key.port_bits, sorted(shapes)).hex()
 
 

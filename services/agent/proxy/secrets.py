@@ -64,8 +64,8 @@ class SecretCache:
                 del each[name]
 
     def renew(self, refs: Iterable[SecretRef]) -> None:
-        """Treat secrets as unsettled until the next response. They may be outdated, because the node
-        is refused the secrets of listeners that only linger.
+        """Treat secrets as unsettled until the next response. They may be outdated, because the
+        node is refused the secrets of listeners that only linger.
         """
         if names := self._wanted.keys() & map(str, refs):
             self._doubtful |= names

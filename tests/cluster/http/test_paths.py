@@ -55,7 +55,7 @@ def test_the_server_sees_the_client_directly_and_behind_a_service(policies, clie
 def test_a_request_needs_the_consent_of_both_ends(policies, clients, server, seen):
     policies.apply(policy("egress", {"path": "/(a|b)"}) + policy("ingress", {"path": "/(b|c)"}))
     for pod in clients:
-        assert [status(pod, server.ipv4, path) for path in ("/a", "/b", "/c")] == [403, 200, 403]
+        assert [status(pod, server.ipv4, path) for path in ("/b", "/a", "/a", "/c")] == [200, 403, 403, 403]
     policies.apply(policy("ingress", port=1))
     assert [status(pod, server.ipv4, "/b", seconds=0.3) for pod in clients] == ["dropped"] * 2
     assert len(seen) == 2

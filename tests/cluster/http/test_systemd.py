@@ -1,12 +1,16 @@
 """Envoy under the units of ``deploy/systemd``."""
 
+from dataclasses import replace
+
 import pytest
 
 from laboratory.wait import block_until
+from tests.cluster import http
 from tests.cluster.http.web import PUBLIC, assert_filtered, connect, policy
 from tests.cluster.test_systemd import agent_problem, machine  # noqa: F401
 
 pytestmark = pytest.mark.cluster
+CLUSTER_CONFIG = replace(http.CLUSTER_CONFIG, external_host=False)  # the shared cluster already runs Envoy
 ALTERS_CLUSTER = True
 
 
@@ -19,6 +23,7 @@ def test_unit_starts_on_demand_and_its_restart_keeps_connections(cluster, polici
     block_until(lambda: not agent_problem(cluster))
     assert not machine.main_pid("cilia-proxy")
     policies.apply(policy("egress", PUBLIC))
+    assert machine.main_pid("cilia-proxy")
     with connect(client, server.ipv4) as connection:
         for command in ("restart",), ("kill", "--kill-who=main", "--signal=KILL"):
             machine.systemctl(*command, "cilia-proxy")

@@ -39,10 +39,12 @@ def random_request(random):
     return HttpRequest(method, random.choice(PATHS), host, random.choice([(), (("X-A", "1"),), (("x-a", "2"),)]))
 
 
-def test_explanations_agree_with_real_requests_under_random_rules(cluster, policies, client, server, seen):
-    outcomes, ends = set(), (PeerSelector(client.name), PeerSelector(server.name))
+def test_explanations_agree_with_real_requests_under_random_rules(cluster, policies, server, seen):
+    outcomes = set()
     for seed in range(10):
-        random = Random(seed)
+        # A former client has pooled connections, which the change of peers resets.
+        client = cluster.pod("node1", "shop", f"client{seed}", {"app": "client"})
+        random, ends = Random(seed), (PeerSelector(client.name), PeerSelector(server.name))
         text = "".join(random_policy(random, direction, name) for direction in ("egress", "ingress") for name in "ab")
         policies.apply(text)
         requests = [random_request(random) for _ in range(30)]
