@@ -229,6 +229,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no room to store DNS queries or their addresses."
           description: Lookups under DNS rules can fail. Raise dns.pods, dns.pod_names or dns.pod_addresses.
+      - alert: CiliaEnvoyFailing
+        expr: cilia_proxy_failing > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Envoy on {{ $labels.instance }} does not enforce the current HTTP and TLS rules."
+          description: Their ports are closed, or keep their previous rules. 'cilia status' shows the reason.
       - alert: CiliaDnsProxyMissing
         expr: rate(cilia_dns_messages_total{outcome="no_proxy"}[2m]) > 0
         for: 5m

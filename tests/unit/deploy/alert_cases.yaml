@@ -86,3 +86,5 @@ CiliaEncryptionFailing:
 CiliaUnencryptedDrops:
   'cilium_drop_count_total{reason="Traffic is unencrypted"}': ["0+0x27 9+0x2", "0+9x30"]
   'cilium_drop_count_total{reason="Policy denied"}': ["0+9x30", "0+9x30"]
+CiliaEnvoyFailing:
+  cilia_proxy_failing: ["0+0x28 1 1", "1+0x30"]
