@@ -47,7 +47,7 @@ struct ct6_key {
 
 /* Counters, next hop and TCP state of one direction of a flow.
  *
- * The members marked "next hop" store one struct next_hop. Only lib/ct accesses them.
+ * The members marked "next hop" store one struct next_hop. Only lib/ct/next_hop.h accesses them.
  * They keep the offsets and names of format version 2, so that an upgrade needs no copy of the
  * table. */
 struct ct_side {

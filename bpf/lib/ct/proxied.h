@@ -42,16 +42,19 @@ static __always_inline __u32 listener_of(const struct next_hop *hop)
 /* Give a side another kind of next hop, before its entry is in the table. */
 static __always_inline void divert_side(struct ct_side *side, __u8 kind, __u32 listener)
 {
-	side->kind = kind;
+	struct next_hop hop = next_hop_of(side);
+
+	hop.kind = kind;
 	if (kind == NEXT_HOP_PROXY)
-		*(__u32 *)side->mac = listener;
+		*(__u32 *)hop.mac = listener;
+	set_next_hop(side, hop);
 }
 
 /* Return true if a connection cannot continue, because it would have to enter Envoy, leave it, or
  * change its listener. */
 static __always_inline bool is_broken_flow(const struct ct_entry *entry)
 {
-	return initiator_of(entry)->kind == NEXT_HOP_RESET;
+	return next_hop_of(initiator_of(entry)).kind == NEXT_HOP_RESET;
 }
 
 /* Return true if a client continues a connection whose SYN Envoy has not answered. With a forged

@@ -167,7 +167,7 @@ __noinline enum stage pass_known(struct __sk_buff *ctx, struct pipeline *state,
 	describe_entry(&state->info, entry, from, &state->next_hop);
 	if (entry->state & CT_DENIED) {
 		entry->last_seen = coarse_now();
-		return done(state, drop(ctx, packet, &state->info, -(int)entry->reason));
+		return drop_denied(ctx, state, entry);
 	}
 	if (state->next_hop.kind == NEXT_HOP_PROXY && skips_handshake(entry, packet, from))
 		return done(state, drop(ctx, packet, &state->info, -DROP_CT_INVALID));

@@ -53,7 +53,7 @@ static __always_inline bool is_direct_reply(const struct pipeline *state, struct
 	const struct ct_side *side = responder_of(entry);
 
 	if (entry->initiator == state->ct.from || !is_proxy_side(side) ||
-	    side->kind != NEXT_HOP_POD || is_syn(packet))
+	    next_hop_of(side).kind != NEXT_HOP_POD || is_syn(packet))
 		return false;
 	return is_stamp_valid(entry->stamp, read_change_counter(),
 			      tag_of(packet->family, &state->ct.key)) ||
@@ -89,10 +89,10 @@ __noinline enum stage stage_envoy(struct __sk_buff *ctx, struct pipeline *state)
 	if (verdict >= 0)
 		return done(state, verdict);
 	state->info = (struct event_info){};
-	return STAGE_RESET;
+	return drop_and_reset(ctx, state, -DROP_PROXY_RESET);
 }
 
-/* Drop a segment, and answer it with a RST. For a remote sender, the RST arrives again as a packet
+/* Answer a dropped segment with a RST. For a remote sender, the RST arrives again as a packet
  * of the local pod, so that it takes the flow's tunnel and translations. */
 __noinline enum stage stage_reset(struct __sk_buff *ctx, struct pipeline *state)
 {
@@ -102,7 +102,6 @@ __noinline enum stage stage_reset(struct __sk_buff *ctx, struct pipeline *state)
 	if (!state)
 		return STAGE_DONE;
 	packet = &state->packet;
-	drop(ctx, packet, &state->info, -DROP_PROXY_RESET);
 	if (packet->translation & CT_SERVICE) {
 		packet->destination = packet->frontend;
 		packet->destination_port = packet->frontend_port;

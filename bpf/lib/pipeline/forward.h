@@ -96,7 +96,7 @@ __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *stat
 		return STAGE_DONE;
 	packet = &state->packet;
 	if (unlikely(state->next_hop.kind >= NEXT_HOP_PROXY) && must_reset(state))
-		return STAGE_RESET;
+		return drop_and_reset(ctx, state, -DROP_PROXY_RESET);
 	verdict = send_packet(ctx, state);
 	if (packet->translation) {
 		if (verdict >= 0)

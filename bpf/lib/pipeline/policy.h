@@ -187,12 +187,12 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 
 /* End a connection under HTTP or TLS rules that was first seen mid-stream. It gets no entry,
  * because its initiator is unknown. Only the RST of Envoy or of the reset stage passes. */
-static __always_inline enum stage reset_midway(struct pipeline *state)
+static __always_inline enum stage reset_midway(struct __sk_buff *ctx, struct pipeline *state)
 {
 	const struct decision *decision = &state->decision;
 
 	if (!state->packet.is_from_envoy || !(state->packet.tcp_flags & TCP_RST))
-		return STAGE_RESET;
+		return drop_and_reset(ctx, state, -DROP_PROXY_RESET);
 	state->next_hop = next_hop_to(&decision->destination,
 				      has_routed_end(decision) ? NEXT_HOP_ROUTE : NEXT_HOP_HOST);
 	return STAGE_FORWARD;
@@ -225,7 +225,7 @@ __noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state
 	if (decision->store != ENTRY_NONE)
 		return STAGE_STORE;
 	if (verdict == -DROP_PROXY_RESET)
-		return reset_midway(state);
+		return reset_midway(ctx, state);
 	if ((verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE) &&
 	    !packet->is_known && !decision->depends_on_names)
 		cache_denial(ctx, packet, &state->ct, &state->info, -verdict);
@@ -251,7 +251,7 @@ __noinline enum stage stage_store(struct __sk_buff *ctx, struct pipeline *state)
 	else
 		verdict = replace_flow(&state->packet, &state->ct.key, entry) ? -DROP_CT_CREATE : 0;
 	if (entry->state & CT_DENIED)
-		verdict = -(int)entry->reason;
+		return drop_denied(ctx, state, entry);
 	return verdict ? done(state, drop(ctx, &state->packet, &state->info, verdict))
 		       : stage_after_policy(state, entry->state);
 }

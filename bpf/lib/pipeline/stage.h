@@ -20,6 +20,7 @@
 #include "lib/base/likely.h"
 #include "lib/base/packet.h"
 #include "lib/ct/key.h"
+#include "lib/ct/proxied.h"
 #include "lib/lb/context.h"
 #include "lib/lookup/route.h"
 #include "lib/nat/mapping.h"
@@ -160,4 +161,24 @@ static __always_inline enum stage conclude(struct __sk_buff *ctx, struct pipelin
 		return done(state, drop(ctx, &state->packet, NULL, verdict));
 	return done(state,
 		    verdict == TC_ACT_SHOT ? verdict : forwarded(ctx, &state->packet, verdict));
+}
+
+static __always_inline enum stage drop_and_reset(struct __sk_buff *ctx, struct pipeline *state,
+						 int verdict)
+{
+	drop(ctx, &state->packet, &state->info, verdict);
+	return STAGE_RESET;
+}
+
+/* Drop a packet of a denied flow. A local client of Envoy gets a RST: it was not told when its idle
+ * server closed, and policy denies the address of a deleted pod. */
+static __always_inline enum stage drop_denied(struct __sk_buff *ctx, struct pipeline *state,
+					      const struct ct_entry *entry)
+{
+	int action = drop(ctx, &state->packet, &state->info, -(int)entry->reason);
+
+	return is_proxy_side(responder_of(entry)) && !state->info.is_reply &&
+		       state->packet.hook == HOOK_FROM_POD
+		   ? STAGE_RESET
+		   : done(state, action);
 }

@@ -144,3 +144,10 @@ def test_an_address_has_the_rules_of_all_its_names_and_keeps_them_when_they_expi
     scene.enforce(rules)
     assert [envoy.fate(client, servers[2]), envoy.fate(client, servers[2], "S", 40001)] == ["envoy", "dropped"]
     assert envoy.send(tcp(client, servers[2], 2000, 80))
+
+
+def test_a_client_of_envoy_is_reset_when_its_server_is_denied(scene, envoy):
+    scene.enforce(envoy.entries(rule("/a")))
+    assert envoy.accept(scene.client, scene.server)
+    scene.enforce(plain(DENY))
+    assert [envoy.fate(scene.client, scene.server, flags) for flags in "AAS"] == ["reset", "reset", "dropped"]
