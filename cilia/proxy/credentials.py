@@ -70,7 +70,7 @@ def originating_credentials(context: TlsContext, secrets: Secrets) -> Credential
 
 
 def _items(secret: SecretRef, secrets: Secrets) -> dict[str, bytes]:
-    if str(secret) not in secrets:
+    if not secrets.get(str(secret)):
         raise BadSecret(secret, "is missing")
     return secrets[str(secret)]
 

@@ -75,6 +75,8 @@ class ProxyState(Struct, frozen=True, kw_only=True):
     settings: ProxySettings
     listeners: tuple[Listener, ...] = ()
     secrets: Secrets = {}
+    leaving: tuple[str, ...] = ()
+    """Addresses of pods that are being deleted. Their connections in Envoy are closed."""
 
 
 class ProxyStatus(Struct, frozen=True, kw_only=True):
@@ -84,6 +86,8 @@ class ProxyStatus(Struct, frozen=True, kw_only=True):
     """State that every running Envoy enforces, with open listeners; 0 if Envoy does not serve."""
     problems: tuple[str, ...] = ()
     """Sentences for ``cilia status``."""
+    closed: frozenset[int] = frozenset()
+    """Listeners of that state that Envoy could not open."""
     envoy_version: str = ""
     updates: int = 0
     """Number of configuration messages that this supervisor has sent to Envoy."""

@@ -185,7 +185,7 @@ async def open_subsystems(
     subsystems += [
         _close_with(stack, DnsSubsystem(kernel, store.endpoints.devices)),
         _dns_process(config, kernel, policy),
-        _proxy(config, kernel, bus, policy, store),
+        _proxy(config, kernel, bus, core, store),
     ]
     subsystems.append(_close_with(stack, FqdnSubsystem(config.node, kernel.objects, store.endpoints)))
     subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
@@ -251,7 +251,8 @@ def _announcing_subsystems(
     return [announcements, announcer, bgp]
 
 
-def _proxy(config: Config, kernel: Kernel, bus: Bus, policy: PolicySubsystem, store: PodStore) -> Subsystem:
+def _proxy(config: Config, kernel: Kernel, bus: Bus, core: _Core, store: PodStore) -> Subsystem:
+    policy = core.policy
     policy.reconciler.proxy = proxy = ProxySubsystem(
         config,
         bus,
@@ -261,6 +262,7 @@ def _proxy(config: Config, kernel: Kernel, bus: Bus, policy: PolicySubsystem, st
         changed=policy.reconciler.proxy_changed,
     )
     store.endpoints.listeners.append(lambda _, pod: proxy.review() if pod.audit else None)
+    core.endpoints.lifecycle.before_deletion.append(lambda pod: proxy.close_connections((pod.ipv4, pod.ipv6)))
     return proxy
 
 

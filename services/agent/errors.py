@@ -19,6 +19,7 @@
     +-- NoSlot                 4,095 identities live here
     +-- PatternsDoNotFit       an identity's DNS name patterns exceed their maps
     +-- PolicyDoesNotFit       an identity's entries exceed what is free in cilia_policy
+    +-- RulesNotInEnvoy        Envoy has not confirmed an identity's HTTP or TLS rules
     +-- TooSlow                a step of a call took longer than its caller would wait
 
     CannotStart                (a Failure) the node's devices or programs can't be had

@@ -76,6 +76,14 @@ class Instance:
         found = {address for opened in self.process.tcp_sockets() for address in listens_on(opened)}
         return all((port, family) in found for (_, family), port in self.configuration.sockets.items())
 
+    def close_connections(self, addresses: tuple[str, ...]) -> None:
+        """Close the connections in which Envoy uses one of these addresses as its own."""
+        with suppress(OSError):
+            for each in self.process.tcp_sockets():
+                with suppress(OSError):
+                    if each.getsockname()[0] in addresses:
+                        each.shutdown(socket.SHUT_RDWR)
+
     def fail(self, reason: str) -> None:
         """Kill Envoy."""
         self.failure = self.failure or reason

@@ -62,6 +62,9 @@ class Supervisor:
     async def sync(self) -> ProxyStatus:
         """Read the state file, and wait a limited time until it is enforced."""
         self._file.refresh()
+        if self._file.state and self._file.state.leaving:
+            for each in self._fleet.active:
+                each.close_connections(self._file.state.leaving)
         self._is_synced = False
         self._wakeup.set()
         with suppress(TimeoutError):
@@ -74,6 +77,7 @@ class Supervisor:
         return ProxyStatus(
             generation=self._enforced.generation if self._enforced and serves else 0,
             problems=self._problems() or (() if self._is_synced else ("Envoy has not applied the rules yet",)),
+            closed=frozenset(serving.configuration.closed if serving else ()),
             envoy_version=serving.version if serving else "",
             updates=self._fleet.updates,
             discarded_flows=self.pipe.discarded_lines,

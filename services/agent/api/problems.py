@@ -23,6 +23,7 @@ from services.agent.errors import (
     PatternsDoNotFit,
     PolicyDoesNotFit,
     PoolExhausted,
+    RulesNotInEnvoy,
     TooSlow,
     UnknownEndpoint,
 )
@@ -61,6 +62,8 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
             return Problem(ProblemCode.EXHAUSTED, str(error))
         case BadLabel():
             return Problem(ProblemCode.INVALID, str(error), "labels", error.text)
+        case RulesNotInEnvoy():
+            return Problem(ProblemCode.UNAVAILABLE, str(error))
         case TooSlow():
             return Problem(ProblemCode.UNAVAILABLE, str(error), "timeout_seconds", f"{error.seconds:g}")
         case TimeoutError():

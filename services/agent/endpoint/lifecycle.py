@@ -6,7 +6,7 @@ After every step, a restarted agent can recover from the state of the kernel, re
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -52,6 +52,8 @@ class EndpointLifecycle:
         self._turns = Turns()
         self._forgotten = Broadcast()
         """Says that a pod's addresses are free again."""
+        self.before_deletion: list[Callable[[Pod], Awaitable[None]]] = []
+        """Called while the pod is still connected."""
 
     async def create(self, request: CreateEndpoint) -> Pod:
         """Connect a pod; return once its policy is in force.
@@ -92,6 +94,7 @@ class EndpointLifecycle:
             pod = self._parts.endpoints.find(reference)
         except UnknownEndpoint:
             return
+        await self._announce_deletion(pod)
         async with self._turns.of(pod.key):
             current = self._parts.endpoints.get(pod.id)
             if current is not None:
@@ -106,6 +109,7 @@ class EndpointLifecycle:
             pod = self._parts.endpoints.find(reference)
         except UnknownEndpoint:
             return None
+        await self._announce_deletion(pod)
         async with self._turns.of(pod.key):
             current = self._parts.endpoints.get(pod.id)
             if current is not None and not current.disconnecting:
@@ -113,6 +117,10 @@ class EndpointLifecycle:
                 for address in current.numbers:
                     self._parts.renew_flows(address)
         return pod.id
+
+    async def _announce_deletion(self, pod: Pod) -> None:
+        for listener in () if pod.disconnecting else self.before_deletion:
+            await listener(pod)
 
     async def finish(self, endpoint: EndpointId) -> None:
         """Remove what is left of a pod that was cut off; its row and address go when they can.

@@ -64,6 +64,10 @@ class ListenerTable:
         )
         return *self._listeners.values(), *twins
 
+    def ids_of(self, subject: Identity) -> set[int]:
+        """Return the IDs of the listeners of a subject's newest policy."""
+        return {self._listeners[name].id for name in self._wanted.get(subject, ())}
+
     def assign(
         self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], names: Mapping[NameLists, Combinations]
     ) -> Redirects:

@@ -29,6 +29,7 @@ class ProxyProcess:
 
     Attributes:
         written: The state in the file, at first that of the previous agent.
+        closed: The listeners that Envoy could not open.
         problem: What the last ``sync`` found wrong.
     """
 
@@ -40,6 +41,7 @@ class ProxyProcess:
         self._next_start = 0.0
         self._is_in_doubt = False
         self.written = self._read()
+        self.closed = frozenset[int]()
         self.problem = ""
 
     @property
@@ -55,7 +57,7 @@ class ProxyProcess:
             self.problem = f"the agent failed to write {self._path}, and will retry: {error.strerror}"
             return False
         if not self.written:
-            self.problem = ""
+            self.closed, self.problem = frozenset(), ""
             return True
         try:
             answer = await read_socket(self._directory / CONTROL_SOCKET, SYNC_SECONDS + 1)
@@ -67,6 +69,7 @@ class ProxyProcess:
         except (OSError, msgspec.DecodeError):
             self.problem = "cilia-proxy does not respond; restart it"
             return False
+        self.closed = status.closed
         is_enforced = status.generation == self.written.generation
         self._is_in_doubt = not is_enforced or bool(status.problems)
         self.problem = "; ".join(status.problems) or ("" if is_enforced else "Envoy has not loaded the current rules")

@@ -38,13 +38,17 @@ class SecretCache:
     Args:
         known: Values from before the agent's restart.
         changed: Called when :meth:`values`, :meth:`are_settled` or :meth:`problems` may differ.
+        named: Secrets that the previous agent wanted. Those not in ``known`` did not exist.
     """
 
-    def __init__(self, bus: Bus, node: NodeName, known: Secrets, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, bus: Bus, node: NodeName, known: Secrets, changed: Callable[[], None], named: Iterable[SecretRef] = ()
+    ) -> None:
         self._bus, self._node, self._changed = bus, node, changed
-        self._values = dict(known)
+        self._values = {name: items for name, items in known.items() if items}
         self._wanted: dict[str, int] = {}  # name -> revision of its value, or 0
         self._failures: dict[str, str] = {}
+        self._missing = set(map(str, named)) - known.keys()
         self._doubtful: set[str] = set()
         self._denied_since: dict[str, float] = {}
         self._version: int | None = None  # None while a response is outstanding
@@ -59,6 +63,7 @@ class SecretCache:
             self._wakeup.set()
         self._wanted = {name: self._wanted.get(name, 0) for name in names}
         self._doubtful &= names
+        self._missing &= names
         for each in (self._values, self._failures, self._denied_since):
             for name in each.keys() - names:
                 del each[name]
@@ -80,6 +85,13 @@ class SecretCache:
     def values(self) -> Secrets:
         """Return the secrets that have a value."""
         return dict(sorted(self._values.items()))
+
+    def unknown(self) -> Secrets:
+        """Return the secrets that may exist but have not been fetched, without items.
+
+        Their rules then allow nothing, whereas a missing secret may have an inline substitute.
+        """
+        return {name: {} for name in self._wanted.keys() - self._values.keys() - self._missing}
 
     def problems(self) -> tuple[str, ...]:
         """Return a sentence for each wanted secret that has settled without a value."""
@@ -140,6 +152,7 @@ class SecretCache:
         for name in self._wanted.keys() & reply.missing:
             self._values.pop(name, None)
             self._wanted[name] = 0
+            self._missing.add(name)
             self._fail(name, "does not exist; see 'cilia secret list'")
         now = asyncio.get_running_loop().time()
         self._denied_since = {name: self._denied_since.get(name, now) for name in self._wanted.keys() & reply.denied}

@@ -9,6 +9,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,7 +20,7 @@ from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.dns.automaton import TooManyStates
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
-from cilia.notify import Wakeup
+from cilia.notify import Broadcast, Wakeup
 from cilia.proxy.files import LogSettings, ProxySettings, ProxyState
 from services.agent.config import Config
 from services.agent.errors import PatternsDoNotFit
@@ -43,6 +44,8 @@ class _Subject:
 
     entries: Mapping[PolicyKey, PolicyEntry]
     redirects: Redirects | None = None
+    is_sent: bool = False
+    """Envoy has seen the listeners, but may have rejected some."""
     is_confirmed: bool = False
 
     @property
@@ -71,11 +74,13 @@ class ProxySubsystem(Subsystem):
         changed: Callable[[], None],
     ) -> None:
         self._config, self._audited, self._mtu_bytes, self._changed = config, audited, mtu_bytes, changed
-        self._wakeup = Wakeup()
+        self._wakeup, self._synced = Wakeup(), Broadcast()
+        self._leaving: set[str] = set()
         self._process = ProxyProcess(config)
         known = self._process.written
         self._table = ListenerTable(known.listeners if known else ())
-        self._secrets = SecretCache(bus, config.node, known.secrets if known else {}, self._wakeup.set)
+        named = secrets_of(each.policy for each in self._table.listeners())
+        self._secrets = SecretCache(bus, config.node, known.secrets if known else {}, self._wakeup.set, named)
         self._subjects: dict[Identity, _Subject] = {}
         self._failing_since: float | None = None
         self._is_overdue = False
@@ -98,7 +103,7 @@ class ProxySubsystem(Subsystem):
         """Return what to write to the kernel, or None while that must wait for Envoy."""
         if not (known := self._subjects.get(subject)):
             return _NO_REDIRECTS
-        return known.redirects if known.is_confirmed or self._is_overdue else None
+        return known.redirects if known.is_sent or self._is_overdue else None
 
     def is_confirmed(self, subject: Identity, /) -> bool:
         """Return True if Envoy has confirmed the rules of a subject's next policy."""
@@ -111,6 +116,22 @@ class ProxySubsystem(Subsystem):
     def review(self) -> None:
         """Update Envoy at once, because an endpoint's audit mode has changed."""
         self._wakeup.set()
+
+    async def close_connections(self, addresses: Iterable[str]) -> None:
+        """Close Envoy's connections for a pod, while its packets can still leave the node.
+
+        Envoy does not pass on the close of an idle server, so the clients would otherwise hang.
+        """
+        if not self._process.written or self._failing_since is not None:
+            return
+        self._leaving |= (leaving := set(filter(None, addresses)))
+        self._wakeup.set()
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_SECONDS):
+                    await self._synced.wait_until(lambda: self._leaving.isdisjoint(leaving))
+        finally:
+            self._leaving -= leaving
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops. Both sleep while the node has no such rules."""
@@ -130,7 +151,11 @@ class ProxySubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Export the number of listeners, and whether Envoy works."""
         metrics.gauge("proxy_listeners", "Envoy listeners for HTTP and TLS rules", lambda: len(self._table.listeners()))
-        metrics.gauge("proxy_failing", "1 if Envoy does not enforce the current rules", lambda: int(self._is_overdue))
+        metrics.gauge(
+            "proxy_failing",
+            "1 if Envoy does not enforce the current rules",
+            lambda: int(self._is_overdue or bool(self._process.closed)),
+        )
 
     async def _run(self) -> None:
         while True:
@@ -151,10 +176,15 @@ class ProxySubsystem(Subsystem):
                 await self._assign(subject, each)
         if self._table.expire(started) or fresh:
             self._want_secrets()
-        if await self._process.sync(self._state()):
+        state = self._state()
+        is_enforced = await self._process.sync(state)
+        self._leaving.difference_update(state.leaving)
+        self._synced.notify()
+        if is_enforced:
             self._failing_since = None
-            for each in waiting.values():
-                each.is_confirmed = each.redirects is not None
+            for subject, each in waiting.items():
+                each.is_sent = each.redirects is not None
+                each.is_confirmed = each.is_sent and self._process.closed.isdisjoint(self._table.ids_of(subject))
         elif self._failing_since is None:
             self._failing_since = started
         since = self._failing_since
@@ -188,4 +218,10 @@ class ProxySubsystem(Subsystem):
             log=LogSettings(enabled=proxy.flows, query=proxy.flow_query, headers=proxy.flow_headers),
         )
         listeners = self._table.listeners(self._audited())
-        return ProxyState(generation=0, settings=settings, listeners=listeners, secrets=self._secrets.values())
+        return ProxyState(
+            generation=0,
+            settings=settings,
+            listeners=listeners,
+            secrets=self._secrets.unknown() | self._secrets.values(),
+            leaving=tuple(sorted(self._leaving)),
+        )

@@ -6,7 +6,7 @@ import pytest
 
 from cilia.contracts.agent import AuditEndpoint, LocalEndpoint
 from laboratory.wait import block_until
-from tests.cluster.http.web import PORT, PUBLIC, connect, policy, status
+from tests.cluster.http.web import PORT, PUBLIC, connect, policy, serving, status
 from tests.unit.policy import corpus
 
 pytestmark = pytest.mark.cluster
@@ -33,6 +33,21 @@ def test_a_plain_allow_and_a_deny_rule_both_win(policies, client, server, seen, 
     assert status(client, server.ipv4, "/admin") == 200
     policies.apply(policy(direction, name="plain").replace(f'"{direction}": [', f'"{direction}Deny": ['))
     assert status(client, server.ipv4, seconds=0.3) == "dropped"
+
+
+@both_directions
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_an_idle_client_of_a_deleted_pod_does_not_hang(cluster, policies, client, direction, node):
+    server = cluster.pod(node, "shop", "web", {"app": "web"})
+    policies.apply(policy(direction, PUBLIC))
+    with connect(client, server.ipv4) as first, connect(client, server.ipv6) as second:
+        with serving(server):
+            assert [first.status(), second.status()] == [200, 200]
+        cluster.pods.pop().delete()
+        block_until(lambda: {status(client, each, "/admin", seconds=0.2) for each in server.addresses} == {"dropped"})
+        for connection in (first, second):
+            with pytest.raises(ConnectionError):
+                connection.status()
 
 
 def test_port_ranges_and_rules_for_any_peer_add_up(policies, client, server, seen, serve):

@@ -48,7 +48,7 @@ async def test_known_values_stay_and_others_settle_while_the_bus_is_down(rig):
     cache.want([OLD, NEW])
     await wait_until(lambda: changed.called)
     assert cache.are_settled([OLD, NEW])
-    assert cache.values() == KNOWN
+    assert (cache.values(), cache.unknown()) == (KNOWN, {"a/new": {}})
     assert cache.problems() == ("secret a/new could not be fetched: bus is unavailable: down",)
 
 
