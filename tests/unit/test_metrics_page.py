@@ -13,7 +13,13 @@ from services.agent.flows.metrics import METRICS
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "metrics.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (\w+) \| [^|]* \| (.*) \|$", PAGE, re.MULTILINE)
-KINDS = {"gauge": "gauge", "gauges": "gauge", "counters": "counter", "histogram": "histogram"}
+KINDS = {
+    "gauge": "gauge",
+    "gauges": "gauge",
+    "counters": "counter",
+    "histogram": "histogram",
+    "histograms": "histogram",
+}
 """Kind of metric by method of ``Metrics``."""
 SOURCES = [
     (path, ast.parse(path.read_text()))

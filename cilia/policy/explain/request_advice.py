@@ -84,8 +84,8 @@ def request_notes(judged: SideVerdict, packet: Packet) -> Iterator[str]:
     if any(clause.rule.http for clause in verdict.clauses):
         if not request.method:
             yield "HTTP rules limit the requests of this connection; --method and --path explain one"
-        elif (path := normalise_path(request.path)) != request.path:
-            yield f"the path is normalised to {path}"
+        elif (normalised := normalise_path(request.path)) != request.path:
+            yield f"the path is normalised to {normalised}"
     for clause in verdict.clauses[:1]:
         if secrets := ", ".join(sorted(map(str, clause.rule.secrets))):
             yield f"secrets are not read here, so the verdict assumes that these are valid: {secrets}"

@@ -58,15 +58,19 @@ def _used(flow: ObservedFlow, side: SideVerdict) -> Iterator[tuple[RulePath | Cl
     if side.request:
         clauses = side.request.clauses
         is_certain = not side.request.assumption or (len(clauses) == 1 and flow.verdict is PolicyVerdict.ALLOWED)
-        yield from ((each, is_certain) for each in (*side.rules, *clauses))
+        yield from _each(side.rules, clauses, is_certain=is_certain)
         if (request := flow.request) and (request.path_pattern or "*" in request.server_name):
             hidden = {each for each in clauses_of(side.proxied) if may_hide_use(request, each)} - {*clauses}
             paths = {each.path for each in hidden} - {*side.rules}
-            yield from ((each, False) for each in (*paths, *hidden))
+            yield from _each(paths, hidden, is_certain=False)
     elif not side.proxied:
         yield from ((each, True) for each in side.rules)
     elif not flow.has_requests:
-        yield from ((each, False) for each in (*side.rules, *clauses_of(side.proxied)))
+        yield from _each(side.rules, clauses_of(side.proxied), is_certain=False)
+
+
+def _each(*groups: Iterable[RulePath | Clause], is_certain: bool) -> Iterator[tuple[RulePath | Clause, bool]]:
+    return ((each, is_certain) for group in groups for each in group)
 
 
 def _use(used: RulePath | Clause, flows: list[ObservedFlow], *, is_certain: bool) -> RuleUse:
