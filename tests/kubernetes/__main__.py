@@ -52,6 +52,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "api": check_api,
     "workloads": partial(check_scenarios, "services pods exports hubble kube_proxy"),
     "rates": partial(check_scenarios, "rates"),
+    "http": partial(check_scenarios, "http"),
     "dns": partial(check_scenarios, "dns"),  # before upstream, which installs its own kube-dns
     "upstream": check_conformance,
     "entity": partial(check_scenarios, "api_entity"),

@@ -5,16 +5,14 @@ import shutil
 import signal
 import socket
 import struct
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from threading import Event
+from contextlib import suppress
 
 import pytest
-from cilia.proxy.processes import MAX_ENVOYS, read_birth, read_record
 
 from cilia.proxy.files import CONTROL_SOCKET, STATE_FILE, proxy_directory
+from cilia.proxy.processes import MAX_ENVOYS, read_birth, read_record
 from laboratory.wait import block_until
-from tests.cluster.http.web import PUBLIC, connect, policy, status
+from tests.cluster.http.web import PUBLIC, connect, no_failed_request, policy, status
 
 pytestmark = pytest.mark.cluster
 ALTERS_CLUSTER = True
@@ -38,27 +36,6 @@ def envoy_in(directory):
     """Return the ID of the Envoy that gets new connections, or 0."""
     records = filter(None, (read_record(directory, slot) for slot in range(MAX_ENVOYS)))
     return max(((each.turn, each.pid) for each in records if each.turn), default=(0, 0))[1]
-
-
-@contextmanager
-def no_failed_request(client, server, *, on_one_connection=True):
-    """Send allowed and denied requests on new connections, and on an old one."""
-    done = Event()
-
-    def ask(old):
-        is_last = False
-        while not is_last:
-            is_last = done.wait(0.01)
-            assert [status(client, server.ipv6), status(client, server.ipv4, "/admin")] == [200, 403]
-            assert not on_one_connection or [old.status(), old.status("/admin")] == [200, 403]
-
-    with connect(client, server.ipv4) as old, ThreadPoolExecutor() as threads:
-        asking = threads.submit(ask, old)
-        try:
-            yield
-        finally:
-            done.set()
-        asking.result()
 
 
 def test_the_agent_and_the_supervisor_restart_also_without_the_bus(cluster, policies, client, server, directory):

@@ -2,10 +2,11 @@
 
 import json
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler
-from threading import Thread
+from threading import Event, Thread
 from typing import NamedTuple
 
 from cilia.reach.sockets import listen
@@ -123,3 +124,27 @@ def assert_filtered(machine, address, port=PORT):
     with connect(machine, address, port) as connection:
         assert connection.status("/admin") == 403, address
         assert (connection.status("/public", "POST", body=body), connection.body == body) == (200, True), address
+
+
+@contextmanager
+def no_failed_request(client, server, *, port=PORT, on_one_connection=True):
+    """Send allowed and denied requests on new connections, and on an old one."""
+    done = Event()
+
+    def ask(old):
+        is_last = False
+        while not is_last:
+            is_last = done.wait(0.01)
+            found = status(client, server.ipv6, port=port), status(client, server.ipv4, "/admin", port=port)
+            assert found == (200, 403), found
+            assert not on_one_connection or [old.status(), old.status("/admin")] == [200, 403]
+
+    with connect(client, server.ipv4, port) as old, ThreadPoolExecutor() as threads:
+        if not on_one_connection:
+            old.close()
+        asking = threads.submit(ask, old)
+        try:
+            yield
+        finally:
+            done.set()
+        asking.result()
