@@ -11,9 +11,13 @@ from tools.tree import ROOT
 HEADING: Final = "## Containers of compose.yaml\n"
 CAPABILITIES: Final = {
     "DAC_OVERRIDE": 1,
+    "KILL": 5,
+    "SETGID": 6,
+    "SETUID": 7,
     "NET_BIND_SERVICE": 10,
     "NET_ADMIN": 12,
     "NET_RAW": 13,
+    "SYS_PTRACE": 19,
     "SYS_ADMIN": 21,
     "PERFMON": 38,
     "BPF": 39,

@@ -110,7 +110,7 @@ def test_grpc_works_through_termination_and_origination_and_a_denial_has_its_sta
 
 
 def test_idle_streams_outlive_envoys_default_timeout_and_every_kind_of_change(rig, port, listening):
-    sockets, calls, gate = port + 1000, port + 2000, queue.Queue()
+    sockets, calls, gate = port + 10_000, port + 20_000, queue.Queue()
 
     def configure(cookie, unmatched):
         rule = Layer7Rule(cookie, http=(HttpRule(path=f"/chat|/{cookie}"),), terminating=context("own"))
