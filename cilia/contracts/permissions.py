@@ -124,7 +124,13 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
     owned = {
         Role.IPAM: (keys.nodes, keys.ipam, keys.endpoints),
         Role.IDENTITY: (keys.all_identities, keys.endpoints),
-        Role.POLICY: (keys.policies, keys.policy_cause, keys.policy_revisions, keys.policy_secrets, keys.secrets_version),
+        Role.POLICY: (
+            keys.policies,
+            keys.policy_cause,
+            keys.policy_revisions,
+            keys.policy_secrets,
+            keys.secrets_version,
+        ),
         Role.RECORDER: (keys.flows,),
         Role.OPERATOR: (keys.findings,),
         Role.LOADBALANCER: (keys.services, keys.loadbalancer, keys.service_revisions),

@@ -67,6 +67,10 @@ class Map(RawMap, Generic[K, V]):
         self.update_packed(keys, values, count)
         return count
 
+    def delete_unchanged(self, key: K, value: V) -> bool:
+        """Remove ``key`` if it has this value; tell whether it did."""
+        return self.lookup(key) == value and self.delete(key)
+
     def delete_many(self, keys: Iterable[K]) -> int:
         """Remove every key; return how many were there."""
         return self.delete_packed(b"".join(map(self._pack_key, keys)))

@@ -142,7 +142,7 @@ class RawTable(RawMap):
 
     def delete_bytes(self, key: bytes) -> bool:
         """Remove ``key``; tell whether it was there."""
-        return not lib.cilia_table_delete(self._open(), key)
+        return not lib.cilia_table_delete(self._open(), key, ffi.NULL)
 
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
         """Set ``count`` keys to their values, in order; raises as ``update_bytes`` does."""
@@ -185,6 +185,10 @@ class Table(RawTable, Map[K, V]):
     def open_pinned(cls, directory: Path, layout: MapLayout[K, V]) -> Self:
         """Open the table pinned in ``directory``; raises NotPinned, MapMismatch."""
         return cls(get_pinned(directory / layout.name), get_pinned(directory / f"{layout.name}{INDEX}"), layout)
+
+    def delete_unchanged(self, key: K, value: V) -> bool:
+        """Remove ``key`` if it has this value. An entry that replaces it meanwhile stays."""
+        return not lib.cilia_table_delete(self._open(), self.layout.key.pack(key), self.layout.value.pack(value))
 
 
 def open_raw(pin: Path) -> RawMap:

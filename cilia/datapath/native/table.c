@@ -162,13 +162,15 @@ int cilia_table_update(struct cilia_table *table, const void *key, const void *v
 	return error;
 }
 
-int cilia_table_delete(const struct cilia_table *table, const void *key)
+/* Delete a key. Unless `expected` is NULL, its value must be that. */
+int cilia_table_delete(const struct cilia_table *table, const void *key, const void *expected)
 {
 	char copy[table->key_size + table->value_size];
 	struct place place = place_of(table, key);
 	__u32 cell;
 
-	while ((cell = search(table, place, key, 0, copy)))
+	while ((cell = search(table, place, key, 0, copy)) &&
+	       !(expected && memcmp(copy + table->key_size, expected, table->value_size)))
 		if (swap_cell(place, cell, 0))
 			return release_slot(table, cell);
 	return -ENOENT;

@@ -134,6 +134,10 @@ class MemoryMap(Generic[K, V]):
         self._written(self.name)
         return True
 
+    def delete_unchanged(self, key: K, value: V) -> bool:
+        """Remove ``key`` if it has this value; tell whether it did."""
+        return self.lookup(key) == value and self.delete(key)
+
     def delete_many(self, keys: Iterable[K]) -> int:
         """Remove keys; return how many were there."""
         return sum(self.delete(key) for key in keys)

@@ -149,11 +149,15 @@ class FlowTable(Generic[K]):
     """0: IPv4, 1: IPv6."""
 
     def remove(self, dead: Mapping[K, CtEntry]) -> int:
-        """Remove entries, and count them. A service's stays if its ports were used again since it
-        was read: a new connection would lose its backend.
+        """Remove entries, and count them.
+
+        A new connection may have taken the ports of a closed one or of a service flow since they
+        were read. Its entry must stay, or it would lose its verdict, backend or listener.
         """
-        twins = sum(self.map.delete(key) for key, entry in dead.items() if entry.role and self.map.lookup(key) == entry)
-        return twins + self.map.delete_many([key for key, entry in dead.items() if not entry.role])
+        return sum(
+            self.map.delete_unchanged(key, entry) if entry.role or is_closed(entry.state) else self.map.delete(key)
+            for key, entry in dead.items()
+        )
 
 
 @dataclass(slots=True)

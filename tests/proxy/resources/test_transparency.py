@@ -69,7 +69,7 @@ def test_failed_request_is_not_repeated_even_if_the_client_asks(rig, port, serve
 
 @pytest.mark.parametrize("answer", [OK[:-2] + b"Connection: Close\r\n\r\n", b"", None])
 def test_client_is_told_to_reconnect_when_the_server_closes_or_is_gone(rig, port, listening, answer):
-    target = port + 1000 if answer is None else port
+    target = port + 10_000 if answer is None else port
     rig.apply(target, allow())
     with rig.connect(target) as client:
         client.sendall(request())

@@ -1,0 +1,21 @@
+"""The agent's sweep against a connection that reuses the ports of a closed one."""
+
+from cilia.abi import maps
+from cilia.abi.structs import Ct4Key
+from services.agent.conntrack.gc import FlowTable
+from tests.bpf.datapath.packets import tcp
+from tests.bpf.datapath.rig import EGRESS, A, W
+
+
+def test_a_closed_entry_is_removed_unless_a_new_connection_has_replaced_it(here):
+    def send(*segments):
+        for flags in segments:
+            here.run("from_pod", tcp(A, W, flags=flags), A.device)
+        return dict(flows.items())
+
+    here.allow(A, EGRESS)
+    with here.objects.map(maps.CT4) as flows:
+        table, closed = FlowTable(flows, Ct4Key.unpack_each, int, 0), send("S", "R")
+        reopened = send("S")
+        assert (table.remove(closed), send()) == (0, reopened)
+        assert (table.remove(send("R")), send()) == (1, {})
