@@ -35,6 +35,7 @@ class Rig(ExitStack):
 
     def start(self):
         self.client, self.proxy, self.server = self._namespace(), self._namespace(), self._namespace()
+        self.run(self.proxy, "sysctl", "net.ipv6.conf.default.accept_dad=0")  # NDP needs a link-local address
         self._link(1, self.client)
         self._link(2, self.server)
         self.run(self.proxy, "sysctl", "net.ipv4.ip_local_port_range=10000 29999", "net.ipv4.tcp_tw_reuse=1")
