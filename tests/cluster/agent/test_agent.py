@@ -159,7 +159,7 @@ async def test_a_changed_policy_is_acknowledged_once_it_is_in_force(node: Node) 
             assert message.subjects[web["identity"]] < revision
     print(f"acknowledged after {(time.perf_counter() - began) * 1000:.1f} ms")
     rules = (await node.call("policy-get", id=web["id"]))["rules"]
-    assert {"key": [False, 0, 6, 80, 16], "entry": [True, 7, 99, False, 0, []]} in rules
+    assert {"key": [False, 0, 6, 80, 16], "entry": [True, 7, 99, False, 0, [], None]} in rules
     assert len(rules) == 3
 
 
@@ -293,7 +293,7 @@ async def test_a_foreign_change_of_the_policy_map_is_repaired_and_reported(node:
     assert (loop["failures"], "not" in loop["last_error"]) == (2, True)
     assert await denied()
     rules = (await node.call("policy-get", id=db["id"]))["rules"]
-    assert {"key": [False, 0, 1, 8, 16], "entry": [True, 7, 0, False, 0, []]} in rules
+    assert {"key": [False, 0, 1, 8, 16], "entry": [True, 7, 0, False, 0, [], None]} in rules
     assert len(rules) == 3
 
 
