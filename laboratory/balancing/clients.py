@@ -123,20 +123,22 @@ def reset_on_close(opened: socket.socket) -> None:
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
-def ask(client: Machine, target: Target, *, size: int = 1, seconds: float = ANSWER_SECONDS) -> Answer:
+def ask(
+    client: Machine, target: Target, *, size: int = 1, seconds: float = ANSWER_SECONDS, source_port: int = 0
+) -> Answer:
     """Ask once, on a new flow.
 
     Raises:
         OSError: There is no answer.
     """
-    with closing(Flow(client, target, seconds=seconds)) as flow:
+    with closing(Flow(client, target, seconds=seconds, source_port=source_port)) as flow:
         return flow.ask(size)
 
 
-def outcome(client: Machine, target: Target, *, seconds: float = ANSWER_SECONDS) -> str:
+def outcome(client: Machine, target: Target, *, seconds: float = ANSWER_SECONDS, source_port: int = 0) -> str:
     """Return the backend that a new flow gets, or REFUSED, SILENT, or another error's text."""
     try:
-        return ask(client, target, seconds=seconds).backend
+        return ask(client, target, seconds=seconds, source_port=source_port).backend
     except TimeoutError:
         return SILENT
     except (ConnectionRefusedError, PermissionError):  # the latter is a hook's at the socket

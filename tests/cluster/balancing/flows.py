@@ -12,6 +12,7 @@ from cilia.netns import inside
 from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
 from laboratory.balancing.clients import (
     ANSWER_SECONDS,
+    DISTINCT_PORTS,
     SILENCE_SECONDS,
     SILENT,
     Flow,
@@ -31,8 +32,9 @@ def ways_of(clients: Iterable[Machine], targets: list[Target]) -> list[Way]:
 def expect(ways: list[Way], wanted: str) -> None:
     """Assert that a new flow by each way has an outcome."""
     seconds = SILENCE_SECONDS if wanted == SILENT else ANSWER_SECONDS
+    ports = [next(DISTINCT_PORTS) if wanted == SILENT else 0 for _ in ways]  # or a former flow answers
     with ThreadPoolExecutor(len(ways)) as threads:
-        outcomes = threads.map(lambda way: outcome(*way, seconds=seconds), ways)
+        outcomes = threads.map(lambda way, port: outcome(*way, seconds=seconds, source_port=port), ways, ports)
         others = [f"{way}: {got}" for way, got in zip(ways, outcomes, strict=True) if got != wanted]
     assert not others, f"not {wanted}: {others}"
 
