@@ -72,7 +72,7 @@ class Fleet:
         return found + (self.serving.configuration.problems if self.serving else [])
 
     def reap(self) -> bool:
-        """Forget the processes that have ended, and tell whether there were any."""
+        """Forget the processes that have ended. Return True if there were any."""
         ended = [each for each in self.instances if each.process.has_ended]
         for each in ended:
             self.instances.remove(each)

@@ -72,7 +72,7 @@ class Instance:
         return updates
 
     def listens(self) -> bool:
-        """Tell whether all listeners are open. Raises OSError."""
+        """Return True if all listeners are open. Raises OSError."""
         found = {address for opened in self.process.tcp_sockets() for address in listens_on(opened)}
         return all((port, family) in found for (_, family), port in self.configuration.sockets.items())
 

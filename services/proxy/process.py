@@ -69,7 +69,7 @@ class EnvoyProcess:
 
     @property
     def has_ended(self) -> bool:
-        """Tell whether the process has exited."""
+        """Return True if the process has exited."""
         poll = select.poll()
         poll.register(self.pidfd, select.POLLIN)
         return bool(poll.poll(0))

@@ -40,7 +40,7 @@ class Steering:
         """(listener ID, family) -> port of the socket in the map."""
 
     def is_current(self, pins: Path) -> bool:
-        """Tell whether the program reads the map that the data plane writes."""
+        """Return True if the program reads the map that the data plane writes."""
         return open_map_info(pins / maps.HANDSHAKES.name) == self._handshakes
 
     def attach(self, netns: int) -> None:
@@ -59,7 +59,7 @@ class Steering:
         self._ports = {key: port for key, port in self._ports.items() if key in present}
 
     def steer(self, envoy: EnvoyProcess, ports: Mapping[tuple[int, int], int]) -> bool:
-        """Steer to ``ports``, given by listener ID and family. Tell whether all are listening."""
+        """Steer to ``ports``, given by listener ID and family. Return True if all listen."""
         if ports == self._ports:
             return True
         for key in self._ports.keys() - ports.keys():

@@ -135,7 +135,7 @@ class MemoryMap(Generic[K, V]):
         return True
 
     def delete_unchanged(self, key: K, value: V) -> bool:
-        """Remove ``key`` if it has this value; tell whether it did."""
+        """Remove ``key`` if it has this value. Return True if it was removed."""
         return self.lookup(key) == value and self.delete(key)
 
     def delete_many(self, keys: Iterable[K]) -> int:

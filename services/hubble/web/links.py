@@ -91,7 +91,7 @@ class Links:
         return [*changed.values()]
 
     def _is_on_map(self, flow: Flow, *, goes_on: bool) -> bool:
-        """Tell whether a flow counts. An allowed message does only if it was denied before."""
+        """Return True if a flow counts. An allowed message counts only if it was denied before."""
         is_forwarded = flow.verdict is FlowVerdict.FORWARDED
         if not flow.is_layer7:
             return not (goes_on and is_forwarded)

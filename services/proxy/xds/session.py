@@ -52,7 +52,7 @@ class Session:
 
     @property
     def is_settled(self) -> bool:
-        """Tell whether Envoy has answered everything. Valid directly after :meth:`plan`."""
+        """Return True if Envoy has answered everything. Valid directly after :meth:`plan`."""
         return not self._pending and self._answered_types.issuperset(_WILDCARD_TYPES)
 
     def subscribe(self, type_url: str, added: Iterable[str], removed: Iterable[str], held: Mapping[str, str]) -> None:
