@@ -6,7 +6,6 @@ and netlink.
 """
 
 import asyncio
-import gc
 import logging
 import os
 import signal
@@ -20,6 +19,7 @@ import uvloop
 from cilia.cancellation import CLEANUP_SECONDS, end
 from cilia.config import load, old_settings_of, settings_of
 from cilia.errors import Failure
+from cilia.heap import bound_collector_pauses
 from cilia.logs import LogConfig, open_logs
 from cilia.variables import SETTINGS, describe_unknown_variables
 
@@ -148,7 +148,7 @@ def run_blocking_service(
         for text in describe_unknown_variables(os.environ):
             log.warning("%s", text)
         _log_foreign_variables(service, config_type)
-        gc.freeze()  # modules stay: to look through them holds the loop for tens of milliseconds
+        bound_collector_pauses()
         run(config)
     except Failure as failure:
         if any(not isinstance(cause, Failure) for cause in _causes(failure)):

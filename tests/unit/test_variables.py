@@ -47,7 +47,7 @@ def test_a_service_warns_of_an_unknown_variable_and_starts(monkeypatch, caplog):
 
     monkeypatch.setenv("CILIA_NATS_TSL", "/tls")
     monkeypatch.setattr("cilia.lifecycle.open_logs", lambda *_: None)
-    monkeypatch.setattr("cilia.lifecycle.gc.freeze", lambda: None)
+    monkeypatch.setattr("cilia.lifecycle.bound_collector_pauses", lambda: None)
     with pytest.raises(SystemExit, match="0"):
         run_service("test", Config, run, [])
     assert "CILIA_NATS_TSL is unknown" in caplog.text

@@ -1,0 +1,61 @@
+"""Keeps the pauses of Python's garbage collector short, whatever the size of the heap.
+
+A full collection visits every container, which takes seconds in a large cluster. When one becomes
+slow, its survivors are frozen, so that later collections skip them. Reference counting still frees
+a frozen object. Only a frozen cycle leaks, so large state must not contain cycles. To bound such
+leaks, one collection visits everything again if the heap has doubled since the process settled.
+"""
+
+import gc
+import sys
+import time
+from collections.abc import Callable, Mapping
+from typing import Final
+
+SLOW_SECONDS: Final = 0.015
+"""CPU time of a full collection above which its survivors are frozen."""
+SETTLE_SECONDS: Final = 1800.0
+"""Time after the start, and after each unfreezing, in which growth of the heap is not suspect."""
+OLDEST: Final = 2
+
+
+class Freezer:
+    """A callback for ``gc.callbacks`` that freezes and unfreezes the heap."""
+
+    def __init__(
+        self, clock: Callable[[], float] = time.monotonic, cpu_clock: Callable[[], float] = time.thread_time
+    ) -> None:
+        self._clock, self._cpu_clock = clock, cpu_clock
+        self._settled_at = clock() + SETTLE_SECONDS
+        self._settled_blocks = sys.getallocatedblocks()
+        self._began = 0.0
+
+    def __call__(self, phase: str, info: Mapping[str, int]) -> None:
+        """Handle the start or the end of a collection."""
+        if info["generation"] != OLDEST:
+            return
+        if phase == "start":
+            self._began = self._cpu_clock()
+        elif self._cpu_clock() - self._began > SLOW_SECONDS:
+            self._freeze()
+
+    def _freeze(self) -> None:
+        blocks, now = sys.getallocatedblocks(), self._clock()
+        if now < self._settled_at:
+            self._settled_blocks = blocks
+        if blocks > 2 * self._settled_blocks:
+            self._settled_at = now + SETTLE_SECONDS
+            gc.unfreeze()
+        else:
+            gc.freeze()
+
+
+def bound_collector_pauses() -> None:
+    """Configure the collector of this process. Call it after the imports."""
+    gc.freeze()
+    young, middle, _ = gc.get_threshold()
+    # Python still waits until the oldest generation has grown by a quarter, so each full collection
+    # takes only a little longer than the previous one.
+    gc.set_threshold(young, middle, 1)
+    if not any(isinstance(callback, Freezer) for callback in gc.callbacks):
+        gc.callbacks.append(Freezer())
