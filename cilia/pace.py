@@ -41,3 +41,13 @@ async def in_steps(work: Steps[T]) -> T:
             found: T = end.value
             return found
         await pace.keep()
+
+
+def at_once(work: Steps[T]) -> T:
+    """Do work that may pause, without pausing."""
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            found: T = end.value
+            return found

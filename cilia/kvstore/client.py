@@ -23,14 +23,14 @@ from cilia.kvstore.members import ask_members
 from cilia.kvstore.operations import Op, Record, Txn, TxnResult, delete, delete_prefix, prefix_end, put
 from cilia.kvstore.schema import message
 from cilia.kvstore.watch import Batch, watch, watch_once
+from cilia.kvstore.window import Window
 
 log = logging.getLogger(__name__)
 
 PAGE: Final = 20_000
-"""Records of one page.
-
-etcd counts the rest of the range for each page, so small pages cost quadratic time.
-"""
+"""Maximum number of records in one page."""
+DEFAULT_PAGE: Final = 4000
+"""Number of records that take about 10 ms to decode."""
 SHRINKAGE: Final = 12
 
 
@@ -64,7 +64,7 @@ class Etcd:
         return Record.read(response.kvs[0]).told(self._base) if response.kvs else None
 
     async def range(
-        self, prefix: str, *, revision: int = 0, page: int = PAGE, keys_only: bool = False
+        self, prefix: str, *, revision: int = 0, page: int = DEFAULT_PAGE, keys_only: bool = False
     ) -> tuple[list[Record], int]:
         """Read all keys that begin with ``prefix``, as of ``revision`` (0: now), and that revision.
 
@@ -81,16 +81,16 @@ class Etcd:
         return records, revision
 
     async def pages(
-        self, prefix: str, *, revision: int = 0, page: int = PAGE, keys_only: bool = False
+        self, prefix: str, *, revision: int = 0, page: int = DEFAULT_PAGE, keys_only: bool = False
     ) -> AsyncGenerator[tuple[list[Record], int], None]:
         """Yield the same in pages, at least one; smaller ones if an answer would be too large."""
-        start, end, base = prefix.encode(), prefix_end(prefix), self._base
+        window, base = Window(prefix.encode(), prefix_end(prefix)), self._base
         if 0 < revision <= base:
             raise Compacted(revision, base + 1)
         revision = revision and revision - base
         while True:
             request = message("RangeRequest")(
-                key=start, range_end=end, limit=page, revision=revision, keys_only=keys_only
+                key=window.start, range_end=window.end, limit=page, revision=revision, keys_only=keys_only
             )
             try:
                 response = await self._range(request)
@@ -101,9 +101,8 @@ class Etcd:
                 continue
             revision = revision or response.header.revision
             yield [Record.read(kv).told(base) if base else Record.read(kv) for kv in response.kvs], revision + base
-            if not response.more:
+            if not window.advance(response, page):
                 return
-            start = response.kvs[-1].key + b"\0"
 
     async def children(self, prefix: str) -> list[str]:
         """Return what all keys have between ``prefix`` and the next slash, each once.

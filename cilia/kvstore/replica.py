@@ -5,7 +5,7 @@ revision. If etcd has compacted the needed revisions, the stream restarts with a
 """
 
 import logging
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final
@@ -15,8 +15,10 @@ from cilia.errors import Unavailable
 from cilia.kvstore.client import Etcd
 from cilia.kvstore.errors import Compacted
 from cilia.kvstore.history import Restored
+from cilia.kvstore.listing import Listing
 from cilia.kvstore.operations import Event, Record
 from cilia.kvstore.restore_detector import RestoreDetector
+from cilia.pace import in_steps
 
 log = logging.getLogger(__name__)
 
@@ -29,7 +31,14 @@ class Reset:
     """All records below the prefixes, as of ``revision``: forget what you had."""
 
     revision: int
-    records: tuple[Record, ...]
+    records: Iterable[Record]
+    """In the order of the prefixes. Each iteration decodes them again, so do not collect them."""
+
+    def below(self, prefix: str) -> Iterator[Record]:
+        """Return the records whose keys begin with ``prefix``, without a pass over all others."""
+        if isinstance(self.records, Listing):
+            return self.records.below(prefix)
+        return (record for record in self.records if record.key.startswith(prefix))
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,10 +70,10 @@ async def replicate(
     while True:
         try:
             await detector.check(etcd, revision)
-            reset = await _read(etcd, interest)
-            yield reset
-            revision = reset.revision
-            detector.begin(reset.records)
+            records, revision = await _read(etcd, interest)
+            yield Reset(revision, records)
+            detector.begin([records.newest] if records.newest else [])
+            del records
             backoff.reset()
             async with aclosing(etcd.watch(root, revision + 1)) as batches:
                 async for batch in batches:
@@ -85,10 +94,10 @@ async def replicate(
             await backoff.pause()
 
 
-async def _read(etcd: Etcd, prefixes: tuple[str, ...]) -> Reset:
-    first, *others = prefixes
-    records, revision = await etcd.range(first)
-    for prefix in others:
-        more, _ = await etcd.range(prefix, revision=revision)
-        records.extend(more)
-    return Reset(revision, tuple(records))
+async def _read(etcd: Etcd, prefixes: tuple[str, ...]) -> tuple[Listing, int]:
+    records, revision = Listing(), 0
+    for prefix in prefixes:
+        async for page, at in etcd.pages(prefix, revision=revision):
+            await in_steps(records.extend(page))
+            revision = at
+    return records, revision

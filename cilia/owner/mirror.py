@@ -9,7 +9,7 @@ incarnations belong to the old history, so they register again and compare their
 
 import logging
 import time
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from math import inf
 from typing import Final
@@ -98,7 +98,7 @@ class Mirror:
                 told = replicate(self._etcd, keys.root, (*prefixes, keys.histories, *format_keys(keys)), self._detector)
                 async with aclosing(told) as steps:
                     async for step in steps:
-                        check_formats(keys, _written(step))
+                        check_formats(keys, _written(step, keys.all_progress))
                         if self._begins_history(step):
                             break
                         self._taking_in = self._heard > -inf
@@ -122,7 +122,7 @@ class Mirror:
         """Tell whether a step has the number of a newer history; the first may, too, if that was
         written since we looked.
         """
-        numbers = (int(record.value) for record in _written(step) if record.key.startswith(self._keys.histories))
+        numbers = (int(record.value) for record in _written(step, self._keys.histories))
         return any(number > self._etcd.history for number in numbers)
 
     async def _look_for_expected(self) -> None:
@@ -181,5 +181,7 @@ class Mirror:
             await backoff.pause()
 
 
-def _written(step: Reset | Changes) -> Sequence[Record]:
-    return step.records if isinstance(step, Reset) else [each.record for each in step.events if not each.removed]
+def _written(step: Reset | Changes, prefix: str) -> Iterator[Record]:
+    if isinstance(step, Reset):
+        return step.below(prefix)
+    return (each.record for each in step.events if not each.removed and each.key.startswith(prefix))

@@ -1,0 +1,47 @@
+"""Large reads: the ranges of their requests, and their compressed records."""
+
+import zlib
+from bisect import bisect_left
+from collections.abc import Callable
+from types import SimpleNamespace
+
+import pytest
+
+from cilia.kvstore import Record, listing, window
+from cilia.pace import at_once
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        lambda n: f"node-{n // 10}/{n}",
+        lambda n: f"{zlib.crc32(str(n).encode()):x}",
+        lambda n: f"pool{n % 3}-with-a-long-name-ip-10-{n // 2000}-{n // 10 % 200}.internal/{n}",
+    ],
+)
+def test_windows_cover_each_key_once_in_linear_time(
+    name: Callable[[int], str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(window, "CHEAP_KEYS", 500)
+    keys, limit = sorted(f"e/{name(n)}".encode() for n in range(25_000)), 100
+    ranges, read, counts, goes_on = window.Window(b"e/", b"e0"), list[bytes](), [], True
+    while goes_on:
+        assert b"e/" <= ranges.start < ranges.end <= b"e0"
+        found = keys[bisect_left(keys, ranges.start) : bisect_left(keys, ranges.end)]
+        read += found[:limit]
+        counts.append(len(found))
+        kvs = [SimpleNamespace(key=key) for key in found[:limit]]
+        goes_on = ranges.advance(SimpleNamespace(kvs=kvs, count=len(found), more=len(found) > limit), limit)
+    assert read == keys
+    assert sum(counts) < 15 * len(keys)  # 125 times without windows
+    assert len(counts) < 5 * len(keys) / limit
+
+
+def test_listing_returns_its_records_in_order_and_by_prefix(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listing, "PAGE_BYTES", 30)
+    records = [Record(f"{kind}/{n}", b"\xff", 1, n, 7) for kind in "bca" for n in range(20)]
+    held = listing.Listing()
+    at_once(held.extend(records))
+    assert (list(held), held.newest) == (records, records[19])
+    for prefix in ("", "a/", "b/1", "c/19", "d"):
+        assert list(held.below(prefix)) == [each for each in records if each.key.startswith(prefix)]
