@@ -88,12 +88,14 @@ class Group:
 
 
 @dataclass(frozen=True, slots=True)
-class _Value:
+class Value:
+    """A setting's value before conversion, and a description of its source."""
+
     raw: object
     source: str
 
 
-_Values = dict[tuple[str, ...], _Value]
+Values = dict[tuple[str, ...], Value]
 
 
 def load(
@@ -111,21 +113,30 @@ def load(
     settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
     flags = _parse_flags(_Parser(config_type, program), settings.values(), argv)
     path = flags.pop("config", None) or environment.get("CILIA_CONFIG")
-    from_file = dict(_from_file(path, settings)) if path else {}
-    from_environment: _Values = {}
-    from_flags: _Values = {}
+    from_environment: Values = {}
+    from_flags: Values = {}
     for setting in settings.values():
         if setting.variable in environment:
-            from_environment[setting.path] = _Value(environment[setting.variable], f"environment {setting.variable}")
+            from_environment[setting.path] = Value(environment[setting.variable], f"environment {setting.variable}")
         if setting.name in flags:
-            from_flags[setting.path] = _Value(flags[setting.name], f"flag {setting.flag}")
-    values: _Values = {}
-    for layer in (from_file, from_environment, from_flags):
+            from_flags[setting.path] = Value(flags[setting.name], f"flag {setting.flag}")
+    return combine(config_type, path, (from_environment, from_flags))
+
+
+def combine(config_type: type[C], path: str | None, layers: Iterable[Values]) -> C:
+    """Build a configuration from an optional TOML file and further layers; later layers win.
+
+    Raises:
+        BadConfig: A value is of the wrong type, unknown, or missing.
+    """
+    settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
+    values: Values = {}
+    for layer in (dict(_from_file(path, settings)) if path else {}, *layers):
         values |= _rename(layer, settings)
     return _build(config_type, (), values)
 
 
-def _rename(values: _Values, settings: Mapping[tuple[str, ...], Setting]) -> _Values:
+def _rename(values: Values, settings: Mapping[tuple[str, ...], Setting]) -> Values:
     """Return the values under their current names.
 
     Raises:
@@ -149,7 +160,7 @@ def change(config: C, changes: Mapping[str, str], source: str) -> C:
     for name, text in changes.items():
         if name not in known:
             raise BadConfig(name, text, source=source, reason="no such setting")
-    values = {known[name]: _Value(text, source) for name, text in changes.items()}
+    values = {known[name]: Value(text, source) for name, text in changes.items()}
     return _build(type(config), (), values, config)
 
 
@@ -192,7 +203,7 @@ def _help_paragraphs(config_type: type, program: str) -> Iterator[tuple[int, str
         yield from ((0, ""), (0, f"[{group.name}] {group.description}" if group.name else group.description), (0, ""))
         if not group.name:
             yield 2, "--config FILE"
-            yield 6, "TOML file with the settings below. Variables override the file, and flags override both."
+            yield 6, "TOML file with settings. Variables override the file, and flags override both."
             yield 6, "(CILIA_CONFIG)"
         for each in group.settings:
             default = (
@@ -231,7 +242,7 @@ def _parse_flags(parser: _Parser, settings: Iterable[Setting], argv: Sequence[st
     return vars(parser.parse_args(argv))
 
 
-def _from_file(path: str, settings: Mapping[tuple[str, ...], Setting]) -> Iterator[tuple[tuple[str, ...], _Value]]:
+def _from_file(path: str, settings: Mapping[tuple[str, ...], Setting]) -> Iterator[tuple[tuple[str, ...], Value]]:
     try:
         document = tomllib.loads(decode_text(Path(path).read_bytes()))
     except (OSError, BadEncoding, tomllib.TOMLDecodeError) as error:
@@ -246,18 +257,18 @@ def _walk(
     path: str,
     settings: Mapping[tuple[str, ...], Setting],
     groups: set[tuple[str, ...]],
-) -> Iterator[tuple[tuple[str, ...], _Value]]:
+) -> Iterator[tuple[tuple[str, ...], Value]]:
     for name, raw in table.items():
         here = (*at, name)
         if here in settings:
-            yield here, _Value(raw, f"file {path}")
+            yield here, Value(raw, f"file {path}")
         elif here in groups and isinstance(raw, dict):
             yield from _walk(raw, here, path, settings, groups)
         else:
             raise BadConfig(".".join(here), raw, source=f"file {path}", reason="no such setting")
 
 
-def _build(config_type: type[C], path: tuple[str, ...], values: _Values, present: object = None) -> C:
+def _build(config_type: type[C], path: tuple[str, ...], values: Values, present: object = None) -> C:
     """Make a Struct of values; what isn't among them is as in ``present``, or else its default."""
     arguments: dict[str, object] = {}
     for field in msgspec.structs.fields(config_type):  # type: ignore[arg-type]
@@ -280,7 +291,7 @@ def _build(config_type: type[C], path: tuple[str, ...], values: _Values, present
         raise BadConfig(name, arguments, source="check", reason=str(error)) from error
 
 
-def _convert(value: _Value, kind: object, name: str) -> object:
+def _convert(value: Value, kind: object, name: str) -> object:
     raw = value.raw
     if isinstance(raw, str) and get_origin(kind) in (tuple, list, frozenset):
         raw = [part.strip() for part in raw.split(",") if part.strip()]

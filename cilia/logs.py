@@ -6,6 +6,8 @@ Fields are passed as ``extra=``: ``log.info("node registered", extra={"node": no
 import logging
 import sys
 from collections import deque
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final, Literal, TextIO
 
@@ -13,8 +15,9 @@ import msgspec
 from msgspec import Struct
 
 REMEMBERED: Final = 1000
-"""Lines of the log that a process keeps, for a report (:mod:`cilia.reports`)."""
-_latest: deque[str] = deque(maxlen=REMEMBERED)
+"""Lines of the log that a component keeps, for a report (:mod:`cilia.reports`)."""
+COMPONENT: Final = ContextVar("component", default="")
+"""The current task's component, if several share the process. Otherwise it is empty."""
 
 
 class LogConfig(Struct, frozen=True, kw_only=True):
@@ -76,28 +79,57 @@ def _timestamp(record: logging.LogRecord) -> str:
     return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+@dataclass(slots=True)
+class _Log:
+    """The log of the process, or of one component in a shared process."""
+
+    formatter: logging.Formatter = field(default_factory=logging.Formatter)
+    level: int = logging.INFO
+    latest: deque[str] = field(default_factory=lambda: deque(maxlen=REMEMBERED))
+
+
+_logs: Final = {"": _Log()}
+
+
 class _Handler(logging.StreamHandler[TextIO]):
-    """Handler that remembers what it has written lately."""
+    """Writes records with the current component's level and format, and keeps the latest lines."""
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Return whether the current component logs at the record's level."""
+        return record.levelno >= _logs[COMPONENT.get()].level
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record as it is written."""
-        line = super().format(record)
-        _latest.append(line)
+        log = _logs[COMPONENT.get()]
+        line = log.formatter.format(record)
+        log.latest.append(line)
         return line
 
 
 def latest_lines() -> tuple[str, ...]:
-    """Return what this process has logged lately."""
-    return tuple(_latest)
+    """Return the latest lines that the current component has logged."""
+    return tuple(_logs[COMPONENT.get()].latest)
 
 
 def set_level(config: LogConfig) -> None:
-    """Have this process log from another level on."""
-    logging.getLogger().setLevel(config.level.upper())
+    """Change the log level of the current component."""
+    _logs[COMPONENT.get()].level = logging.getLevelNamesMapping()[config.level.upper()]
+    logging.getLogger().setLevel(min(each.level for each in _logs.values()))
 
 
 def open_logs(config: LogConfig, service: str, stream: TextIO | None = None) -> None:
     """Send all logs of this process to ``stream`` (default: stderr) in the configured form."""
-    handler = _Handler(stream or sys.stderr)
-    handler.setFormatter(JsonFormatter(service) if config.format == "json" else TextFormatter(service))
-    logging.basicConfig(level=config.level.upper(), handlers=[handler], force=True)
+    logging.basicConfig(handlers=[_Handler(stream or sys.stderr)], force=True)
+    _configure(config, service)
+
+
+def open_component_log(config: LogConfig, component: str) -> None:
+    """Attribute the current task, and all tasks that it starts, to one component of the process."""
+    COMPONENT.set(component)
+    _configure(config, component)
+
+
+def _configure(config: LogConfig, service: str) -> None:
+    log = _logs.setdefault(COMPONENT.get(), _Log())
+    log.formatter = JsonFormatter(service) if config.format == "json" else TextFormatter(service)
+    set_level(config)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from cilia.errors import BadConfig
+from cilia.logs import COMPONENT
 from cilia.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -46,15 +47,13 @@ class TelemetryConfig(Struct, frozen=True, kw_only=True):
             raise BadConfig("telemetry.metrics_seconds", seconds, source="configuration", reason="seconds, above 0")
 
 
-class _Tracing:
-    """The process's tracer; None while tracing is off."""
-
-    tracer: "Tracer | None" = None
+_tracers: Final[dict[str, "Tracer"]] = {}
+"""The tracer of each component in this process that has tracing on."""
 
 
 def tracing() -> bool:
     """Tell whether spans are recorded."""
-    return _Tracing.tracer is not None
+    return COMPONENT.get() in _tracers
 
 
 @contextmanager
@@ -80,12 +79,12 @@ def open_telemetry(
     provider = TracerProvider(sampler=ParentBasedTraceIdRatio(config.sample_ratio), resource=resource)
     exporter = OTLPSpanExporter(f"{config.otlp_endpoint}/v1/traces", timeout=EXPORT_SECONDS)
     provider.add_span_processor(BatchSpanProcessor(exporter))
-    _Tracing.tracer = provider.get_tracer("cilia")
+    _tracers[COMPONENT.get()] = provider.get_tracer("cilia")
     try:
         with _export_metrics(config, resource, metrics) if metrics else nullcontext():
             yield
     finally:
-        _Tracing.tracer = None
+        _tracers.pop(COMPONENT.get(), None)
         provider.shutdown()
 
 
@@ -101,7 +100,7 @@ def _export_metrics(config: TelemetryConfig, resource: "Resource", metrics: Metr
 @contextmanager
 def span(name: str, *, parent: str = "", attributes: Mapping[str, str | int] | None = None) -> Iterator[None]:
     """Record the block as a span under ``parent`` (a traceparent), or under the current span."""
-    tracer = _Tracing.tracer
+    tracer = _tracers.get(COMPONENT.get())
     if tracer is None:
         yield
         return
@@ -114,7 +113,7 @@ def span(name: str, *, parent: str = "", attributes: Mapping[str, str | int] | N
 
 def traceparent() -> str:
     """Return the current span's W3C trace context; empty without a span or without tracing."""
-    if _Tracing.tracer is None:
+    if not tracing():
         return ""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 

@@ -35,6 +35,7 @@ def add_parser(nouns: Nouns) -> None:
     start.add_argument("--name", help="cluster name (default: --cluster, $CILIA_CLUSTER, or local)")
     start.add_argument("--nodes", type=int, default=3, help="number of nodes (default %(default)s)")
     start.add_argument("--replicas", type=int, default=1, help="replicas of each component (default %(default)s)")
+    start.add_argument("--single-process", action="store_true", help="run the control plane in one process per replica")
     start.add_argument("--mesh", metavar="CLUSTER", help="connect to this cluster and to every cluster in its mesh")
     start.add_argument(
         "--routing",
@@ -127,6 +128,7 @@ def up(arguments: argparse.Namespace) -> None:
         name,
         nodes=arguments.nodes,
         replicas=arguments.replicas,
+        single_process=arguments.single_process,
         otlp=arguments.otlp,
         families=Families(arguments.families),
         external_host=arguments.external_host,
@@ -197,9 +199,13 @@ def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]
     Raises:
         BadInput: A word means none.
     """
+    from cilia.localcluster.single_process import CONTROL_PLANE, MERGED
+
     called = {name: {name, *name.split("/")} for name in known}
     for names in called.values():
         names.update([name.rsplit("-", 1)[0] for name in names])  # a service is all of its replicas
+        if CONTROL_PLANE in names:
+            names.update(MERGED)
     words = set().union(*called.values())
     for word in wanted:
         if word not in words:

@@ -27,6 +27,7 @@ from cilia.localcluster.namespaces import delete_namespace, namespaces_of
 from cilia.localcluster.pod import Pod, create_pod
 from cilia.localcluster.procfs import marked_pids, start_time
 from cilia.localcluster.programs import check_programs
+from cilia.localcluster.single_process import merge_components
 from cilia.localcluster.state import ClusterState, StartedProcess, UnderlayNode, load_state, states_on
 from cilia.localcluster.underlay import create_underlay, plug_trunk
 from cilia.netns import inside
@@ -86,6 +87,7 @@ class LocalCluster:
         *,
         nodes: int = 3,
         replicas: int = 1,
+        single_process: bool = False,
         otlp: str = "",
         families: Families = Families.DUAL,
         external_host: bool = False,
@@ -105,12 +107,12 @@ class LocalCluster:
         """Start a cluster and wait until it is healthy. If that fails, remove it again.
 
         Args:
+            single_process: Run the components together, as ``service/control-plane-1`` and so on.
             families: IP versions of the pods' addresses.
             secure: Have mutual TLS and permissions on the bus and in etcd.
             encrypt: Encrypt pod traffic between nodes. All nodes are strict when this returns.
             bars_hub: Have the data plane keep pods from etcd, NATS and the services.
-            external_host: Have a host beyond the nodes, behind a router without routes to pods.
-            world: The old name of ``external_host``.
+            external_host: Add a host behind a router without routes to pods. Old name: ``world``.
             agent_settings: Flag without its dashes -> value, for every agent.
             service_settings: Component -> the flags of its replicas, in the same form.
             hubble: The flags of hubble. With None, the cluster runs without it.
@@ -136,6 +138,7 @@ class LocalCluster:
             processes.write_nats_config(layout, pki)
             cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host or world)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
+            commands = merge_components(layout, commands, replicas) if single_process else commands
             cluster._start(commands, progress, timeout_seconds)
             if encrypt:
                 enable_encryption(name, timeout_seconds, progress)

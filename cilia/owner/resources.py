@@ -4,13 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from signal import SIGINT, SIGTERM
 
 from cilia.bus import Bus, connect_bus
 from cilia.contracts.keys import Keys
+from cilia.hosting import open_stop_event
 from cilia.kvstore import Election, Etcd, connect_kvstore
 from cilia.kvstore.election import fit
-from cilia.lifecycle import stop_on_signals
 from cilia.owner.config import OwnerConfig
 from cilia.owner.formats import upgrade_format
 from cilia.owner.mirror import Mirror
@@ -48,7 +47,7 @@ async def open_resources(
         UnsupportedFormat: A newer release has written to etcd.
     """
     async with (
-        stop_on_signals(SIGTERM, SIGINT) as stop,
+        open_stop_event() as stop,
         connect_bus(config.nats, cluster=config.cluster, name=f"{service}.{config.replica}") as bus,
         connect_kvstore(config.etcd, patience_seconds=config.nats.connect_seconds) as etcd,
     ):

@@ -10,6 +10,7 @@ from cilia.contracts.builds import BuildGroup
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.health import serve_health
+from cilia.hosting import report_started
 from cilia.kvstore.election import fit
 from cilia.lifecycle import Loop, supervise
 from cilia.metrics import Metrics, measure_process
@@ -60,6 +61,7 @@ class Owner:
         self.metrics.gauge("leading", "1 while this replica publishes the tables", lambda: election.leading)
         measure_process(self.metrics)
         tables = {name: loop for publisher in self.publishers for name, loop in publisher.loops().items()}
+        report_started(self.metrics, self._ailment)
         with open_telemetry(telemetry, service, self.metrics, self.resources.config.replica):
             await supervise(
                 {

@@ -5,7 +5,6 @@ their histories separately, and merge them for each query.
 """
 
 from collections.abc import Callable
-from signal import SIGINT, SIGTERM
 from typing import NoReturn
 
 from cilia.bus import connect_bus
@@ -15,8 +14,9 @@ from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
 from cilia.health import serve_health
+from cilia.hosting import open_stop_event, report_started
 from cilia.hubble.api import hubble_api
-from cilia.lifecycle import Loop, run_service, stop_on_signals, supervise
+from cilia.lifecycle import Loop, run_service, supervise
 from cilia.metrics import Metrics, measure_process
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.relay import Relay
@@ -36,7 +36,7 @@ async def run(config: Config) -> None:
     """Serve until told to stop."""
     metrics = Metrics()
     async with (
-        stop_on_signals(SIGTERM, SIGINT) as stop,
+        open_stop_event() as stop,
         connect_bus(config.nats, cluster=config.cluster, name=f"hubble.{config.replica}") as bus,
         open_history(bus, config.history, metrics, cluster=config.cluster) as history,
     ):
@@ -63,6 +63,7 @@ async def run(config: Config) -> None:
             "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
         }
         loops |= page_loops(config.web, Session(bus, config.cluster), relay, config.nats)
+        report_started(metrics, ailment)
         with open_telemetry(config.telemetry, "hubble", metrics, config.replica):
             await supervise(loops, stop=stop)
 

@@ -47,7 +47,7 @@ _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
 _OWN_SUITES: Final = tuple(
     f"tests/cluster/{each}"
-    for each in ("balancing", "bgp", "cni", "encryption", "http", "mesh", "programs", "resolvers")
+    for each in ("balancing", "bgp", "cni", "encryption", "footprint", "http", "mesh", "programs", "resolvers")
 )
 
 SUITES: Final = (
@@ -116,6 +116,13 @@ SUITES: Final = (
         minutes=1.5,
         tests=("tests/cluster/programs",),
         packages=("programs",),
+    ),
+    Suite(
+        "footprint",
+        "small clusters: the control plane in one process, idle, and short of processor time",
+        "pytest tests/cluster/footprint",
+        minutes=3,
+        tests=("tests/cluster/footprint",),
     ),
     Suite(
         "mesh",

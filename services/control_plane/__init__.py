@@ -1,0 +1,1 @@
+"""Runs the control-plane components in one process, for small clusters (docs/sizing.md)."""

@@ -1,0 +1,64 @@
+"""``cilia-control-plane``: runs the control-plane components on one event loop.
+
+Most of a small component's memory is the interpreter and its libraries, which they share here. Each
+keeps its own settings, certificate, connections and election, and they talk only through the bus.
+"""
+
+import asyncio
+import logging
+import os
+import sys
+from collections.abc import Sequence
+from signal import SIGINT, SIGTERM
+from typing import NoReturn
+
+from cilia.errors import Failure
+from cilia.health import serve_health
+from cilia.lifecycle import Loop, run_service, stop_on_signals, supervise
+from services.control_plane.config import Config
+from services.control_plane.health import CombinedMetrics, find_problems
+from services.control_plane.runner import Runner
+from services.control_plane.settings import Component, read_plan
+
+log = logging.getLogger(__name__)
+
+
+async def run(config: Config, components: Sequence[Component]) -> None:
+    """Run the components until a signal arrives, and wait until all of them have stopped."""
+    log.info("starting %s", ", ".join(each.name for each in components))
+    async with stop_on_signals(SIGTERM, SIGINT) as stop:
+        runners = [Runner(each, stop) for each in components]
+        metrics = CombinedMetrics(runners)
+        loops: dict[str, Loop] = {
+            "health": lambda: serve_health(config.telemetry.listen, metrics, lambda: find_problems(runners))
+        }
+        tasks = [asyncio.create_task(each.run(), name=each.name) for each in runners]
+        for task in tasks:
+            task.add_done_callback(lambda _: stop.set())
+        try:
+            await supervise(loops, stop=stop)
+        finally:
+            stop.set()
+            for runner, task in zip(runners, tasks, strict=True):
+                if runner.metrics is None:  # while it waits for a server, it does not watch the event
+                    task.cancel()
+            results = await asyncio.gather(*tasks, return_exceptions=True)
+    for result in results:
+        if isinstance(result, Exception):
+            raise result
+
+
+def main() -> NoReturn:
+    """Run the selected components as one process."""
+    try:
+        plan = read_plan(sys.argv[1:], os.environ)
+    except Failure as failure:
+        print(f"cilia-control-plane: {failure}", file=sys.stderr)
+        sys.exit(failure.exit_code)
+    for name in plan.component_variables:  # run_service reports the remaining ones as unused
+        del os.environ[name]
+    run_service("control-plane", Config, lambda config: run(config, plan.components), plan.process_flags)
+
+
+if __name__ == "__main__":
+    main()

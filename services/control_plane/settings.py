@@ -1,0 +1,129 @@
+"""Divides the process's flags and environment variables among its components.
+
+A later source overrides an earlier one: the component's file, shared variables, its own variables,
+shared flags, its own flags.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from importlib import import_module
+from typing import Any, Final
+
+from cilia.config import Secret, Setting, Value, Values, combine, load, old_settings_of, settings_of
+from cilia.contracts.names import suggest
+from cilia.errors import BadConfig, BadInput
+from services.control_plane.config import COMPONENTS, Config
+
+PLACEHOLDER: Final = "{component}"
+_FILE: Final = Setting(("config",), str, "")
+_LISTEN: Final = "telemetry.listen"
+"""Without a component's name, this setting belongs to the process: an address has one listener."""
+
+
+@dataclass(frozen=True, slots=True)
+class Component:
+    """A component's entry point and its configuration."""
+
+    name: str
+    run: Callable[[Any], Awaitable[None]]
+    config: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The configured components, and the settings that remain for the process."""
+
+    components: tuple[Component, ...]
+    process_flags: tuple[str, ...]
+    component_variables: frozenset[str]
+    """Names of the variables that only components read."""
+
+
+def read_plan(argv: Sequence[str], environment: Mapping[str, str]) -> Plan:
+    """Import the selected components and read their settings. Print help and exit if asked to.
+
+    Raises:
+        BadConfig, BadInput: A setting is invalid, or no selected component has a flag.
+    """
+    flags, own = _split_flags(argv), tuple(settings_of(Config))
+    own_flags = tuple(f"{each.flag}={flags[each.flag]}" for each in own if each.flag in flags)
+    own_variables = {each.variable: environment[each.variable] for each in own if each.variable in environment}
+    config = load(Config, own_flags, own_variables)
+    reader = _Reader(flags, environment)
+    components = tuple(map(reader.read, config.components))
+    known = reader.known | {each.flag for each in own}
+    for flag in flags:
+        if flag not in known:
+            raise BadInput(flag, _explain_unknown(flag, config.components, known))
+    _check_listeners(config, components)
+    return Plan(components, own_flags, frozenset(known.intersection(environment).difference(own_variables)))
+
+
+def _import(name: str) -> Any:
+    """Import a component on demand, so that an unused one takes no memory."""
+    return import_module(f"services.{name}.__main__")
+
+
+def _split_flags(argv: Sequence[str]) -> dict[str, str]:
+    flags, words = {}, iter(argv)
+    for word in words:
+        if word in ("-h", "--help"):
+            load(Config, ["--help"], program="cilia-control-plane")
+        if word.endswith(".help") and (name := word.removeprefix("--").removesuffix(".help")) in COMPONENTS:
+            load(_import(name).Config, ["--help"], program=f"cilia-{name}")
+        flag, has_value, value = word.partition("=")
+        if not flag.startswith("--"):
+            raise BadInput(word, "expected a flag, such as --components; see --help")
+        if not has_value and (value := next(words, "--")).startswith("--"):
+            raise BadInput(flag, "expected a value; see --help")
+        flags[flag] = value
+    return flags
+
+
+class _Reader:
+    """Reads components' settings, and collects the flags and variables that they accept."""
+
+    def __init__(self, flags: Mapping[str, str], environment: Mapping[str, str]) -> None:
+        self._sources = (("environment", environment), ("environment", environment), ("flag", flags), ("flag", flags))
+        self.known: set[str] = set()
+
+    def read(self, name: str) -> Component:
+        module = _import(name)
+        layers: list[Values] = [{} for _ in self._sources]
+        for setting in (_FILE, *settings_of(module.Config), *old_settings_of(module.Config)):
+            for layer, (kind, given), key in zip(layers, self._sources, _spell(setting, name), strict=True):
+                self.known.add(key)
+                if key in given:
+                    text = given[key] if setting.type is Secret else given[key].replace(PLACEHOLDER, name)
+                    layer[setting.path] = Value(text, f"{kind} {key}")
+        files = [str(layer.pop(_FILE.path).raw) for layer in layers if _FILE.path in layer]
+        try:
+            return Component(name, module.run, combine(module.Config, files[-1] if files else None, layers))
+        except BadConfig as error:
+            raise BadInput(name, str(error)) from error
+
+
+def _spell(setting: Setting, component: str) -> tuple[str, str, str, str]:
+    """Return the variables and flags that set a component's setting, by rising priority."""
+    variable = setting.variable.replace("_", f"_{component.upper()}__", 1)
+    flag = setting.flag.replace("--", f"--{component}.", 1)
+    if setting.name == _LISTEN:
+        return variable, variable, flag, flag
+    return setting.variable, variable, setting.flag, flag
+
+
+def _explain_unknown(flag: str, selected: Sequence[str], known: set[str]) -> str:
+    name = flag.removeprefix("--").rpartition(".")[0]
+    if name in COMPONENTS and name not in selected:
+        return f"{name} does not run in this process; add it to --components"
+    reason = f"{name} has no such setting" if name in selected else f"not a setting of {', '.join(selected)}"
+    return reason + suggest(flag, sorted(known))
+
+
+def _check_listeners(config: Config, components: Sequence[Component]) -> None:
+    users = {config.telemetry.listen: "the process"}
+    for each in components:
+        address = each.config.telemetry.listen
+        if address and (other := users.setdefault(address, each.name)) != each.name:
+            source = each.config.sources.by_setting[_LISTEN]
+            raise BadConfig(_LISTEN, address, source=source, reason=f"{each.name} and {other} cannot both listen there")
