@@ -197,6 +197,18 @@ class Engine:
         What a batch takes out of use is kept up to date for one more, in case it comes back: a
         change that was tried may be taken back, or be made after all.
         """
+        groups_before, comparison = self._update(events)
+        differences = self._compare(groups_before, comparison)
+        self._forget_idle(groups_before)
+        return differences
+
+    def load(self, events: Iterable[Event]) -> None:
+        """Take events like :meth:`apply`, without the cost of computing the differences."""
+        groups_before, _ = self._update(events)
+        self._forget_idle(groups_before)
+
+    def _update(self, events: Iterable[Event]) -> tuple[dict[Identity, Group | None], Comparison]:
+        """Take events; return the previous groups of regrouped subjects, and a comparison."""
         for event in events:
             self._take(event)
         while self._stale_policies:
@@ -208,10 +220,7 @@ class Engine:
         }
         self._seen_before.clear()
         present_before = self._move_peers(moves)
-        groups_before = self._regroup()
-        differences = self._compare(groups_before, Comparison(self._index, moves, present_before))
-        self._forget_idle(groups_before)
-        return differences
+        return self._regroup(), Comparison(self._index, moves, present_before)
 
     def _forget_idle(self, groups_before: Mapping[Identity, Group | None]) -> None:
         """Drop what was not in use before the batch and still isn't; take note of what no longer

@@ -4,9 +4,11 @@ Only the lowest and highest address and the block's exceptions need checking, fo
 pods.
 """
 
-from bisect import bisect_left, insort
-from collections.abc import Collection, Iterable, Iterator
+from array import array
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator, MutableSequence, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address
+from socket import AF_INET, AF_INET6, inet_pton
 from typing import Final
 
 from cilia.policy.engine.rules import AddressList, Block, Prefix
@@ -18,7 +20,7 @@ class PodAddresses(Collection[Prefix]):
     """Addresses of both families, as single-address prefixes; each once."""
 
     def __init__(self, addresses: Iterable[str] = ()) -> None:
-        self._ipv4: list[int] = []
+        self._ipv4 = array("I")
         self._ipv6: list[int] = []
         self.exchange(addresses, NO_ADDRESSES)
 
@@ -27,17 +29,20 @@ class PodAddresses(Collection[Prefix]):
         for text in removed:
             held, address = self._find(text)
             place = bisect_left(held, address)
-            if held[place : place + 1] == [address]:
+            if place < len(held) and held[place] == address:
                 del held[place]
         for text in added:
             held, address = self._find(text)
             place = bisect_left(held, address)
-            if held[place : place + 1] != [address]:
-                insort(held, address, place)
+            if place == len(held) or held[place] != address:
+                held.insert(place, address)
 
-    def _find(self, text: str) -> tuple[list[int], int]:
-        address = ip_address(text)
-        return self._ipv4 if address.version == 4 else self._ipv6, int(address)
+    def _find(self, text: str) -> tuple[MutableSequence[int], int]:
+        held, family = (self._ipv6, AF_INET6) if ":" in text else (self._ipv4, AF_INET)
+        try:
+            return held, int.from_bytes(inet_pton(family, text))
+        except OSError:  # the slower parser accepts a zone, and names the text in its error
+            return held, int(ip_address(text))
 
     def lie_in(self, block: Block) -> bool:
         """Tell whether a block holds all addresses of its family, and there is one."""
@@ -57,7 +62,7 @@ class PodAddresses(Collection[Prefix]):
         place = bisect_left(held, first)
         return place < len(held) and held[place] <= last
 
-    def _of_family(self, prefix: Prefix) -> list[int]:
+    def _of_family(self, prefix: Prefix) -> Sequence[int]:
         return self._ipv4 if prefix.version == 4 else self._ipv6
 
     @property

@@ -7,6 +7,7 @@ indexed by each of its labels. A new identity or selector is thus tested against
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Set
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import starmap
 from typing import Final, NamedTuple, TypeVar
 
@@ -105,8 +106,9 @@ def view_peer(
     for label in sorted(labels):
         if label.source == NAMED_PORT:
             continue
-        view[label.source, label.key] = label.value
-        view.setdefault((ANY_SOURCE, label.key), label.value)
+        own, of_any_source = _view_keys(label.source, label.key)
+        view[own] = label.value
+        view.setdefault(of_any_source, label.value)
         if label.source == CIDR:
             prefix = parse_prefix(label.key)
             prefixes = (*prefixes, prefix)
@@ -119,6 +121,12 @@ def view_peer(
     if not cluster:
         return Peer(identity, view, prefixes, ports, is_unknown=identity == ANY_POD)
     return Peer(identity, view, (), ports, cluster, home.peers is Clusters.LOCAL, is_unknown=len(labels) == 1)
+
+
+@lru_cache(maxsize=1024)
+def _view_keys(source: str, key: str) -> tuple[tuple[str, str], tuple[str, str]]:
+    """Return a label's two keys in a view. Views share them, to save memory."""
+    return (source, key), (ANY_SOURCE, key)
 
 
 def _covering(prefix: Prefix, named: Mapping[Prefix, LabelView]) -> LabelView:
@@ -177,17 +185,15 @@ def _holds_all(block: Block, prefixes: Collection[Prefix]) -> bool:
     return bool(concerned) and all(map(block.holds, concerned))
 
 
-def _anchors(selector: Selector) -> tuple[Anchor, ...]:
-    """Return the labels of which every selected peer has at least one; () if there is none to rely
-    on.
-    """
-    positive = [item for item in selector.requirements if item.operator in (Operator.IN, Operator.EXISTS)]
-    if not positive:
-        return ()
-    best = min(positive, key=_breadth)
-    if best.operator is Operator.EXISTS:
-        return ((best.source, best.key),)
-    return tuple((best.source, best.key, value) for value in best.values)
+def _anchor_choices(selector: Selector) -> list[tuple[Anchor, ...]]:
+    """Return lists of labels, the narrowest first. A selected peer has a label of every list."""
+    return [
+        ((item.source, item.key),)
+        if item.operator is Operator.EXISTS
+        else tuple((item.source, item.key, value) for value in item.values)
+        for item in sorted(selector.requirements, key=_breadth)
+        if item.operator in (Operator.IN, Operator.EXISTS)
+    ]
 
 
 def _breadth(item: Requirement) -> tuple[bool, bool, int]:
@@ -202,6 +208,7 @@ class Selection:
     members: set[Identity]
     users: int = 0
     may_select_our_pods: bool = True
+    anchors: tuple[Anchor, ...] = ()
 
 
 NO_SELECTIONS: Final[frozenset[Selection]] = frozenset()
@@ -270,10 +277,12 @@ class SelectorIndex:
         return self._find(selector) if selection is None else selection.members
 
     def _find(self, selector: Selector) -> Iterable[Identity]:
-        anchors = _anchors(selector) or ((),)
         files = (self._by_label, self._named_by_label) if clusters_of(selector) is Clusters.ALL else (self._by_label,)
-        filed = (file[anchor] for file in files for anchor in anchors if anchor in file)
-        candidates = set[Identity]().union(*filed)
+        choices = (
+            [file[anchor] for file in files for anchor in anchors if anchor in file]
+            for anchors in _anchor_choices(selector) or [((),)]
+        )
+        candidates = set[Identity]().union(*min(choices, key=lambda filed: sum(map(len, filed))))
         return (identity for identity in candidates if selects(selector, self._peers[identity]))
 
     def _file_of(self, peer: Peer) -> defaultdict[Anchor, set[Identity]]:
@@ -284,10 +293,15 @@ class SelectorIndex:
             self._of_blocks.add(selection)
             if selection.selector.block is None or selection.selector.block.excepts:
                 self._with_exceptions.add(selection)
-        anchors = _anchors(selection.selector)
-        if not anchors:
+        # The least used anchors, because thousands of namespaces may each select "app=web".
+        selection.anchors = min(
+            _anchor_choices(selection.selector),
+            key=lambda anchors: sum(len(self._by_anchor.get(anchor, ())) for anchor in anchors),
+            default=(),
+        )
+        if not selection.anchors:
             self._unanchored.add(selection)
-        for anchor in anchors:
+        for anchor in selection.anchors:
             self._by_anchor[anchor].add(selection)
 
     def disuse(self, selection: Selection) -> None:
@@ -303,7 +317,7 @@ class SelectorIndex:
         self._unanchored.discard(selection)
         self._of_blocks.discard(selection)
         self._with_exceptions.discard(selection)
-        for anchor in _anchors(selection.selector):
+        for anchor in selection.anchors:
             _discard(self._by_anchor, anchor, selection)
 
     def put(self, peer: Peer) -> None:

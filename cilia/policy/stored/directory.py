@@ -3,7 +3,7 @@
 It scans all endpoints and nodes, which is fast enough for interactive queries.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address, ip_network
 from typing import NamedTuple
@@ -48,6 +48,8 @@ class ClusterDirectory:
     """Networks of remote clusters' pods, by cluster."""
     addresses: Mapping[str, AddressLabels] = field(default_factory=dict)
     """Stored labels of the addresses of nodes and API servers, by prefix."""
+    search: Callable[[str], Iterable[Endpoint]] | None = None
+    """Finds further endpoints: at least those with a given node, namespace or address."""
 
     def pod(self, name: str) -> Owner | None:
         """Return a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node. The
@@ -62,7 +64,7 @@ class ClusterDirectory:
             cluster, place = "", scope
         if not slash:
             return next((self._node(machine, machine.ipv4) for machine in self.nodes if machine.name == name), None)
-        near = [row for row in self.endpoints if row.namespace == scope or row.node == place]
+        near = [row for row in self._candidates(scope) if row.namespace == scope or row.node == place]
         near = [row for row in near if cluster_of(row.node) == cluster]
         exact = [
             row for row in near if (scope, own) == (row.namespace, row.name) or (place, own) == (row.node, str(row.id))
@@ -78,7 +80,7 @@ class ClusterDirectory:
 
     def at(self, address: str) -> Owner | None:
         """Return the pod, the node or the external API server that has an address."""
-        for row in self.endpoints:
+        for row in self._candidates(address):
             if address in (row.ipv4, row.ipv6):
                 return _pod(row)
         for machine in self.nodes:
@@ -89,6 +91,11 @@ class ClusterDirectory:
             return Owner(address, identity)
         holders = (name for name, networks in self.pod_networks.items() if has_address(networks, address))
         return next((find_unknown_pod(self.labels, name) for name in holders), None)
+
+    def _candidates(self, text: str) -> Iterable[Endpoint]:
+        if self.search:
+            yield from self.search(text)
+        yield from self.endpoints
 
     def _node(self, machine: Node, address: str) -> Owner:
         is_remote = bool(cluster_of(machine.name))

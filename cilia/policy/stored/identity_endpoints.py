@@ -1,24 +1,30 @@
 """Reference-counts the pod addresses and named ports of each identity. No I/O.
 
-The cost of adding or removing a pod does not depend on how many pods share its identity.
+Rows are kept encoded, because a million decoded rows take half a gigabyte.
 """
 
-from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from array import array
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Final
 
-from cilia.contracts.ids import Identity
+import msgspec
+from msgspec.structs import replace
+
+from cilia.contracts.ids import Identity, NamedPort, NodeName
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import Endpoint, EndpointKey
 from cilia.policy.engine.events import EndpointsChanged
 from cilia.policy.engine.selectors import ContainerPort
+from cilia.policy.stored.endpoint_slots import EndpointSlots
 
-T = TypeVar("T")
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Endpoint).decode
 
 
-@dataclass(frozen=True, slots=True)
-class EndpointEvent:
+class EndpointEvent(msgspec.Struct, frozen=True, gc=False):
     """An endpoint appeared or changed (``row``), or went (None)."""
 
     key: EndpointKey
@@ -30,65 +36,90 @@ class _Held:
     """Addresses and ports of one identity, each with how many of its endpoints have it."""
 
     endpoints: int = 0
-    addresses: Counter[str] = field(default_factory=Counter)
-    ports: Counter[ContainerPort] = field(default_factory=Counter)
+    hashes: "array[int]" = field(default_factory=lambda: array("q"))
+    """Sorted 64-bit hashes of the addresses, repeated if endpoints share an address."""
+    ports: Counter[tuple[NamedPort, ...]] = field(default_factory=Counter)
+    unreported: dict[str, int] = field(default_factory=dict)
+    """Addresses that appeared (1) or disappeared (-1) since the last report."""
 
     def count(self, row: Endpoint, step: int) -> None:
-        """Count what an endpoint has, or (-1) that it has it no more."""
+        """Add (1) or subtract (-1) an endpoint's addresses and ports."""
         self.endpoints += step
-        for address in filter(None, (row.ipv4, row.ipv6)):
-            _count(self.addresses, address, step)
-        for port in _numbered(row):
-            _count(self.ports, port, step)
+        if row.ipv4:
+            self._count_address(row.ipv4, step)
+        if row.ipv6:
+            self._count_address(row.ipv6, step)
+        if row.named_ports and (count := self.ports.pop(row.named_ports, 0) + step):
+            self.ports[row.named_ports] = count
+
+    def _count_address(self, address: str, step: int) -> None:
+        hashes, number = self.hashes, hash(address)
+        place = bisect_left(hashes, number)
+        if step < 0:
+            del hashes[place]
+        is_shared = place < len(hashes) and hashes[place] == number
+        if step > 0:
+            hashes.insert(place, number)
+        if not is_shared and not self.unreported.pop(address, 0):
+            self.unreported[address] = step
+
+    def report(self, identity: Identity) -> EndpointsChanged:
+        """Return the changes since the last report."""
+        steps, self.unreported = self.unreported, {}
+        removed = frozenset(address for address, step in steps.items() if step < 0)
+        ports = frozenset(
+            ContainerPort(name, TRANSPORTS[protocol.upper()], port)
+            for some in self.ports
+            for name, protocol, port in some
+            if protocol.upper() in TRANSPORTS
+        )
+        return EndpointsChanged(identity, frozenset(steps) - removed, ports, removed)
 
 
 class IdentityEndpoints:
     """Endpoints by key, and what they add up to by identity."""
 
     def __init__(self) -> None:
-        self._rows: dict[EndpointKey, Endpoint] = {}
-        self._held: dict[Identity, _Held] = {}
+        self._rows: defaultdict[NodeName, EndpointSlots[bytes]] = defaultdict(EndpointSlots)
+        self._held: defaultdict[Identity, _Held] = defaultdict(_Held)
+        self._changed: dict[Identity, _Held] = {}
 
-    @property
-    def rows(self) -> Collection[Endpoint]:
-        """Rows of all endpoints."""
-        return self._rows.values()
+    def search(self, text: str) -> Iterator[Endpoint]:
+        """Yield at least the endpoints with this node, namespace or address, without DNS names."""
+        encoded = _encode(text)
+        for node, rows in self._rows.items():
+            if node == text or encoded in b"".join(rows.values):
+                yield from (replace(_decode(row), node=node) for row in rows.values if node == text or encoded in row)
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
-        self._rows.clear()
-        self._held.clear()
+        """Forget everything, piece by piece so that other threads can run."""
+        for index in (self._rows, self._changed, self._held):
+            while index:
+                index.popitem()
 
-    def take(self, events: Sequence[EndpointEvent]) -> Iterator[EndpointsChanged]:
-        """Fold endpoints' changes in; yield what came and went, by identity."""
-        addresses: dict[Identity, dict[str, bool]] = {}  # held before or not
+    def put(self, event: EndpointEvent) -> None:
+        """Apply an endpoint's change. The next :meth:`take` reports it."""
+        key, row = event.key, event.row
+        rows = self._rows[key.node]
+        # The copy has the exact size, whereas the encoder allocates spare bytes.
+        encoded = None if row is None else bytes(memoryview(_encode(replace(row, node="", dns_names=()))))
+        if before := rows.exchange(key.id, encoded):
+            self._count(_decode(before), -1)
+        if row is not None:
+            self._count(row, 1)
+        elif not rows.values:
+            del self._rows[key.node]
+
+    def take(self, events: Iterable[EndpointEvent] = ()) -> Iterator[EndpointsChanged]:
+        """Apply endpoints' changes, and yield all unreported changes by identity."""
         for event in events:
-            before = self._rows.pop(event.key, None)
-            for row, step in ((before, -1), (event.row, 1)):
-                if row is not None:
-                    held, known = self._held.setdefault(row.identity, _Held()), addresses.setdefault(row.identity, {})
-                    for address in filter(None, (row.ipv4, row.ipv6)):
-                        known.setdefault(address, address in held.addresses)
-                    held.count(row, step)
-            if event.row is not None:
-                self._rows[event.key] = event.row
-        for identity, known in addresses.items():
-            held = self._held[identity]
+            self.put(event)
+        changed, self._changed = self._changed, {}
+        for identity, held in changed.items():
             if not held.endpoints:
                 del self._held[identity]
-            added = frozenset(address for address, was in known.items() if not was and address in held.addresses)
-            removed = frozenset(address for address, was in known.items() if was and address not in held.addresses)
-            yield EndpointsChanged(identity, added, frozenset(held.ports), removed)
+            yield held.report(identity)
 
-
-def _count(counter: Counter[T], item: T, step: int) -> None:
-    counter[item] += step
-    if not counter[item]:
-        del counter[item]
-
-
-def _numbered(row: Endpoint) -> Iterator[ContainerPort]:
-    """Yield the named ports of an endpoint; each once."""
-    for name, protocol, port in set(row.named_ports):
-        if protocol.upper() in TRANSPORTS:
-            yield ContainerPort(name, TRANSPORTS[protocol.upper()], port)
+    def _count(self, row: Endpoint, step: int) -> None:
+        held = self._changed[row.identity] = self._held[row.identity]
+        held.count(row, step)

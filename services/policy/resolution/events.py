@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -9,12 +10,13 @@ import msgspec
 from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
-from cilia.contracts.labels import Labels, from_canonical
+from cilia.contracts.labels import Label, Labels
 from cilia.contracts.node_addresses import AddressLabels, address_keys
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.policy.engine.clusters import of_cluster
 from cilia.policy.engine.events import ServiceChanged
+from cilia.policy.stored.endpoint_slots import ID_RANGE
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.policy.stored.policies import unreadable_row
 
@@ -22,6 +24,7 @@ _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _POLICY: Final = msgspec.json.Decoder(PolicyObject)
 _ADDRESS_LABELS: Final = msgspec.json.Decoder(AddressLabels)
 _CAUSE: Final = msgspec.json.Decoder(Cause)
+_parse_label: Final = lru_cache(maxsize=8192)(Label.parse)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,11 +63,17 @@ Event = PolicyEvent | AddressEvent | IdentityEvent | EndpointEvent | ServiceChan
 
 def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
     """Read a change of a key (None: deleted); None where policy doesn't depend on it."""
+    if key.startswith(prefix := keys.endpoints):
+        node, _, text = key.removeprefix(prefix).rpartition("/")
+        if (number := int(text)) not in ID_RANGE:
+            raise ValueError(f"{text} is not a valid endpoint ID")
+        endpoint = EndpointKey(NodeName(node), EndpointId(number))
+        return EndpointEvent(endpoint, None if value is None else _ENDPOINT.decode(value))
     if key.startswith(keys.policies):
         return PolicyEvent(key.removeprefix(keys.policies), None if value is None else _POLICY.decode(value))
     if key.startswith(keys.identities):
         identity = Identity(int(key.removeprefix(keys.identities)))
-        return IdentityEvent(identity, None if value is None else from_canonical(value.decode()))
+        return IdentityEvent(identity, None if value is None else _read_labels(value))
     if key.startswith(keys.remote_identities):
         return _read_remote_identity(key.removeprefix(keys.remote_identities), value)
     if key.startswith(keys.services):
@@ -73,10 +82,6 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         return AddressEvent(key.removeprefix(prefix), None if value is None else _ADDRESS_LABELS.decode(value))
     if key == keys.policy_cause:
         return None if value is None else CauseEvent(_CAUSE.decode(value))
-    if key.startswith(keys.endpoints):
-        node, _, number = key.removeprefix(keys.endpoints).rpartition("/")
-        endpoint = EndpointKey(NodeName(node), EndpointId(int(number)))
-        return EndpointEvent(endpoint, None if value is None else _ENDPOINT.decode(value))
     return None
 
 
@@ -91,12 +96,17 @@ def unreadable_event(keys: Keys, key: str) -> Event | None:
     return None
 
 
+def _read_labels(value: bytes) -> Labels:
+    """Read canonical labels. Identities share the objects of their common labels."""
+    return frozenset(map(_parse_label, filter(None, value.decode().split(";"))))
+
+
 def _read_remote_identity(name: str, value: bytes | None) -> IdentityEvent:
     """Read ``<cluster>/<number>``; whose it is the key says, whatever the labels do."""
     cluster, number = name.split("/")
     if not cluster or not FIRST_ALLOCATED <= int(number) < PREFIX_SCOPE:
         raise ValueError(f"{name} is not a valid remote-cluster pod identity")
-    labels = None if value is None else of_cluster(from_canonical(value.decode()), cluster)
+    labels = None if value is None else of_cluster(_read_labels(value), cluster)
     return IdentityEvent(Identity(int(number)), labels)
 
 

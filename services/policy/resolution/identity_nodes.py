@@ -1,9 +1,11 @@
 """Tracks which nodes have endpoints of each identity. No I/O."""
 
+import sys
+from collections import defaultdict
 from collections.abc import Mapping, Set
 
 from cilia.contracts.ids import Identity, NodeName
-from cilia.contracts.tables import EndpointKey
+from cilia.policy.stored.endpoint_slots import EndpointSlots
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 
 
@@ -11,9 +13,10 @@ class IdentityNodes:
     """Numbers of endpoints by identity and node."""
 
     def __init__(self) -> None:
-        self._identities: dict[EndpointKey, Identity] = {}
+        self._shared: dict[Identity, Identity] = {}
+        """One integer object for all endpoints of an identity."""
         self._counts: dict[Identity, dict[NodeName, int]] = {}
-        self._on: dict[NodeName, set[Identity]] = {}
+        self._on: defaultdict[NodeName, EndpointSlots[Identity]] = defaultdict(EndpointSlots)
 
     @property
     def counts(self) -> Mapping[Identity, Mapping[NodeName, int]]:
@@ -27,31 +30,37 @@ class IdentityNodes:
 
     def on(self, node: NodeName) -> Set[Identity]:
         """Return the identities that have endpoints on a node."""
-        return self._on.get(node, frozenset())
+        slots = self._on.get(node)
+        return frozenset(slots.values if slots else ())
+
+    def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
+        """Return how many endpoints of a node have one of some identities."""
+        slots = self._on.get(node)
+        return sum(map(identities.__contains__, slots.values)) if slots else 0
 
     def replace(self, other: "IdentityNodes") -> None:
-        """Take over all that another holds; who reads meanwhile what there was, reads on."""
-        self._identities, self._counts, self._on = other._identities, other._counts, other._on
+        """Take over the contents of another index. Views of the old contents stay valid."""
+        self._shared, self._counts, self._on = other._shared, other._counts, other._on
 
     def take(self, event: EndpointEvent) -> bool:
-        """Fold an endpoint's change in; tell whether its node has none any more."""
-        before = self._identities.pop(event.key, None)
-        if before is not None:
-            self._leave(before, event.key.node)
+        """Apply an endpoint's change. Return True if its node has no endpoints left."""
+        node, identity = NodeName(sys.intern(event.key.node)), None
         if event.row is not None:
-            self._identities[event.key] = event.row.identity
-            nodes = self._counts.setdefault(event.row.identity, {})
-            nodes[event.key.node] = nodes.get(event.key.node, 0) + 1
-            self._on.setdefault(event.key.node, set()).add(event.row.identity)
-        return event.key.node not in self._on
+            identity = self._shared.setdefault(event.row.identity, event.row.identity)
+            nodes = self._counts.setdefault(identity, {})
+            nodes[node] = nodes.get(node, 0) + 1
+        slots = self._on[node]
+        before = slots.exchange(event.key.id, identity)
+        if before is not None:
+            self._leave(before, node)
+        if not slots.values:
+            del self._on[node]
+        return not slots.values
 
     def _leave(self, identity: Identity, node: NodeName) -> None:
         nodes = self._counts[identity]
         nodes[node] -= 1
         if not nodes[node]:
             del nodes[node]
-            self._on[node].discard(identity)
-            if not self._on[node]:
-                del self._on[node]
         if not nodes:
-            del self._counts[identity]
+            del self._counts[identity], self._shared[identity]

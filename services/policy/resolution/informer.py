@@ -9,7 +9,7 @@ match. Remote pod churn therefore costs nothing, and remote nodes are never wait
 
 import asyncio
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby, islice
@@ -83,7 +83,7 @@ class Resolver(Trials, Protocol):
         """Return True if any address belongs to the entity ``kube-apiserver``."""
         ...
 
-    def load(self, events: Sequence[Event]) -> None:
+    def load(self, events: Iterable[Event]) -> None:
         """Fold in all that there is, after ``clear``."""
         ...
 
@@ -193,38 +193,32 @@ class PolicyInformer:
 
     async def _restart(self, step: Reset) -> None:
         self.unreadable.clear()
-        revisions = {
-            record.key.removeprefix(self.keys.policies): Revision(record.mod_revision)
-            for record in step.records
-            if record.key.startswith(self.keys.policies)
-        }
+        nodes, stored = IdentityNodes(), dict[str, StoredPolicy]()
 
-        nodes, policies = IdentityNodes(), dict[str, PolicyObject]()
+        def read() -> Iterator[Event]:
+            for record in step.records:
+                event = self._read(record.key, record.value)
+                if isinstance(event, EndpointEvent):
+                    nodes.take(event)
+                elif isinstance(event, PolicyEvent) and event.row is not None:
+                    stored[event.key] = StoredPolicy(event.row, Revision(record.mod_revision))
+                if event is not None:
+                    yield event
 
         def load() -> None:
-            events = [self._read(record.key, record.value) for record in step.records]
-            for event in events:
-                match event:
-                    case PolicyEvent(key, row) if row is not None:
-                        policies[key] = row
-                    case EndpointEvent():
-                        nodes.take(event)
-                    case _:
-                        pass
             self.resolver.clear()
-            self.resolver.load([event for event in events if event is not None])
+            self.resolver.load(read())
 
         async with self.turns.lock:
             await self.turns.work(load)
             self.nodes.replace(nodes)
             self.stored.clear()
-            self.stored.update((key, StoredPolicy(row, revisions[key])) for key, row in policies.items())
+            self.stored.update(stored)
             self.journal.reset(self.stored)
-            self.policies.reset(policies, step.revision, self.mirror.epoch)
+            self.policies.reset({key: each.row for key, each in stored.items()}, step.revision, self.mirror.epoch)
             self.resolved.reset({}, step.revision, self.mirror.epoch)
-            self.ledger.start(
-                Revision(step.revision), newest=max(revisions.values(), default=Revision(0)), nodes=self.nodes.nodes
-            )
+            newest = max((each.revision for each in stored.values()), default=Revision(0))
+            self.ledger.start(Revision(step.revision), newest=newest, nodes=self.nodes.nodes)
 
     async def _advance(self, step: Changes) -> None:
         revisions = groupby(step.events, key=lambda event: event.revision)

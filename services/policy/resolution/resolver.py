@@ -9,7 +9,6 @@ A prefix without an identity, as in a dry run, gets a provisional one so that it
 counted. Such a trial is never committed.
 """
 
-import gc
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -106,27 +105,23 @@ class EngineResolver:
         self._options = options
         self._parsed = parsed
         self.counters = ResolverCounters()
+        self._endpoints = IdentityEndpoints()
         self.clear()
 
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
         self._engine = Engine(self._options)
         self._trials: list[Trial] = []
-        self._endpoints = IdentityEndpoints()
+        self._endpoints.clear()
         self._addresses: dict[str, AddressLabels] = {}
 
     def has_api_server(self) -> bool:
         """Return True if any address belongs to the entity ``kube-apiserver``."""
         return any(API_SERVER in from_canonical(each.labels) for each in set(self._addresses.values()))
 
-    def load(self, events: Sequence[Event]) -> None:
-        """Fold in all that there is."""
-        gc.disable()  # it would look through all of it time and again, and there are no cycles to find
-        try:
-            self._engine.apply(self._translate(events))
-        finally:
-            gc.freeze()  # nor shall it later: that would hold everything up for a second
-            gc.enable()
+    def load(self, events: Iterable[Event]) -> None:
+        """Fold in all that there is, in one pass that keeps no event."""
+        self._engine.load(self._translate(events))
 
     @property
     def rows(self) -> Rows:
@@ -290,9 +285,14 @@ class EngineResolver:
         """
         engine = self._settle()
         pods, machines, networks = remote or RemoteRows([], [], {})
-        endpoints = [*self._endpoints.rows, *pods] if pods else self._endpoints.rows
         directory = ClusterDirectory(
-            endpoints, [*nodes, *machines], engine.labels, engine.home.name, networks, self._addresses
+            pods,
+            [*nodes, *machines],
+            engine.labels,
+            engine.home.name,
+            networks,
+            self._addresses,
+            self._endpoints.search,
         )
         try:
             return explain_flow(engine, request, directory)
@@ -300,9 +300,10 @@ class EngineResolver:
             raise Refused(Problem(ProblemCode.NOT_FOUND, str(error))) from error
 
     def _translate(self, events: Iterable[Event]) -> Iterator[engine.Event]:
-        endpoints = []
         for event in events:
             match event:
+                case EndpointEvent():
+                    self._endpoints.put(event)
                 case PolicyEvent(key, row):
                     yield self._put(key, row)
                 case IdentityEvent(identity, None):
@@ -315,9 +316,7 @@ class EngineResolver:
                     self._addresses.pop(prefix, None)
                     if stored is not None:
                         self._addresses[prefix] = stored
-                case EndpointEvent():
-                    endpoints.append(event)
-        yield from self._endpoints.take(endpoints)
+        yield from self._endpoints.take()
 
     def _put(self, key: str, row: PolicyObject | None) -> engine.Event:
         if row is None:

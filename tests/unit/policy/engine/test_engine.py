@@ -2,7 +2,8 @@
 
 import json
 from collections import Counter
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import ip_network
+from socket import inet_pton
 
 import pytest
 
@@ -346,11 +347,11 @@ def test_a_pod_that_comes_or_goes_is_all_that_is_read_of_its_identity(monkeypatc
     engine = engine_with(policy(f"{DB_ONLY}, ingress: [{{}}]"))
     parsed = Counter[str]()
 
-    def parse(address: str) -> IPv4Address | IPv6Address:
+    def parse(family: int, address: str) -> bytes:
         parsed[address] += 1
-        return ip_address(address)
+        return inet_pton(family, address)
 
-    monkeypatch.setattr("cilia.policy.engine.pod_addresses.ip_address", parse)
+    monkeypatch.setattr("cilia.policy.engine.pod_addresses.inet_pton", parse)
     for number in range(100):
         engine.apply([pods(added=f"10.0.0.{number}")])
     for number in range(50):

@@ -62,10 +62,25 @@ def test_ports_of_protocols_that_no_rule_names_by_port_are_left_out() -> None:
 def test_after_a_restart_nobody_is_there() -> None:
     held = IdentityEndpoints()
     list(held.take([put(1), put(2, of=Identity(301))]))
-    assert [row.id for row in held.rows] == [1, 2]
+    assert [row.id for row in held.search("shop")] == [1, 2]
     held.clear()
-    assert list(held.rows) == []
+    assert list(held.search("shop")) == []
     assert [*held.take([gone(1)])] == []
+
+
+def test_an_address_stays_until_the_last_endpoint_that_shares_it_goes() -> None:
+    held, twin = IdentityEndpoints(), EndpointKey(NodeName("n2"), EndpointId(1))
+    assert [*held.take([put(1), EndpointEvent(twin, put(1).row)])] == [changed("10.0.0.1")]
+    assert [*held.take([gone(1)])] == [changed()]
+    assert [*held.take([EndpointEvent(twin, None)])] == [changed(removed=("10.0.0.1",))]
+
+
+def test_endpoints_are_found_by_node_and_by_address() -> None:
+    held, events = IdentityEndpoints(), [put(1, HTTP), put(11, ipv6="fd00::1")]
+    list(held.take(events))
+    assert [*held.search(NODE)] == [each.row for each in events]
+    assert [*held.search("10.0.0.1")] == [events[0].row]
+    assert [*held.search("fd00::1")] == [events[1].row]
 
 
 ports = st.lists(st.sampled_from([HTTP, SQL, ("odd", "carp", 1)]), max_size=3)

@@ -1,0 +1,34 @@
+"""Maps one node's endpoint IDs to values, in 16 bytes per endpoint.
+
+A dictionary needs up to 120 bytes per endpoint once pods have come and gone.
+"""
+
+from array import array
+from bisect import bisect_left
+from typing import Final, Generic, TypeVar
+
+from cilia.contracts.ids import EndpointId
+
+V = TypeVar("V")
+
+ID_RANGE: Final = range(1 << 64)
+
+
+class EndpointSlots(Generic[V]):
+    """Values in the order of their endpoint IDs, which must be in ID_RANGE."""
+
+    def __init__(self) -> None:
+        self._ids = array("Q")
+        self.values: list[V] = []
+
+    def exchange(self, endpoint: EndpointId, value: V | None) -> V | None:
+        """Store an endpoint's value, or remove it (None), and return the previous value."""
+        ids, before = self._ids, None
+        place = bisect_left(ids, endpoint)
+        if place < len(ids) and ids[place] == endpoint:
+            del ids[place]
+            before = self.values.pop(place)
+        if value is not None:
+            ids.insert(place, endpoint)
+            self.values.insert(place, value)
+        return before
