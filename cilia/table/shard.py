@@ -36,6 +36,8 @@ class Change(Struct, Generic[K, V], frozen=True):
         removes: Keys whose rows are gone.
         full: A whole snapshot or the end of interest is behind it, not single changes.
         traceparent: W3C trace context of the newest cause, or empty.
+        blocks: Compressed rows that replace the shard before the upserts and removes apply. Only a
+            :class:`~cilia.table.stream.TableStream` sets them.
     """
 
     shard: str
@@ -44,13 +46,16 @@ class Change(Struct, Generic[K, V], frozen=True):
     removes: frozenset[K]
     full: bool = False
     traceparent: str = ""
+    blocks: tuple[bytes, ...] | None = None
 
     def then(self, later: "Change[K, V]") -> "Change[K, V]":
         """Return both as one."""
+        if later.blocks is not None:
+            return later
         upserts = {key: row for key, row in self.upserts.items() if key not in later.removes} | later.upserts
         removes = (self.removes - later.upserts.keys()) | later.removes
         traceparent = later.traceparent or self.traceparent
-        return Change(self.shard, later.sequence, upserts, removes, self.full or later.full, traceparent)
+        return Change(self.shard, later.sequence, upserts, removes, self.full or later.full, traceparent, self.blocks)
 
 
 class Snapshot(Struct, Generic[K, V], frozen=True):

@@ -5,7 +5,7 @@ A subscriber to all shards does not know their names in advance. An empty placeh
 that position when they first appear.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, Generic, TypeVar
@@ -51,7 +51,10 @@ class _RowsByShard(Generic[K, V]):
 class SubscribedShards(Generic[K, V]):
     """Shards by name. ``every``: of all shards there are; otherwise of those that were added."""
 
-    def __init__(self, table: Table[K, V], *, every: bool) -> None:
+    def __init__(
+        self, table: Table[K, V], *, every: bool, new_shard: Callable[[str], SubscribedShard[K, V]] = SubscribedShard
+    ) -> None:
+        self._new_shard = new_shard
         self.table = table
         self.every = every
         self.shards: dict[str, SubscribedShard[K, V]] = {}
@@ -60,7 +63,7 @@ class SubscribedShards(Generic[K, V]):
 
     def add(self, shard: str) -> None:
         """Begin to follow a shard."""
-        self.shards.setdefault(shard, SubscribedShard(shard))
+        self.shards.setdefault(shard, self._new_shard(shard))
 
     def drop(self, shard: str) -> Change[K, V] | None:
         """Cease to follow a shard; return the change that removes its rows."""
@@ -151,7 +154,7 @@ class SubscribedShards(Generic[K, V]):
     def _named(self, shard: str) -> SubscribedShard[K, V] | None:
         known = self.shards.get(shard)
         if known is None and self.every:
-            known = self.shards[shard] = SubscribedShard(shard)
+            known = self.shards[shard] = self._new_shard(shard)
             if self._rest.complete:
                 known.start(self._rest)
         return known

@@ -126,7 +126,7 @@ async def _open_core(config: Config, kernel: Kernel, bus: Bus, store: PodStore, 
     policy.peers = ipcache.peers
     routes = opened(await RouteSubsystem.open(config, kernel, node.tables, stack, ipcache.revisions.renew_all))
     nat = opened(NatSubsystem(config, kernel, node.tables))
-    balancer = opened(BalancerSubsystem(config, kernel, node, lambda: len(store.endpoints)))
+    balancer = opened(await BalancerSubsystem.open(config, kernel, node, lambda: len(store.endpoints)))
     endpoints = opened(
         await EndpointSubsystem.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
     )

@@ -35,6 +35,8 @@ class Candidacy:
 
     def follow(self, before: ServiceView | None, after: ServiceView | None, name: str = "") -> set[bytes]:
         """Take a change of a Service; return the addresses that were added or removed."""
+        if not (self._rules or self._votes or (after and after.service.announced_ips)):
+            return set()
         return self._decide(self._count(name, before, -1) | self._count(name, after, 1))
 
     def recount(self, rules: tuple[L2Rule, ...], views: Mapping[str, ServiceView]) -> set[bytes]:

@@ -92,7 +92,7 @@ class AnnouncerSubsystem(Subsystem):
             self._applied[uplink] = name, rules
             if former.get(uplink) != (name, rules):
                 candidacy = self._candidacies.setdefault(uplink, Candidacy(self._events.node))
-                self._review(uplink, candidacy.recount(rules, self._directory.views))
+                self._review(uplink, candidacy.recount(rules, self._directory.views.select_public()))
         self._choose_uplinks()
 
     def _follow_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:

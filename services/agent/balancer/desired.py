@@ -27,7 +27,7 @@ from services.agent.balancer.entries import (
     SOURCE_RANGES,
     Entries,
     Pairs,
-    join_pairs,
+    pack_entries,
 )
 from services.agent.balancer.frontends import Frontend, Kind, Route, redirected_routes, routes_of
 
@@ -71,7 +71,7 @@ class _Draft:
 
     def finish(self) -> Entries:
         self._parts[BACKENDS] = dict(zip(self._flags, map(U32.pack, self._flags.values()), strict=True))
-        return tuple(map(join_pairs, self._parts))
+        return pack_entries(self._parts)
 
     def add_route(self, route: Route, here: Place) -> None:
         flags = {

@@ -5,18 +5,20 @@ packet can reach them.
 """
 
 from collections.abc import Iterator
+from functools import lru_cache
 from itertools import islice
+from struct import iter_unpack
 from typing import Final
 
 from cilia.abi.structs import FrontendKey
 from services.agent.address import text, unpacked
-from services.agent.balancer.entries import FRONTENDS, LAYOUTS, NO_ENTRIES, pairs_of
-from services.agent.balancer.maps import PARTS, ServiceMaps, service_of
+from services.agent.balancer.entries import FRONTENDS, LAYOUTS, NO_ENTRIES, Entries, parts_of, service_of, split_pairs
+from services.agent.balancer.maps import ServiceMaps
 from services.agent.balancer.reconciler import ServiceReconciler
+from services.agent.drift.rationed import ENTRIES_PER_LOOK
 from services.agent.drift.reporter import Drift, some_of
 
-STEPS_PER_LOOK: Final = 1024
-"""Services, or frontends, that one look compares."""
+FRONTENDS_PER_READ: Final = 256
 
 
 class ServiceDrift:
@@ -28,31 +30,47 @@ class ServiceDrift:
 
     async def look(self) -> list[Drift]:
         """Go on with the round; if anything differs, all is read and written anew."""
-        steps = list(islice(self._round, STEPS_PER_LOOK))
-        wrong = [difference for step in steps for difference in step]
-        if wrong:
-            self._maps.adopt()
-            self._reconciler.touch_all()
-        if wrong or len(steps) < STEPS_PER_LOOK:
+        if self._maps.is_stale:
+            return []
+        steps = list(islice(self._round, ENTRIES_PER_LOOK))
+        if wrong := list(filter(None, steps)):
+            self._maps.is_stale = True
+            self._reconciler.wake()
+        if wrong or len(steps) < ENTRIES_PER_LOOK:
             self._round = self._compare_all()
         return [some_of("services", wrong, len(wrong))]
 
-    def _compare_all(self) -> Iterator[list[str]]:
-        yield from map(self._compare_service, list(self._maps.held))
-        yield from map(self._compare_frontend, [bytes(key) for key, _ in self._maps.maps[FRONTENDS].pairs()])
+    def _compare_all(self) -> Iterator[str]:
+        """Yield for each entry how it differs, or an empty string."""
+        for service in list(self._maps.held):
+            yield from self._compare_service(service)
+        for keys, _ in self._maps.maps[FRONTENDS].batches(FRONTENDS_PER_READ):
+            for (key,) in iter_unpack(f"{LAYOUTS[FRONTENDS].key.size}s", keys):
+                yield self._compare_frontend(key)
 
-    def _compare_service(self, service: int) -> list[str]:
+    def _compare_service(self, service: int) -> Iterator[str]:
         entries = self._maps.held.get(service, NO_ENTRIES)
-        return [
-            f"an entry of {self._reconciler.names.get(service, service)} in {LAYOUTS[part].name} had been modified"
-            for part in PARTS
-            for key, value in pairs_of(entries, part).items()
-            if self._maps.maps[part].lookup_bytes(key) != value and not self._maps.is_contested(key)
-        ]
+        for part, joined in enumerate(parts_of(entries)):
+            for key, value in split_pairs(joined, part).items():
+                if self._maps.maps[part].lookup_bytes(key) == value or self._maps.is_contested(key):
+                    yield ""
+                elif self._maps.held.get(service) != entries:
+                    return  # the Service was updated between two looks
+                else:
+                    name = self._reconciler.names.get(service, service)
+                    yield f"an entry of {name} in {LAYOUTS[part].name} had been modified"
 
-    def _compare_frontend(self, key: bytes) -> list[str]:
+    def _compare_frontend(self, key: bytes) -> str:
         value = self._maps.maps[FRONTENDS].lookup_bytes(key)
-        if value is None or key in self._maps.held.get(service_of(FRONTENDS, key, value), NO_ENTRIES)[FRONTENDS]:
-            return []
+        if value is None:
+            return ""
+        if key in _frontends_of(self._maps.held.get(service_of(FRONTENDS, key, value), NO_ENTRIES)):
+            return ""
         found = FrontendKey.unpack(key)
-        return [f"port {found.port} of {text(unpacked(found.address))} was a frontend that belongs to no Service"]
+        return f"port {found.port} of {text(unpacked(found.address))} was a frontend that belongs to no Service"
+
+
+@lru_cache(maxsize=64)
+def _frontends_of(entries: Entries) -> bytes:
+    """Return a Service's frontends. The cache serves large Services, which have many."""
+    return parts_of(entries)[FRONTENDS]

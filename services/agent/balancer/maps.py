@@ -5,7 +5,6 @@ backends are deleted. Old sets are *retired*: they remain for an RCU grace perio
 programs may still read them. If an update does not fit into a map, the Service stays unchanged.
 """
 
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
@@ -15,29 +14,26 @@ from cilia.abi.enums import BackendFlag
 from cilia.contracts.services import AGENT_IDS
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
+from cilia.pace import Steps
 from cilia.reconcile.plan import WriteResult
+from services.agent.balancer.adoption import read_services
 from services.agent.balancer.entries import (
     BACKENDS,
     FRONTENDS,
     LAYOUTS,
     NO_ENTRIES,
-    SOURCE_RANGES,
+    PARTS,
+    UNKNOWN_ENTRIES,
     Entries,
     Pairs,
-    join_pairs,
-    pairs_of,
+    parts_of,
+    service_of,
+    split_pairs,
 )
 from services.agent.change import ChangeWord
 
-PARTS: Final = range(len(LAYOUTS))
 ENDED: Final = (U32.pack(0), U32.pack(BackendFlag.SKIPS_REDIRECT))
 """Flags of a backend whose flows must end."""
-
-
-def service_of(part: int, key: bytes, value: bytes) -> int:
-    """Return the id of the service that an entry is of."""
-    holder = value if part == FRONTENDS else key[U32.size :] if part == SOURCE_RANGES else key
-    return U32.unpack(holder[: U32.size])
 
 
 class ServiceMaps:
@@ -46,10 +42,12 @@ class ServiceMaps:
     Attributes:
         held: Service -> its entries in the kernel, but for retired ones.
         counts: Entries of each map, with these.
+        is_stale: The kernel may differ from ``held``; :meth:`adopt` must precede the next write.
         listeners: Called after a write, even a failed one, with backends whose flows it was to end.
     """
 
-    def __init__(self, objects: LoadedObject) -> None:
+    def __init__(self, objects: LoadedObject, *, adopts: bool = True) -> None:
+        """Open the maps. Without ``adopts``, the caller runs :meth:`adopt` at its own pace."""
         self.maps = [objects.map(layout) for layout in LAYOUTS]
         self.listeners: list[Callable[[list[structs.Backend]], None]] = []
         self._change = ChangeWord(objects)
@@ -62,7 +60,9 @@ class ServiceMaps:
         """
         self.held: dict[int, Entries] = {}
         self.counts = [0 for _ in PARTS]
-        self.adopt()
+        self.is_stale = True
+        for _ in self.adopt() if adopts else ():
+            pass
 
     def close(self) -> None:
         """Give the maps back."""
@@ -70,21 +70,13 @@ class ServiceMaps:
             each.close()
         self._change.close()
 
-    def adopt(self) -> None:
-        """Take what the kernel has for what is held."""
-        found = defaultdict[int, list[bytes]](lambda: list(NO_ENTRIES))
-        for part in PARTS:
-            by_service = defaultdict[int, Pairs](dict)
-            for key_view, value_view in self.maps[part].pairs():
-                key, value = bytes(key_view), bytes(value_view)
-                by_service[service_of(part, key, value)][key] = value
-            for service, pairs in by_service.items():
-                found[service][part] = join_pairs(pairs)
-            self.counts[part] = sum(map(len, by_service.values()))
-            self._retired[part].clear()
+    def adopt(self) -> Steps[None]:
+        """Read ``held`` and ``counts`` from the kernel. Nothing may be written meanwhile."""
+        for retired in self._retired:
+            retired.clear()
         self._claims.clear()
-        self.held.clear()
-        self.held.update((service, tuple(parts)) for service, parts in found.items())
+        self.counts = yield from read_services(self.maps, self.held)
+        self.is_stale = False
 
     @property
     def services(self) -> int:
@@ -107,7 +99,8 @@ class ServiceMaps:
         try:
             self._store(updates, removals)
         except MapError as error:
-            self.adopt()
+            self.held.update(dict.fromkeys(changes, UNKNOWN_ENTRIES))
+            self.is_stale = True
             return WriteResult(dict.fromkeys(changes, str(error)))
         finally:
             self._change.note()
@@ -122,6 +115,11 @@ class ServiceMaps:
         """Tell whether :meth:`sweep` has something to do."""
         return any(self._retired)
 
+    @property
+    def is_crowded(self) -> bool:
+        """Whether a map with retired entries is more than half full."""
+        return any(self._retired[part] and 2 * self.counts[part] > self.maps[part].info.max_entries for part in PARTS)
+
     async def sweep(self, synchronize_rcu: Callable[[], Awaitable[None]]) -> None:
         """Remove what is retired now, once no program reads it."""
         self._sweeps += 1
@@ -133,13 +131,13 @@ class ServiceMaps:
             for key in due:
                 del retired[key]
 
-    def _plan(self, service: int, wanted: Entries, updates: list[Pairs], removals: list[set[bytes]]) -> str:
+    def _plan(self, service: int, entries: Entries, updates: list[Pairs], removals: list[set[bytes]]) -> str:
         """Add what a service needs to the updates and removals, or return why it has no room."""
-        held = self.held.get(service, NO_ENTRIES)
+        held, wanted = parts_of(self.held.get(service, NO_ENTRIES)), parts_of(entries)
         steps = []
         for part in PARTS:
             if held[part] != wanted[part]:
-                before, after = pairs_of(held, part), pairs_of(wanted, part)
+                before, after = split_pairs(held[part], part), split_pairs(wanted[part], part)
                 more = len((after.keys() - before).difference(self._retired[part]))
                 if more and self.counts[part] + more > self.maps[part].info.max_entries:
                     return f"map {LAYOUTS[part].name} is full: it has {self.counts[part]} entries and needs {more} more"
@@ -153,8 +151,8 @@ class ServiceMaps:
             else:
                 updates[part] |= changed
                 removals[part] |= before.keys() - after
-        self.held[service] = wanted
-        if wanted == NO_ENTRIES:
+        self.held[service] = entries
+        if entries == NO_ENTRIES:
             del self.held[service]
         return ""
 
@@ -182,11 +180,13 @@ class ServiceMaps:
         for part, pairs in enumerate(updates):
             if pairs:
                 self.maps[part].update_packed(b"".join(pairs), b"".join(pairs.values()), len(pairs))
-            for key in self._retired[part].keys() & pairs.keys():
-                del self._retired[part][key]
+                for key in self._retired[part].keys() & pairs.keys():
+                    del self._retired[part][key]
         for part in reversed(PARTS):
+            if not removals[part]:
+                continue
             if part not in (FRONTENDS, BACKENDS):
                 self._retired[part] |= dict.fromkeys(removals[part], self._sweeps)
-            elif removals[part]:
+            else:
                 self.maps[part].delete_packed(b"".join(removals[part]))
                 self.counts[part] -= len(removals[part])

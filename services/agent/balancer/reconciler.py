@@ -14,13 +14,16 @@ from typing import Final
 from cilia.abi.maps import BACKENDS as BACKENDS_MAP
 from cilia.backoff import Backoff
 from cilia.contracts.services import AGENT_IDS, shard_of
+from cilia.pace import in_steps
 from cilia.reconcile.plan import Plan, Status
 from cilia.reconcile.reconciler import Reconciler
 from services.agent.balancer.desired import entries_of
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.balancer.eligibility import Place
 from services.agent.balancer.entries import BACKENDS, NO_ENTRIES, Entries
+from services.agent.balancer.intake import Intake
 from services.agent.balancer.maps import ServiceMaps
+from services.agent.heap import trim_heap
 
 log = logging.getLogger(__name__)
 
@@ -46,9 +49,10 @@ class ServiceReconciler(Reconciler[int, Entries]):
         self, directory: ServiceDirectory, maps: ServiceMaps, here: Place, wait_tables: Callable[[], Awaitable[None]]
     ) -> None:
         self._directory, self._here, self._wait_tables = directory, here, wait_tables
+        self._maps, self.intake = maps, Intake(directory)
         self._max_targets = max(BACKENDS_MAP.max_entries, maps.maps[BACKENDS].info.max_entries)
         self._wanted: dict[int, Entries] = {}
-        self._inherited = set(maps.held)
+        self._inherited = dict.fromkeys(maps.held)
         """Ids that a former agent left, and that no row has named."""
         self._displaced: dict[str, int] = {}
         """Services whose id another has too: a restored etcd gives it again, and shards differ."""
@@ -74,12 +78,11 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
     async def step(self) -> bool:
         """Write one batch; tell whether there may be another."""
-        failures = self.failures
-        if has_written := await super().step():
+        if self._maps.is_stale:
+            await self._adopt()
+        if await super().step():
             self.realised_ns = time.time_ns()
-        if self.failures != failures and self.plan.is_complete:  # the maps may have adopted retired sets
-            self.plan.touch(self.plan.applied.keys() - self._wanted.keys() - self.plan.unapplied())
-        return has_written or bool(self._directory.changed)
+        return self.plan.has_more or self.intake.is_busy or self._maps.is_stale or bool(self._directory.changed)
 
     def unrealised(self) -> set[str]:
         """Return the services of which the directory was fed more than the kernel has.
@@ -110,22 +113,30 @@ class ServiceReconciler(Reconciler[int, Entries]):
         It stays out of the directory, so no other part of the agent takes it for a user's service.
         """
         service, entries = view.service.id, entries_of(view, self._here)
-        self._inherited.discard(service)
+        self._inherited.pop(service, None)
         if self._wanted.get(service) != entries:
             self._wanted[service] = entries
             self.plan.touch([service])
-            self.write_now([service])
+            if not self._maps.is_stale:
+                self.write_now([service])
             self.wake()
         return self.plan.applied.get(service) == entries
 
-    def touch_all(self) -> None:
-        """Compare every service anew with what the maps hold."""
-        self.plan.touch([*self._wanted, *(self.plan.applied if self.plan.is_complete else ())])
-        self.wake()
+    async def _adopt(self) -> None:
+        """Read the maps again, and repair the Services that differ. Retries keep their backoff."""
+        await in_steps(self._maps.adopt())
+        applied = self.plan.applied
+        wrong = {service for service, entries in self._wanted.items() if applied.get(service) != entries}
+        if self.plan.is_complete:
+            wrong.update(service for service in applied if service not in self._wanted)
+        self.plan.touch(wrong - self.plan.unapplied())
+        trim_heap()
 
     async def _wait_whole(self) -> None:
         await self._wait_tables()
         await self._wait_past(lambda: {*self._directory.changed, *self._directory.torn})
+        self._inherited = dict.fromkeys(list(self._inherited))  # a smaller hash table
+        trim_heap()
 
     async def _wait_past(self, behind: Callable[[], set[str]]) -> None:
         """Wait until each service that is behind now has once not been; others may be by then."""
@@ -141,6 +152,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
         await self.written.wait_until(have_passed)
 
     def _settle(self) -> Iterable[int]:
+        self.intake.advance(BATCH - len(self._directory.changed))
         self._directory.settle(BATCH)
         for name, service in list(self._displaced.items()):
             if service not in self.names:
@@ -150,18 +162,26 @@ class ServiceReconciler(Reconciler[int, Entries]):
     def _follow(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         self.unreadable.pop(name, None)
         self._displaced.pop(name, None)
-        if before is not None and self.names.get(before.service.id) == name:
-            del self.names[before.service.id]
-            self._wanted.pop(before.service.id, None)
+        service = after.service.id if after else None
+        if before is not None and before.service.id != service:
+            if self.names.get(before.service.id) == name:
+                del self.names[before.service.id]
+                self._wanted.pop(before.service.id, None)
+            self.plan.touch([before.service.id])
         if after is not None:
-            if (other := self.names.get(after.service.id)) is not None:
-                self._displaced[other] = after.service.id
-                self._wanted.pop(after.service.id, None)
-            self.names[after.service.id] = name
-            self._inherited.discard(after.service.id)
-            if (entries := self._entries_of(name, after)) != NO_ENTRIES:
-                self._wanted[after.service.id] = entries
-        self.plan.touch(view.service.id for view in (before, after) if view is not None)
+            self._want(name, after)
+
+    def _want(self, name: str, view: ServiceView) -> None:
+        service = view.service.id
+        if (other := self.names.setdefault(service, name)) != name:
+            self._displaced[other], self.names[service] = service, name
+        self._inherited.pop(service, None)
+        entries, applied = self._entries_of(name, view), self.plan.applied.get(service)
+        if entries == NO_ENTRIES:
+            self._wanted.pop(service, None)
+        else:
+            self._wanted[service] = applied if applied == entries else entries  # keeps one copy
+        self.plan.touch([service])
 
     def _entries_of(self, name: str, view: ServiceView) -> Entries:
         try:

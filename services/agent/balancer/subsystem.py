@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from cilia.abi.structs import FrontendKey
 from cilia.calls import Calls
@@ -20,8 +20,9 @@ from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
+from cilia.pace import in_steps
 from cilia.table.shard import Change
-from cilia.table.subscriber import ALL, TableSubscriber
+from cilia.table.stream import TableStream
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.balancer.drift import ServiceDrift
 from services.agent.balancer.eligibility import Place
@@ -37,8 +38,10 @@ from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Entries, Subsystem
 
 MAX_WAIT_SECONDS: Final = 10.0
-SWEEP_SECONDS: Final = 0.1
-"""Least pause between two sweeps of retired sets."""
+SWEEP_SECONDS: Final = 1.0
+"""Pause between two sweeps of retired sets."""
+CROWDED_SWEEP_SECONDS: Final = 0.1
+"""Pause while updates may need the space of the retired sets."""
 
 
 class BalancerSubsystem(Subsystem):
@@ -48,23 +51,34 @@ class BalancerSubsystem(Subsystem):
         count_endpoints: Returns the number of this node's pods.
     """
 
-    def __init__(self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[], int]) -> None:
+    def __init__(
+        self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[], int], maps: ServiceMaps
+    ) -> None:
         labels = dict(label.partition("=")[::2] for label in config.labels)
         here = Place(config.node, labels.get(ZONE_LABEL, ""))
         self._kernel, self._nodes, self._count_endpoints = kernel, node.tables.nodes, count_endpoints
-        self._services = TableSubscriber(node.bus, SERVICES, ALL)
-        self._backends = TableSubscriber(node.bus, BACKENDS, ALL)
+        self._services = TableStream(node.bus, SERVICES)
+        self._backends = TableStream(node.bus, BACKENDS)
         self.directory = ServiceDirectory()
-        self._feeds: Mapping[TableSubscriber[Any, Any], Callable[..., None]] = {
-            self._services: self.directory.feed_services,
-            self._backends: self.directory.feed_backends,
-        }
         self.barriers: list[Callable[[], Awaitable[None]]] = []
         """Waits of other subsystems, which come between a write and its acknowledgement."""
-        self.maps = ServiceMaps(kernel.objects)
+        self.maps = maps
         self.reconciler = ServiceReconciler(self.directory, self.maps, here, self.wait_tables)
+        self._feeds: Mapping[TableStream[Any, Any], Callable[..., None]] = {
+            self._services: self.reconciler.intake.put_services,
+            self._backends: self.reconciler.intake.put_backends,
+        }
         self._frontends = FrontendLookup(kernel.objects, self._is_node)
         self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
+
+    @classmethod
+    async def open(
+        cls, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[], int]
+    ) -> Self:
+        """Adopt the previous agent's entries without blocking the event loop."""
+        maps = ServiceMaps(kernel.objects, adopts=False)
+        await in_steps(maps.adopt())
+        return cls(config, kernel, node, count_endpoints, maps)
 
     def set_zone(self, zone: str) -> None:
         """Have backends chosen as from a zone."""
@@ -107,7 +121,8 @@ class BalancerSubsystem(Subsystem):
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of the maps."""
         each = self.reconciler
-        yield LoopStatus(LoopName.SERVICES, each.services, len(each.unrealised()), each.failures, each.last_error)
+        pending = len(each.unrealised()) or int(each.intake.is_busy)
+        yield LoopStatus(LoopName.SERVICES, each.services, pending, each.failures, each.last_error)
 
     def errors(self) -> Iterable[str]:
         """Return why services are missing."""
@@ -138,13 +153,13 @@ class BalancerSubsystem(Subsystem):
         nodes = self._nodes.rows(ONE_SHARD).values()
         return any(address in (node.ipv4, node.ipv6, *node.addresses) for node in nodes)
 
-    async def _watch(self, table: TableSubscriber[Any, Any]) -> None:
+    async def _watch(self, table: TableStream[Any, Any]) -> None:
         async for changes in table.changes():
             self._feed(table, changes)
 
-    def _feed(self, table: TableSubscriber[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
+    def _feed(self, table: TableStream[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
         for change in changes:
-            self._feeds[table](change.upserts, change.removes)
+            self._feeds[table](change, table.decode)
         self.reconciler.wake()
 
     async def wait_tables(self) -> None:
@@ -152,12 +167,14 @@ class BalancerSubsystem(Subsystem):
         for table in self._feeds:
             await table.wait_complete()
             self._feed(table, table.take_changes())
+        await self.reconciler.written.wait_until(lambda: not self.reconciler.intake.is_busy)
 
     async def _sweep(self) -> None:
         while True:
             await self.reconciler.written.wait_until(lambda: self.maps.has_retired)
+            pause = CROWDED_SWEEP_SECONDS if self.maps.is_crowded else SWEEP_SECONDS
             await self.maps.sweep(lambda: self._kernel.readers.run(synchronize_rcu))
-            await asyncio.sleep(SWEEP_SECONDS)
+            await asyncio.sleep(pause)
 
     async def _await(self, wanted: AwaitServices) -> ServicesInForce:
         try:

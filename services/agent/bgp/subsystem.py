@@ -126,7 +126,7 @@ class BgpSubsystem(Subsystem):
             drain = Drain.DONE if now >= self._drained_at + DRAIN_SECONDS else Drain.WARNING
         if self._derived != (row.exports, drain):
             self._derived = (row.exports, drain)
-            self._routes.outdated |= self._balancer.directory.views
+            self._routes.outdated |= self._balancer.directory.views.select_public()
         await self._routes.derive(row.exports, drain, is_complete=self._balancer.reconciler.plan.is_complete)
         await self._routes.write([each for each in self._monitor.sessions.values() if not isinstance(each, str)])
         if is_poll:

@@ -76,8 +76,8 @@ class Uses:
         self._users.services.listeners.append(self._note_service)
         self._users.sinks.append(self._note_events)
         self._note_peers(self._users.peers)
-        for name, view in self._users.services.views.items():
-            self._note_service(name, None, view)
+        for name in self._users.services.views.remote:
+            self._note_service(name, None, self._users.services.views[name])
 
     def _note_peers(self, identities: Iterable[Identity]) -> None:
         numbering = self._hearing.numbering

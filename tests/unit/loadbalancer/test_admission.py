@@ -9,7 +9,7 @@ from laboratory.balancing import manifests
 from services.agent.balancer.desired import entries_of
 from services.agent.balancer.directory import ServiceView
 from services.agent.balancer.eligibility import Place
-from services.agent.balancer.entries import LAYOUTS
+from services.agent.balancer.entries import LAYOUTS, parts_of
 from services.loadbalancer.changes import admission, plan
 from services.loadbalancer.errors import NoRoom
 from services.loadbalancer.tables.demand import MAPS
@@ -43,7 +43,7 @@ def test_the_forecast_covers_what_an_agent_writes(world: World, spec: dict[str, 
     made = world.apply(manifests.address_pool(), manifests.service("web", MAGLEV, **spec))
     forecast = {each.map: each.entries for each in made.forecast}
     entries = entries_of(ServiceView(world.row(), world.backends()), Place("n1"))
-    for layout, part in zip(LAYOUTS, entries, strict=True):
+    for layout, part in zip(LAYOUTS, parts_of(entries), strict=True):
         written = len(part) // (layout.key.size + layout.value.size)
         assert written <= forecast[layout.name]
         assert written == forecast[layout.name] or layout.name in ("cilia_slots", "cilia_maglev")

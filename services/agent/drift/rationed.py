@@ -1,0 +1,28 @@
+"""Checks large tables for drift less often, so that the cost per second stays constant."""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from services.agent.drift.loop import Look
+from services.agent.drift.reporter import Drift
+
+ENTRIES_PER_LOOK: Final = 512
+"""Entries that one round of a drift loop may read from a table, on average."""
+DECODED_PER_LOOK: Final = 64
+"""The limit for a check that decodes each entry, which takes about eight times as long."""
+
+
+def ration(look: Look, count_entries: Callable[[], int], per_look: int = ENTRIES_PER_LOOK) -> Look:
+    """Return a check that runs ``look`` once in every ``count_entries() / per_look`` calls."""
+    credit = 0
+
+    async def look_if_due() -> Iterable[Drift]:
+        nonlocal credit
+        credit += per_look
+        if credit < count_entries():
+            return ()
+        found = await look()
+        credit = 0  # not after a failure, so that the next call retries
+        return found
+
+    return look_if_due
