@@ -25,6 +25,7 @@ from cilia.contracts.policies import PoliciesChanged
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
 from cilia.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
+from cilia.fanout import Fanout
 from cilia.identify import identify
 from cilia.localcluster.discovery import find_cluster
 from cilia.netns import enter
@@ -135,15 +136,8 @@ class Session:
         self, nodes: Iterable[NodeName], call: str, message: Message, reply: type[R], timeout: float
     ) -> dict[NodeName, R | Failure]:
         """Ask agents side by side; return the answer of each, or why there is none."""
-
-        async def ask(node: NodeName) -> tuple[NodeName, R | Failure]:
-            try:
-                return node, await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
-            except (Refused, Unavailable) as error:
-                return node, error
-
         with note_if_slow("waiting for the agents"):
-            return dict(await asyncio.gather(*map(ask, nodes)))
+            return await Fanout(self.bus, call, message, reply).ask(nodes, timeout)
 
     async def ask_replicas(
         self,

@@ -6,6 +6,8 @@ Heartbeats only determine whether the node is ``stale`` (:class:`~.tables.Stalen
 
 from typing import Final
 
+from msgspec import Raw
+
 from cilia.aliases import keep_old_names
 from cilia.contracts.builds import Build
 from cilia.contracts.encryption import Plan
@@ -79,6 +81,8 @@ class Heartbeat(NodeMessage, frozen=True):
     node: NodeName
     incarnation: Incarnation
     build: Build = Build()
+    summaries: dict[str, Raw] = {}
+    """Call -> short form of the agent's response (:mod:`.summaries`); empty in a small cluster."""
 
 
 class GrowBlocks(NodeMessage, frozen=True):

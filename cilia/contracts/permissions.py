@@ -266,6 +266,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
             subjects.request("ipam", "encryption-status"),
+            subjects.request("ipam", "summaries"),
             subjects.request("recorder", "flows"),
             subjects.request("mesh", "survey"),
             *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),

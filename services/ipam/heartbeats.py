@@ -13,12 +13,13 @@ from typing import Final, assert_never
 import msgspec
 
 from cilia.bus import Bus
-from cilia.calls import serve_alone
+from cilia.calls import Calls, serve_alone
 from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.ids import Incarnation, NodeName, history_of
 from cilia.contracts.ipam import Heartbeat
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
+from cilia.contracts.summaries import ListSummaries, SummaryPage
 from cilia.contracts.tables import Staleness
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, present, put, unchanged
@@ -27,11 +28,14 @@ from services.ipam.cache import IpamCache
 from services.ipam.errors import NotRegistered
 from services.ipam.liveness import Dead, Fresh, Liveness, Stale
 from services.ipam.removal import Removal
+from services.ipam.summaries import Summaries
 
 log = logging.getLogger(__name__)
 
 CONCURRENCY: Final = 4096
 """Heartbeats under way at once: after a pause of the bus, all agents send one."""
+MARKS_AT_ONCE: Final = 128
+"""Nodes marked stale or fresh at once. Thousands at once would block the event loop."""
 
 
 @dataclass(slots=True)
@@ -64,8 +68,10 @@ class Heartbeats:
     wall_ns: Callable[[], int] = time.time_ns
     counters: LivenessCounters = field(default_factory=LivenessCounters)
     _liveness: Liveness = field(init=False)
+    _summaries: Summaries = field(init=False)
     _members: dict[NodeName, Incarnation] = field(default_factory=dict)
     _builds: dict[NodeName, Build] = field(default_factory=dict)
+    _missing: set[NodeName] = field(default_factory=set)
 
     async def run(self) -> None:
         """Hear heartbeats and watch over silence, from a fresh start, until cancelled.
@@ -73,10 +79,11 @@ class Heartbeats:
         Two replicas at once do no harm: what either writes depends on its being the elected one.
         """
         self._liveness = Liveness(self.stale_seconds, self.dead_seconds)
+        self._summaries = Summaries(self.stale_seconds, self.clock())
         self._members = {}
         self._builds = {}
         async with asyncio.TaskGroup() as group:
-            calls = {"heartbeat": (Heartbeat, self.hear)}
+            calls: Calls = {"heartbeat": (Heartbeat, self.hear), "summaries": (ListSummaries, self._list_summaries)}
             group.create_task(serve_alone(self.bus, "ipam", calls, concurrency=CONCURRENCY))
             group.create_task(self._watch())
 
@@ -92,7 +99,11 @@ class Heartbeats:
             await self._verify(name, request.incarnation)
         self._liveness.hear(name)
         self._builds[name] = request.build
+        self._summaries.store(name, request.summaries, self.clock())
         return Empty()
+
+    async def _list_summaries(self, request: ListSummaries) -> SummaryPage:
+        return self._summaries.page(request, nodes=self.cache.nodes, stale=self.cache.stale, now=self.clock())
 
     def agent_builds(self) -> tuple[BuildGroup, ...]:
         """Group the registered nodes by the build in their latest heartbeat."""
@@ -114,13 +125,24 @@ class Heartbeats:
             stale = self.cache.stale.keys()
             steps = self._liveness.sweep(tuple(self.cache.nodes), stale, now - before, bus_answers=answers)
             before = now
+            self._forget_removed()
+            marks = [step for step in steps if not isinstance(step, Dead)]
             try:
-                await self._tell([step for step in steps if not isinstance(step, Dead)])
+                for first in range(0, len(marks), MARKS_AT_ONCE):
+                    await self._tell(marks[first : first + MARKS_AT_ONCE])
                 for step in steps:
                     if isinstance(step, Dead):
                         await self._declare_dead(step)
             except (Unavailable, Refused) as error:  # the next sweep says the same again
                 log.warning("failed to update the state of stale nodes, will retry: %s", error)
+
+    def _forget_removed(self) -> None:
+        """Drop nodes that are missing in two sweeps in a row. A new node can be missing in one."""
+        missing = self._members.keys() - self.cache.nodes.keys()
+        for name in missing & self._missing:
+            del self._members[name], self._builds[name]
+            self._summaries.forget(name)
+        self._missing = missing - self._missing
 
     async def _bus_answers(self) -> bool:
         try:

@@ -24,6 +24,9 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
         yield Check("agents", Level.ERROR, f"{ready}, not ready: {name_some(unready)}")
     else:
         yield Check("agents", Level.OK, ready)
+    if survey.summarized:
+        source = f"{count(survey.summarized, 'agent')} shown as of the latest heartbeat; --fresh asks every agent"
+        yield Check("heartbeats", Level.OK, source)
     for node in unready:
         yield Check(node, Level.ERROR, _ailment(node, survey.agents[node], survey.stale.get(node), now_ns))
     if len({each.settings for each in answers.values()} - {""}) > 1:

@@ -20,14 +20,17 @@ from cilia.commands.status.checks import check_control_plane
 from cilia.commands.status.connectivity import check_connectivity, draw_matrix, find_faults
 from cilia.commands.status.encryption import check_encryption
 from cilia.commands.status.mesh import check_mesh
-from cilia.commands.status.report import Check, Level, StatusReport, Verdict, conclude
+from cilia.commands.status.report import Check, Level, StatusReport, Verdict, conclude, merge_similar
 from cilia.commands.status.survey import Survey, take_survey
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AgentState, AgentStatus
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES
 from cilia.errors import Unavailable
 
 PAUSE_SECONDS: Final = 1.0
 MAX_ROWS: Final = 30
 """Rows of each table, unless all are asked for."""
+LARGE_CLUSTER_ROWS: Final = 10
+"""Rows of the node table in a large cluster, where healthy nodes are only a sample."""
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -39,6 +42,8 @@ def add_parser(nouns: Nouns) -> None:
     parser.add_argument("--brief", action="store_true", help="print only the summary line")
     parser.add_argument("--strict", action="store_true", help="also exit with code 1 for warnings")
     parser.add_argument("--wait", action="store_true", help="repeat the check until it succeeds")
+    fresh = f"ask every agent; by default, a cluster of over {SMALL_CLUSTER_NODES} nodes is shown as of its heartbeats"
+    parser.add_argument("--fresh", action="store_true", help=fresh)
     add_seconds(parser, "--timeout", 300.0, "timeout for --wait (default %(default)s)")
     add_output(parser, StatusReport)
 
@@ -72,7 +77,7 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
     ]
     try:
         async with open_session(arguments) as session:
-            survey = await take_survey(session, nodes)
+            survey = await take_survey(session, nodes, fresh=arguments.fresh)
     except Unavailable as error:
         checks = (Check("bus", Level.ERROR, error.reason), *local)
         return StatusReport(Verdict.UNREACHABLE, "cannot connect to the bus, so nothing else was checked", checks)
@@ -97,13 +102,18 @@ def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> Stat
 
 def _print(output: Output, report: StatusReport) -> None:
     most = None if output.form == "wide" else MAX_ROWS
+    checks = merge_similar(report.checks) if most and len(report.checks) > most else report.checks
+    agents = report.agents
+    if most and len(agents) > most:
+        shown = LARGE_CLUSTER_ROWS if len(agents) > SMALL_CLUSTER_NODES else most
+        agents = tuple(sorted(agents, key=lambda agent: agent.state is AgentState.READY)[:shown])
     say()
-    rows = [(check.part, check.level.upper(), check.detail) for check in report.checks[:most]]
+    rows = [(check.part, check.level.upper(), check.detail) for check in checks[:most]]
     output.table(("part", "state", "detail"), rows, empty="")
     if report.agents:
         say()
         columns = ("node", "state", "endpoints", "tables", "memory", "up", "address", "pod cidrs")
-        output.table(columns, [*map(_row, report.agents[:most])], empty="", extra=columns[-2:])
+        output.table(columns, [*map(_row, agents)], empty="", extra=columns[-2:])
     if matrix := draw_matrix(report.agents, None if most is None else terminal.width_of(sys.stdout)):
         say()
         terminal.show(matrix[0], sys.stdout, bold=True)
@@ -112,7 +122,14 @@ def _print(output: Output, report: StatusReport) -> None:
         say()
         output.table(("node", "is", "from", "probes"), faults[:most], empty="")
     if most and max(len(report.checks), len(report.agents), len(faults)) > most:
-        note(f"showing the first {most} rows of each table; -o wide shows all")
+        note("long tables are shortened; -o wide shows all rows")
+
+
+def _describe_tables(agent: AgentStatus) -> str:
+    """Return the cell of the column ``tables``. A summary lists only the incomplete tables."""
+    if complete := sum(table.complete for table in agent.tables):
+        return f"{complete}/{len(agent.tables)}"
+    return f"{len(agent.tables)} missing" if agent.tables else "all"
 
 
 def _row(agent: AgentStatus) -> tuple[object, ...]:
@@ -120,7 +137,7 @@ def _row(agent: AgentStatus) -> tuple[object, ...]:
         agent.node,
         agent.state,
         f"{agent.endpoints_ready}/{agent.endpoints}",
-        f"{sum(table.complete for table in agent.tables)}/{len(agent.tables)}",
+        _describe_tables(agent),
         format_bytes(agent.rss_bytes),
         format_age(agent.uptime_seconds),
         join_addresses(agent.ipv4, agent.ipv6),

@@ -35,7 +35,9 @@ def find_faults(agents: Sequence[AgentStatus]) -> list[Fault]:
 
 def check_connectivity(agents: Sequence[AgentStatus]) -> Iterator[Check]:
     """Yield the check, if any agent has a node to probe."""
-    counts = sum((Counter(agent.health.counts) for agent in agents if agent.health), Counter[str]())
+    counts = Counter[str]()
+    for agent in agents:
+        counts.update(agent.health.counts if agent.health else ())
     probed = f"{counts.total() - counts[Reachability.PENDING]:,} of {count(counts.total(), 'path')} probed"
     tally = f"{probed}, {counts[Reachability.UNREACHABLE] + counts[Reachability.IMPAIRED]:,} failing"
     match find_faults(agents):
@@ -43,7 +45,7 @@ def check_connectivity(agents: Sequence[AgentStatus]) -> Iterator[Check]:
             yield Check("connectivity", Level.ERROR, f"{observers} can't reach {node}: {detail}; {tally}")
         case [Fault(node, _, observers, detail), *_]:
             yield Check("connectivity", Level.WARNING, f"{observers} to {node}: {detail}; {tally}")
-        case _ if counts:
+        case _ if counts.total():
             yield Check("connectivity", Level.OK, tally)
 
 

@@ -1,5 +1,7 @@
 """Report on a cluster: a check for each part, and the one verdict that follows from them."""
 
+import re
+from collections import defaultdict
 from collections.abc import Sequence
 from enum import StrEnum
 
@@ -42,6 +44,18 @@ class StatusReport(Struct, frozen=True):
     summary: str
     checks: tuple[Check, ...]
     agents: tuple[AgentStatus, ...] = ()
+
+
+def merge_similar(checks: Sequence[Check]) -> list[Check]:
+    """Merge the problems that differ only in their part and in numbers; keep the first's detail."""
+    groups = defaultdict[object, list[Check]](list)
+    for check in checks:
+        pattern = re.sub(r"\d[\w.]*", "", check.detail.replace(check.part, ""))
+        groups[check if check.level is Level.OK else (check.level, pattern)].append(check)
+    return [
+        Check(f"{first.part} and {len(rest):,} more", first.level, first.detail) if rest else first
+        for first, *rest in groups.values()
+    ]
 
 
 def conclude(checks: Sequence[Check], agents: Sequence[AgentStatus], if_well: str) -> StatusReport:

@@ -15,8 +15,10 @@ from cilia.contracts.mesh_service import MeshReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall
 from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness
 from cilia.errors import Failure, Refused, Unavailable
+from cilia.fanout import Census, take_census
 
 R = TypeVar("R")
 ANSWER_SECONDS: Final = 3.0
@@ -34,10 +36,16 @@ class Survey:
     findings: Mapping[str, Finding] | None
     mesh: MeshReport | None = None
     encryption: EncryptionStatus | None = None
+    summarized: int = 0
+    """Number of agents whose status comes from their latest heartbeat."""
 
 
-async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) -> Survey:
-    """Ask all parts. Without ipam, the agents are asked that others know of."""
+async def take_survey(session: Session, local_nodes: Sequence[NodeName] = (), *, fresh: bool = False) -> Survey:
+    """Ask all parts. Without ipam, the agents are asked that others know of.
+
+    Args:
+        fresh: Ask every agent even in a large cluster, instead of reading their summaries.
+    """
     async with asyncio.TaskGroup() as group:
 
         def ask(asking: Awaitable[R]) -> "asyncio.Task[R | None]":
@@ -52,12 +60,20 @@ async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) ->
         names = set(local_nodes if nodes is None else nodes)
         if nodes is None and (summary := await policies):
             names.update(summary.nodes)
-        agents = await session.ask_nodes(sorted(names), "status", Empty(), AgentStatus, ANSWER_SECONDS)
+        if fresh or len(names) <= SMALL_CLUSTER_NODES:
+            census = Census[AgentStatus](
+                await session.ask_nodes(sorted(names), "status", Empty(), AgentStatus, ANSWER_SECONDS)
+            )
+        else:
+            census = await take_census(
+                session.bus, names, call=SummarizedCall.STATUS, reply=AgentStatus, timeout=ANSWER_SECONDS
+            )
     return Survey(
         replicas={service: asked.result() or () for service, asked in replicas.items()},
         policies=policies.result(),
         nodes=nodes,
-        agents=agents,
+        agents=census.outcomes,
+        summarized=census.summarized,
         stale=stale.result() or {},
         findings=findings.result(),
         mesh=mesh.result(),

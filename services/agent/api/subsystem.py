@@ -1,8 +1,10 @@
 """API subsystem: serves calls on the unix socket and the bus, and health and metrics over HTTP."""
 
+from functools import partial
 from pathlib import Path
 
 from cilia.calls import Calls, serve_node
+from cilia.contracts.tables import ONE_SHARD
 from cilia.health import serve_health
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
@@ -10,6 +12,7 @@ from cilia.reports import report_calls
 from services.agent.api.calls import Api
 from services.agent.api.socket import Socket
 from services.agent.api.status import Status
+from services.agent.api.summaries import summarize
 from services.agent.config import Config
 from services.agent.endpoint.subsystem import EndpointSubsystem
 from services.agent.flows.reader import Sink
@@ -58,6 +61,7 @@ class ApiSubsystem(Subsystem):
         reports = report_calls(config.node, status.settings, metrics)
         self._calls = {**api.calls(), **reports, **status.settings.calls(), **others}
         self._socket = Socket(Path(config.socket), self._calls, sinks)
+        node.registration.summarize = partial(summarize, self._calls, lambda: len(node.tables.nodes.rows(ONE_SHARD)))
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that serve."""

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from cilia.backoff import Backoff
@@ -92,6 +92,8 @@ class Registration:
         """Told whenever ``pool`` has heard of the cluster's pools."""
         self.listeners: list[Callable[[Registered], Awaitable[None]]] = []
         """Awaited with each response to a registration, before pods can be created."""
+        self.summarize: Callable[[], Awaitable[dict[str, Raw]]] | None = None
+        """Returns the summaries for a heartbeat."""
         self.disk_error = ""
         """Reason why a restart would know an older membership; empty if it wouldn't."""
 
@@ -325,8 +327,9 @@ class Registration:
     async def _beat(self) -> None:
         subject = self._bus.subjects.request("ipam", "heartbeat")
         membership = self._membership
+        heartbeat = replace(membership.heartbeat, summaries=await self.summarize() if self.summarize else {})
         try:
-            await self._bus.request(subject, membership.heartbeat, Empty, timeout=membership.answer_seconds)
+            await self._bus.request(subject, heartbeat, Empty, timeout=membership.answer_seconds)
         except (Refused, Unavailable) as error:
             if membership.not_beaten(error):
                 log.warning("this node was removed; registering again")

@@ -14,10 +14,11 @@ import pytest
 
 from cilia.bus import Bus
 from cilia.bus.client import BusCounters
+from cilia.bus.refusals import Refusals
 from cilia.commands.cli import main
 from cilia.commands.session import Session
 from cilia.contracts.flow_events import ObserveFlows
-from cilia.contracts.messages import Message, Problem, ProblemCode
+from cilia.contracts.messages import Empty, Message, Problem, ProblemCode, Reply
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Table
 from cilia.errors import NoResponders, Refused, Unavailable
@@ -86,6 +87,7 @@ class FakeBus:
     def __init__(self, cluster: "FakeCluster") -> None:
         self.subjects = Subjects(cluster.name)
         self.counters = BusCounters()
+        self.refusals = Refusals()
         self._cluster = cluster
         self._listeners: list[tuple[str, Callable[[Any], Any]]] = []
 
@@ -119,14 +121,28 @@ class FakeBus:
     def on_reconnect(self, listener: Callable[[], None]) -> None:
         """Note nothing: it never comes back."""
 
-    async def flush(self) -> None:
+    async def flush(self, timeout: float = 0.0) -> None:
         for subject, deliver in self._listeners:
             for heard, messages in self._cluster.published.items():
                 for message in messages if f"{subject}.".startswith(f"{heard}.") else ():
                     sender = getattr(message, "node", "")
                     await deliver(_Delivered(subject.replace("*", sender), msgspec.json.encode(message)))
 
-    async def publish(self, subject: str, payload: bytes) -> None:
+    def new_inbox(self) -> str:
+        return f"_INBOX.{len(self._listeners)}"
+
+    async def _answer_fanout(self, subject: str, reply: str) -> None:
+        try:
+            data = msgspec.json.encode(Reply(ok=await self.request(subject, Empty(), dict, timeout=0)))
+        except NoResponders:
+            data = b""
+        _, deliver = self._listeners[int(reply.rpartition(".")[2])]
+        await deliver(_Delivered(reply, data))
+
+    async def publish(self, subject: str, payload: bytes, *, reply: str = "", **_: object) -> None:
+        if reply:
+            await self._answer_fanout(subject, reply)
+            return
         assert subject == self.subjects.observe()
         self._cluster.observed.append(msgspec.json.decode(payload, type=ObserveFlows))
 

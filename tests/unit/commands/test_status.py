@@ -4,6 +4,7 @@ import time
 from typing import Any
 
 import pytest
+from msgspec import Raw, json
 from msgspec.structs import replace
 
 from cilia.commands.status.checks import check_kvstore, check_policies, check_service, check_stored_values
@@ -15,6 +16,7 @@ from cilia.contracts.mesh import Membership, Reach, Remote, Standing
 from cilia.contracts.mesh_service import Counts, MeshReport, RemoteReport
 from cilia.contracts.principals import SERVICES
 from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
+from cilia.contracts.summaries import SummaryPage
 from cilia.contracts.tables import Finding, Staleness
 from tests.unit.commands.fake_cluster import REFUSED, UNAVAILABLE, FakeCluster
 from tests.unit.commands.samples import NODE1, NODE2, NODES, status
@@ -99,11 +101,33 @@ def test_without_ipam_the_agents_are_asked_that_policy_knows(well: FakeCluster) 
     assert (run.code, run.table[-1][:2]) == (1, ["node2", "ready"])
 
 
-def test_thousands_of_nodes_are_one_screen(well: FakeCluster) -> None:
-    well.tables["nodes"] = {NodeName(f"n{number}"): NODES[NODE1] for number in range(5000)}
+def test_thousands_of_nodes_are_one_screen_and_only_overdue_agents_are_asked(well: FakeCluster) -> None:
+    names = [NodeName(f"n{number:04}") for number in range(5000)]
+    well.tables["nodes"] = dict.fromkeys(names, NODES[NODE1])
+    well.tables["stale"] = {name: Staleness(time.time_ns() - at * 10**9, 7200.0) for at, name in enumerate(names[:40])}
+    summaries = dict.fromkeys(names[100:], Raw(json.encode(status(NODE1, tables=()))))
+    summaries[names[-1]] = Raw(json.encode(status(NODE1, state=AgentState.DEGRADED, ailment="the disk is full")))
+    well.answers["request.ipam.summaries"] = SummaryPage(summaries, tuple(names[:100]))
     run = well.run("status")
-    assert run.out.startswith("DEGRADED: agents: 0 of 5000 ready, not ready: n0, n1, n10 and 4997 more")
+    assert run.out.startswith("DEGRADED: agents: 4899 of 5000 ready, not ready: n0000, n0001, n0002 and 98 more")
+    assert [row[0] for row in run.table if "ERROR" in row] == [
+        "agents",
+        "n0000 and 39 more",
+        "n0040 and 59 more",
+        "n4999",
+    ]
+    assert [row[:2] for row in run.table[-10:-8]] == [["n4999", "degraded"], ["n0100", "ready"]]
     assert len(run.table) < 40
+    assert sum(each.subject.startswith("node.") for each in well.requests) == 100
+    well.tables["nodes"] = dict.fromkeys(names[:101], NODES[NODE1])
+    assert {check["part"] for check in well.run("status", "-o", "json").json["checks"]} >= {*names[:100]}
+
+
+def test_fresh_asks_every_agent_of_a_large_cluster(well: FakeCluster) -> None:
+    well.monkeypatch.setattr("cilia.commands.status.survey.SMALL_CLUSTER_NODES", 1)
+    well.answers["request.ipam.summaries"] = SummaryPage(dict.fromkeys(NODES, Raw(json.encode(status(NODE1)))))
+    del well.answers["node.node1.status"]
+    assert (well.run("status").code, well.run("status", "--fresh").code) == (0, 1)
 
 
 def test_a_wait_ends_when_all_is_well_or_the_time_is_up(well: FakeCluster) -> None:

@@ -1,0 +1,27 @@
+"""Builds the summaries that the agent's heartbeats carry in a large cluster."""
+
+import logging
+from collections.abc import Callable
+from typing import cast
+
+from msgspec import Raw
+
+from cilia.calls import Calls
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.flow_events import FlowStatus
+from cilia.contracts.messages import Empty
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall, encode_summaries
+
+log = logging.getLogger(__name__)
+
+
+async def summarize(calls: Calls, count_nodes: Callable[[], int]) -> dict[str, Raw]:
+    """Return the summaries of the agent's own responses; none in a small cluster."""
+    if count_nodes() <= SMALL_CLUSTER_NODES:
+        return {}
+    (_, status), (_, flow_status) = calls[SummarizedCall.STATUS], calls[SummarizedCall.FLOW_STATUS]
+    try:
+        return encode_summaries(cast(AgentStatus, await status(Empty())), cast(FlowStatus, await flow_status(Empty())))
+    except Exception:  # a broken status report must not make the node stale
+        log.exception("failed to summarize the agent's status; sending the heartbeat without it")
+        return {}
