@@ -95,9 +95,9 @@ class Kernel(Subsystem):
         """Return the state of the hooks of sockets and of XDP, where they are wanted."""
         return (each.status() for each in self._programs.companions if each.is_wanted)
 
-    def notices(self, subject: Subject, kind: int = 0) -> Notices:
+    def notices(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Notices:
         """Return notices of changes in the node's namespace, which the caller closes."""
-        return Notices(subject, kind)
+        return Notices(subject, kind, ignores)
 
     def missing_features(self) -> tuple[str, ...]:
         """Return the features that this kernel lacks, a sentence each."""

@@ -61,7 +61,7 @@ class _MemoryKernel(Kernel):
         """Return nothing: the host never changes."""
         return {}
 
-    def notices(self, subject: Subject, kind: int = 0) -> Notices:
+    def notices(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Notices:
         """Return notices that never come: the looks for drift find what changed."""
         return _NoNotices()
 

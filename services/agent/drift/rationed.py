@@ -6,10 +6,10 @@ from typing import Final
 from services.agent.drift.loop import Look
 from services.agent.drift.reporter import Drift
 
-ENTRIES_PER_LOOK: Final = 512
+ENTRIES_PER_LOOK: Final = 4096
 """Entries that one round of a drift loop may read from a table, on average."""
-DECODED_PER_LOOK: Final = 64
-"""The limit for a check that decodes each entry, which takes about eight times as long."""
+DECODED_PER_LOOK: Final = 256
+"""The limit for a check that decodes each entry, which takes much longer."""
 
 
 def ration(look: Look, count_entries: Callable[[], int], per_look: int = ENTRIES_PER_LOOK) -> Look:

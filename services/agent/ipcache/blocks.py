@@ -9,20 +9,20 @@ from collections.abc import Set
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from services.agent.address import HOST_BITS, Prefix
-from services.agent.address import prefix as parse_prefix
+from services.agent.multimap import MultiMap
+from services.agent.node.blocks import blocks_of
 
 
 class Blocks:
     """Blocks with their holders, kept up to date row by row."""
 
     def __init__(self) -> None:
-        self._holders: dict[Prefix, list[NodeName]] = {}
+        self._holders = MultiMap[Prefix, NodeName]()
         self._lengths: Counter[int] = Counter()
 
     def holder(self, block: Prefix) -> NodeName | None:
         """Return the node that has a block; None for what is no block."""
-        holders = self._holders.get(block)
-        return holders[-1] if holders else None
+        return self._holders.newest(block)
 
     def around(self, prefix: Prefix) -> NodeName | None:
         """Return the node in whose block a prefix lies, if any."""
@@ -36,19 +36,11 @@ class Blocks:
 
     def feed(self, name: NodeName, old: Node | None, new: Node | None) -> Set[Prefix]:
         """Take a change of a node's row; return the blocks that it had or has."""
-        before, after = _blocks(old), _blocks(new)
+        before, after = set(blocks_of(old)), set(blocks_of(new))
         for block in before - after:
-            self._holders[block].remove(name)
-            if not self._holders[block]:
-                del self._holders[block]
-                self._lengths -= Counter((block.length,))
+            self._holders.remove(block, name)
+            self._lengths -= Counter((block.length,))
         for block in after - before:
-            if block not in self._holders:
-                self._holders[block] = []
-                self._lengths[block.length] += 1
-            self._holders[block].append(name)
-        return before | after
-
-
-def _blocks(row: Node | None) -> set[Prefix]:
-    return {parse_prefix(cidr) for cidr in row.pod_cidrs} if row else set()
+            self._holders.add(block, name)
+            self._lengths[block.length] += 1
+        return after | before

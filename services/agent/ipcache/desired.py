@@ -7,8 +7,9 @@ claim an address, as when a virtual IP moves, the newer claim wins. The local cl
 precedence over remote clusters (:mod:`~.foreign`).
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence, Set
+from functools import lru_cache
 from typing import Final
 
 from cilia.abi.enums import IpcacheFlag
@@ -16,18 +17,22 @@ from cilia.contracts.identities import NODE_SCOPE, Reserved, is_own_node, is_rem
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow, owner_number
-from services.agent.address import HOST_BITS, MAPPED_BITS, Prefix, ipv4_number, number
+from services.agent.address import HOST_BITS, MAPPED_BITS, Prefix, ipv4_number, is_ipv4, number
 from services.agent.address import prefix as parse_prefix
 from services.agent.ipcache.blocks import Blocks
 from services.agent.ipcache.foreign import ForeignEntries
 from services.agent.ipcache.location import Location
 from services.agent.ipcache.pods import RemotePods
+from services.agent.multimap import MultiMap
+from services.agent.node.blocks import blocks_of
 
 WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
     Prefix(number("0.0.0.0"), MAPPED_BITS): Location(Reserved.WORLD_IPV4),
     Prefix(number("::"), 0): Location(Reserved.WORLD_IPV6),
 }
 """Entries that hold where no longer prefix does."""
+_tunnel_number = lru_cache(maxsize=16)(ipv4_number)
+"""Gives the entries of one node the same object."""
 
 
 class Ipcache:
@@ -48,7 +53,7 @@ class Ipcache:
         self._numbers: Mapping[int, int] = {}
         """Numbers of the owners of other pods' addresses that there are flows with."""
         self._local: dict[int, Identity] = {}
-        self._hosts: dict[int, dict[NodeName, Location]] = {}
+        self._hosts = MultiMap[int, NodeName]()
         self._own = dict(WORLD_LOCATIONS)
         self._host_addresses: frozenset[int] = frozenset()
         self._outside: dict[Prefix, Location] = {}
@@ -56,10 +61,8 @@ class Ipcache:
         """Identities that node addresses have for the pods of their own node, unless ``host``."""
         self._adopted: dict[Prefix, int] = {}
         """Identities of node addresses in the kernel at the start, until their rows arrive."""
-        self._sorted: list[Prefix] | None = None
-        """Prefixes of these and addresses of known owners, in order; None: to be sorted when they
-        are looked through.
-        """
+        self._sorted: list[Prefix] = []
+        """Prefixes of the prefixes table and addresses of known owners, in order."""
         self.desired: dict[Prefix, Location] = {}
         self._gateways: frozenset[int] = frozenset()
         self._changed: set[Prefix] = set()
@@ -89,10 +92,7 @@ class Ipcache:
         """Add the tunnel endpoints to all entries, or remove them."""
         if tunnels == self._tunnels:
             return
-        before = {name: self._host_locations(row) for name, row in self._nodes.items()}
         self._tunnels = tunnels
-        for name, row in self._nodes.items():
-            self._move_host(name, before[name], self._host_locations(row))
         for prefix in list(self.desired):
             self._update(prefix)
 
@@ -163,27 +163,29 @@ class Ipcache:
         """Return the prefixes that policies name in a block, itself left out, and the addresses of
         known owners.
         """
-        if self._sorted is None:
-            self._sorted = sorted({*self._outside, *map(Prefix, self._numbers)})
         last = Prefix(block.address + (1 << HOST_BITS - block.length) - 1)
         return self._sorted[bisect_right(self._sorted, block) : bisect_right(self._sorted, last)]
+
+    def _index(self, prefix: Prefix) -> None:
+        """Add a prefix to the sorted list, or remove it if no row or owner names it any more."""
+        at = bisect_left(self._sorted, prefix)
+        is_listed = self._sorted[at : at + 1] == [prefix]
+        is_named = prefix in self._outside or (prefix.length == HOST_BITS and prefix.address in self._numbers)
+        self._sorted[at : at + is_listed] = [prefix] if is_named else []
 
     def _move_host(self, name: NodeName, old: Mapping[int, Location], new: Mapping[int, Location]) -> None:
         """Note what has become of a node's addresses."""
         for address in {*old, *new}:
             if old.get(address) == new.get(address):
                 continue
-            claims = self._hosts.setdefault(address, {})
-            claims.pop(name, None)
+            if address in old:
+                self._hosts.remove(address, name)
             if address in new:
-                claims[name] = new[address]
-            if not claims:
-                del self._hosts[address]
+                self._hosts.add(address, name)
             self._update(Prefix(address))
 
     def feed_prefixes(self, upserts: Mapping[str, PrefixRow], removes: Iterable[str]) -> None:
         """Take changes of the table of prefixes; of pods and nodes, only labels of nodes change."""
-        self._sorted = None
         for text in (*removes, *upserts):
             prefix, row = parse_prefix(text), upserts.get(text)
             for each in (self._outside, self._as_host, self._adopted):
@@ -192,6 +194,7 @@ class Ipcache:
                 self._outside[prefix] = Location(row.identity)
                 if row.host:
                     self._as_host[prefix] = row.host
+            self._index(prefix)
             self._update(prefix)
 
     def has_prefix(self, cidr: str) -> bool:
@@ -216,7 +219,8 @@ class Ipcache:
     def set_owners(self, numbers: Mapping[int, int]) -> None:
         """Note the owners of addresses that there are flows with, in place of those before."""
         former, self._numbers = self._numbers, dict(numbers)
-        self._sorted = None
+        for address in former.keys() ^ numbers.keys():
+            self._index(Prefix(address))
         self._update_all(
             address for address in former.keys() | numbers.keys() if former.get(address) != numbers.get(address)
         )
@@ -288,9 +292,10 @@ class Ipcache:
         """Return where the node is that has an address: the last that is registered with it, or
         else that says so of its devices. Or each could draw to itself what is for another.
         """
-        claims = self._hosts.get(address, {})
-        registered = [claims[name] for name in claims if address in _addresses(self._nodes.get(name))]
-        return next(reversed(registered or claims.values()), None)
+        claims = [self._nodes[name] for name in self._hosts.values(address)]
+        if len(claims) > 1:
+            claims = [row for row in claims if address in _addresses(row)] or claims
+        return self._host_locations(claims[-1])[address] if claims else None
 
     def _host_locations(self, row: Node | None) -> dict[int, Location]:
         if row is None or row.name == self._node:
@@ -302,7 +307,7 @@ class Ipcache:
         return {**underlay, **behind}
 
     def _tunnel_to(self, home: Node) -> int:
-        return ipv4_number(home.ipv4) if self._tunnels else 0
+        return _tunnel_number(home.ipv4) if self._tunnels else 0
 
 
 def _addresses(row: Node | None) -> tuple[int, ...]:
@@ -315,7 +320,8 @@ def _underlay(row: Node) -> tuple[int, ...]:
 
 
 def _gateways(row: Node) -> tuple[int, ...]:
-    return tuple(map(number, row.gateways))
+    """Return ``row.gateways`` as numbers, without parsing the blocks again."""
+    return tuple({is_ipv4(block.address): block.address + 1 for block in reversed(blocks_of(row))}.values())
 
 
 def covering(entries: Mapping[Prefix, Location], prefix: Prefix) -> Identity:

@@ -32,7 +32,7 @@ class IpcacheMap:
         self._revisions = revisions
         self.entries: Final = self.read()
         """Entries that it held at first; the reconciler's plan keeps them up to date."""
-        self.digest = self._digest_of(self.entries)
+        self.digest = self.read_digest()
         """Digest of the entries as written."""
         self.writes = 0
         """Number that grows with each change by ourselves."""
@@ -44,7 +44,11 @@ class IpcacheMap:
 
     def read(self) -> dict[Prefix, Location]:
         """Return the entries in the kernel."""
-        return {Prefix(unpacked(key.address), key.prefixlen): Location(*value) for key, value in self._read_map.items()}
+        entries = {}
+        for key_bytes, value in self._read_map.pairs():
+            key = IpcacheKey.unpack(key_bytes)
+            entries[Prefix(unpacked(key.address), key.prefixlen)] = Location(*IpcacheEntry.unpack(value))
+        return entries
 
     def read_digest(self) -> int:
         """Return the digest of the entries in the kernel."""

@@ -1,10 +1,11 @@
 """Indexes the remote pods that local policy distinguishes, by key and by address. No I/O."""
 
-from collections.abc import Container, Iterator, Set
+from collections.abc import Iterable, Iterator, Set
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import PodAddresses, PodKey
 from services.agent.address import number
+from services.agent.multimap import MultiMap
 
 
 class RemotePods:
@@ -15,25 +16,27 @@ class RemotePods:
 
     def __init__(self) -> None:
         self._rows: dict[PodKey, PodAddresses] = {}
-        self._claims: dict[int, list[PodKey]] = {}
+        self._claims = MultiMap[int, PodKey]()
+        self._by_node = MultiMap[NodeName, PodKey]()
 
     def owner(self, address: int, among: range | None = None) -> PodKey | None:
         """Return the pod that has an address, of those whose identities are ``among`` some."""
-        claims = (key for key in self._claims.get(address, ()) if among is None or key.identity in among)
+        claims = (key for key in self._claims.values(address) if among is None or key.identity in among)
         return max(claims, key=lambda key: self._rows[key].since, default=None)
 
-    def on(self, nodes: Container[NodeName]) -> Iterator[int]:
+    def on(self, nodes: Iterable[NodeName]) -> Iterator[int]:
         """Yield the addresses of the pods on some nodes."""
-        for key, row in self._rows.items():
-            if key.node in nodes:
-                yield from _addresses(row)
+        for node in nodes:
+            for key in self._by_node.values(node):
+                yield from _addresses(self._rows[key])
 
     def put(self, key: PodKey, row: PodAddresses) -> Set[int]:
         """Take a pod's row; return the addresses that it had or has."""
         before = self.remove(key)
         self._rows[key] = row
+        self._by_node.add(key.node, key)
         for address in _addresses(row):
-            self._claims.setdefault(address, []).append(key)
+            self._claims.add(address, key)
         return before | _addresses(row)
 
     def remove(self, key: PodKey) -> Set[int]:
@@ -42,10 +45,8 @@ class RemotePods:
         if row is None:
             return frozenset()
         for address in _addresses(row):
-            claims = self._claims[address]
-            claims.remove(key)
-            if not claims:
-                del self._claims[address]
+            self._claims.remove(address, key)
+        self._by_node.remove(key.node, key)
         return _addresses(row)
 
 

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from cilia.backoff import Backoff
@@ -23,10 +23,11 @@ from services.agent.address import Prefix, cidr_of
 from services.agent.address import prefix as parse_prefix
 from services.agent.ipcache.desired import Ipcache, covering
 from services.agent.ipcache.location import Location
+from services.agent.node.feed import NodeFeed
 
 log = logging.getLogger(__name__)
 
-BATCH: Final = 4096
+BATCH: Final = 1024
 RETRY_SECONDS: Final = 5.0
 """Longest pause after which a full map is tried again."""
 PREFIXES_SECONDS: Final = 5.0
@@ -48,6 +49,7 @@ class IpcacheSources:
 
     nodes: TableSubscriber[NodeName, Node]
     prefixes: TableSubscriber[str, PrefixRow]
+    node_feed: NodeFeed = field(default_factory=NodeFeed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +127,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
     async def put_pods(self, upserts: Mapping[PodKey, PodAddresses]) -> None:
         """Write pods of other nodes; return once the kernel has them, or has no room."""
         self._ipcache.feed_pods(upserts, ())
+        await self._sources.node_feed.wait_idle()  # a pod has no entry before its node
         await self.write_all()
         self.wake()
 
@@ -153,6 +156,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         except TimeoutError:
             log.warning("the prefixes table has not synced after %g s", PREFIXES_SECONDS)
             return
+        await self._sources.node_feed.wait_idle()
         new = {cidr: row for cidr, row in prefixes.rows(ONE_SHARD).items() if not self._is_applied(cidr, row)}
         heirs = {self._identity_here(cidr, row): self._former_identity(cidr, row) for cidr, row in new.items()}
         in_use = {each.identity for each in self.plan.applied.values()}
@@ -188,6 +192,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
                 self._ipcache.feed_prefixes({}, change.removes)
                 self.wake()
                 await self._policy.wait_reached(Revision(change.sequence))
+                await self._sources.node_feed.wait_idle()
                 self._ipcache.feed_prefixes(change.upserts, ())
                 self.wake()
                 self._prefixes_sequence = change.sequence
@@ -219,6 +224,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
     async def _wait_complete(self) -> None:
         sources = self._sources
         await sources.nodes.wait_complete()
+        await sources.node_feed.wait_idle()
         await sources.prefixes.wait_complete()
         await self._policy.wait_reached(Revision(sources.prefixes.sequence(ONE_SHARD)))
         self._ipcache.drop_adopted(sources.prefixes.rows(ONE_SHARD))

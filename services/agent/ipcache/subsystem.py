@@ -11,6 +11,7 @@ from cilia.metrics import Metrics
 from services.agent.address import number
 from services.agent.config import Config
 from services.agent.drift.loop import Look
+from services.agent.drift.rationed import ration
 from services.agent.ipcache.desired import Ipcache
 from services.agent.ipcache.drift import IpcacheDrift
 from services.agent.ipcache.maps import IpcacheMap
@@ -51,7 +52,7 @@ class IpcacheSubsystem(Subsystem):
         self.reconciler = IpcacheReconciler(
             self.desired,
             self._map,
-            IpcacheSources(tables.nodes, tables.prefixes),
+            IpcacheSources(tables.nodes, tables.prefixes, tables.node_feed),
             PolicyInForce(policy.wait_reached, policy.inherit),
         )
         self._drift = IpcacheDrift(self.reconciler, self._map, kernel.readers.run, self.revisions.renew_all)
@@ -83,7 +84,7 @@ class IpcacheSubsystem(Subsystem):
 
     def looks(self) -> dict[str, Look]:
         """Return the look at cilia_ipcache."""
-        return {"ipcache": self._drift.look}
+        return {"ipcache": ration(self._drift.look, lambda: self.reconciler.desired)}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of cilia_ipcache."""

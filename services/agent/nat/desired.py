@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from services.agent.address import Prefix, prefix
+from services.agent.node.blocks import blocks_of
 
 
 class NonMasqueradeCidrs:
@@ -32,7 +33,7 @@ class NonMasqueradeCidrs:
         """Take changes of the table of nodes."""
         for name in (*removes, *upserts):
             row = upserts.get(name)
-            old, new = self._blocks.pop(name, ()), tuple(map(prefix, row.pod_cidrs)) if row else ()
+            old, new = self._blocks.pop(name, ()), blocks_of(row)
             if new:
                 self._blocks[name] = new
             self._claims.update(new)

@@ -11,6 +11,7 @@ from cilia.settings import Live
 from services.agent.address import cidr_of
 from services.agent.config import Config
 from services.agent.drift.loop import Look
+from services.agent.drift.rationed import DECODED_PER_LOOK, ration
 from services.agent.drift.reconciled import ReconciledDrift
 from services.agent.kernel import Kernel
 from services.agent.loader.nat_ports import NatPortsWord
@@ -32,7 +33,7 @@ class NatSubsystem(Subsystem):
         self._ports = NatPortRange(NatPortsWord(kernel.objects), config.drift_seconds)
         self._map = NonMasqueradeMap(kernel.objects)
         cidrs = NonMasqueradeCidrs(config.masquerade_exclude)
-        self.reconciler = NonMasqueradeReconciler(cidrs, self._map, tables.nodes.wait_complete)
+        self.reconciler = NonMasqueradeReconciler(cidrs, self._map, tables.node_feed.wait_complete)
         self._drift = ReconciledDrift(
             "non-masquerade CIDRs",
             self.reconciler,
@@ -60,7 +61,7 @@ class NatSubsystem(Subsystem):
 
     def looks(self) -> dict[str, Look]:
         """Return the look at cilia_non_masquerade."""
-        return {"non-masquerade CIDRs": self._drift.look}
+        return {"non-masquerade CIDRs": ration(self._drift.look, lambda: self.reconciler.desired, DECODED_PER_LOOK)}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of cilia_non_masquerade."""

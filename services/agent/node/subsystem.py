@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -24,6 +24,7 @@ from services.agent.kernel import Kernel
 from services.agent.loader.devices import set_gateways
 from services.agent.node.directory import Directory
 from services.agent.node.envoy_presence import EnvoyPresence
+from services.agent.node.feed import FeedNodes
 from services.agent.node.gateways import GatewayMap
 from services.agent.node.pool import Addresses, AddressPool
 from services.agent.node.registration import MEMBERSHIP_FILE, Registration
@@ -35,8 +36,6 @@ log = logging.getLogger(__name__)
 
 POOLS_SECONDS: Final = 5.0
 """Longest wait of a registration for the table of pools."""
-FeedNodes = Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]
-"""Takes changes of the table of nodes: upserts and removes."""
 
 
 class NodeSubsystem(Subsystem):
@@ -127,9 +126,8 @@ class NodeSubsystem(Subsystem):
     async def _watch_nodes(self) -> None:
         async for changes in self.tables.nodes.changes():
             for change in changes:
-                for feed in self.feeds:
-                    feed(change.upserts, change.removes)
                 self._look_at_own_row(change)
+                await self.tables.node_feed.deliver(change, self.feeds)
 
     def _look_at_own_row(self, change: Change[NodeName, Node]) -> None:
         """Register again if the row isn't as it was, or the kvstore was restored."""

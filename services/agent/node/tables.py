@@ -1,6 +1,6 @@
 """The agent's subscriptions to the cluster's tables, and the shards that it needs from each."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from cilia.bus import Bus
@@ -24,6 +24,7 @@ from cilia.contracts.tables import (
     SubjectKey,
 )
 from cilia.table.subscriber import TableSubscriber
+from services.agent.node.feed import NodeFeed
 
 GATHER_SECONDS: Final = 0.02
 """Longest wait for the other shards that one revision of policies changed, so that all come into
@@ -44,6 +45,7 @@ class Tables:
     """Policy of the identities that live here; its reconciler adds and drops shards."""
     prefixes: TableSubscriber[str, PrefixRow]
     pools: TableSubscriber[str, Pool]
+    node_feed: NodeFeed = field(default_factory=NodeFeed)
 
     @classmethod
     def subscribe(cls, bus: Bus, node: NodeName) -> Self:

@@ -21,12 +21,14 @@ A block can be granted again before its previous owner's row is removed. The new
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final, NamedTuple, Protocol
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node
+from services.agent.multimap import MultiMap
 
 Network = IPv4Network | IPv6Network
 NEXT_HOP: Final[Mapping[int, str]] = {4: "169.254.1.1", 6: "fe80::1"}
@@ -43,6 +45,12 @@ class Route(NamedTuple):
     """Source address of the node's own packets; empty: as the kernel chooses."""
     onlink: bool = False
     """Gateway is on the device, whatever the addresses say."""
+
+
+@lru_cache(maxsize=16)
+def share_route(route: Route) -> Route:
+    """Return one object for equal routes. In an overlay, all blocks have the same route."""
+    return route
 
 
 class Abroad(NamedTuple):
@@ -133,7 +141,7 @@ class Routes:
         self.encrypted_way: Way | None = None
         """Replaces the routing mode's way while the node encrypts; see :meth:`renew`."""
         self._nodes: dict[NodeName, Node] = {}
-        self._holders: dict[Network, list[NodeName]] = {}
+        self._holders = MultiMap[Network, NodeName]()
         self._abroad: dict[Network, Abroad] = {}
         self._kept: Mapping[Network, Route] = {}
         self._changed: set[Network] = set()
@@ -147,9 +155,9 @@ class Routes:
                 self._nodes[name] = new
             before, after = _blocks(old), _blocks(new)
             for block in before - after:
-                self._drop_holder(block, name)
+                self._holders.remove(block, name)
             for block in after - before:
-                self._holders.setdefault(block, []).append(name)
+                self._holders.add(block, name)
             for block in before | after:
                 self._update(block)
 
@@ -178,20 +186,14 @@ class Routes:
         changed, self._changed = self._changed, set()
         return {block: self.desired.get(block) for block in changed}
 
-    def _drop_holder(self, block: Network, name: NodeName) -> None:
-        holders = self._holders[block]
-        holders.remove(name)
-        if not holders:
-            del self._holders[block]
-
     def _update(self, block: Network) -> None:
-        holders = self._holders.get(block)
+        holder = self._holders.newest(block)
         way, wanted = self.encrypted_way or self._way, None
-        if holders and holders[-1] != self._node:
-            wanted = way.route_to(self._nodes[holders[-1]], block)
-        elif holders and self._dead_end:
+        if holder and holder != self._node:
+            wanted = way.route_to(self._nodes[holder], block)
+        elif holder and self._dead_end:
             wanted = Route(NEXT_HOP[block.version], self._dead_end, onlink=True)
-        elif not holders:
+        elif not holder:
             abroad = self._abroad.get(block)
             wanted = (abroad and way.route_to(abroad.node, block)) or self._kept.get(block)
         if wanted == self.desired.get(block):
@@ -199,7 +201,7 @@ class Routes:
         if wanted is None:
             del self.desired[block]
         else:
-            self.desired[block] = wanted
+            self.desired[block] = share_route(wanted)
         self._changed.add(block)
 
 

@@ -3,8 +3,8 @@
 See bpf/lib/pipeline/error_copy.h for the copies.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Mapping
-from heapq import nsmallest
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
@@ -17,7 +17,7 @@ from cilia.contracts.tables import Node
 from cilia.lifecycle import Loop
 from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler
-from services.agent.address import number, packed
+from services.agent.address import parse_packed
 from services.agent.config import Config
 from services.agent.drift.loop import Look
 from services.agent.drift.reconciled import ReconciledDrift
@@ -40,24 +40,33 @@ class EntryNodes:
     def __init__(self, node: NodeName, networks: Iterable[str]) -> None:
         self._node = node
         self._networks = [*map(IPv4Network, networks)]
-        self._nodes: dict[NodeName, EntryNode] = {}
+        self._nodes: dict[NodeName, bytes] = {}
+        """The IPv4 and the IPv6 address of each node, joined."""
+        self._sorted: list[bytes] = []
         self._is_stale = False
         self.desired: dict[int, EntryNode] = {}
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         """Take changes of the nodes table."""
         for name in (*removes, *upserts):
-            old, row = self._nodes.pop(name, None), upserts.get(name)
+            row, new = upserts.get(name), None
             if row is not None and name != self._node and self._is_selected(row):
-                self._nodes[name] = EntryNode(packed(number(row.ipv4)), packed(number(row.ipv6 or "::")), 0)
-            self._is_stale |= old != self._nodes.get(name)
+                new = parse_packed(row.ipv4) + parse_packed(row.ipv6 or "::")
+            if (old := self._nodes.get(name)) == new:
+                continue
+            if old:
+                del self._nodes[name], self._sorted[bisect_left(self._sorted, old)]
+            if new:
+                self._nodes[name] = new
+                insort(self._sorted, new)
+            self._is_stale |= any(bisect_left(self._sorted, each) < MAX_NODES for each in (old, new) if each)
 
     def take_changes(self) -> Iterable[int]:
         """Update ``desired``, and return the indexes that may have changed since the last call."""
         if not self._is_stale:
             return ()
         self._is_stale = False
-        before, chosen = len(self.desired), nsmallest(MAX_NODES, self._nodes.values())
+        before, chosen = len(self.desired), [EntryNode(each[:16], each[16:], 0) for each in self._sorted[:MAX_NODES]]
         self.desired.clear()
         self.desired.update(enumerate(chosen))
         if chosen:
@@ -83,9 +92,14 @@ class EntryNodeSubsystem(Subsystem):
         plan = Plan(
             self._nodes.desired, self._map.read(), new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
         )
-        complete = node.tables.nodes.wait_complete
+        self._progress = node.tables.node_feed
         self._reconciler = Reconciler(
-            "entry node", plan, self._map, self._nodes.take_changes, batch=MAX_NODES, wait_complete=complete
+            "entry node",
+            plan,
+            self._map,
+            self._take_changes,
+            batch=MAX_NODES,
+            wait_complete=self._progress.wait_complete,
         )
         self._drift = ReconciledDrift(
             "entry nodes", self._reconciler, self._map.read, kernel.readers.run, describe="entry {}".format, state=_ipv4
@@ -107,6 +121,10 @@ class EntryNodeSubsystem(Subsystem):
     def close(self) -> None:
         """Close the map."""
         self._map.close()
+
+    def _take_changes(self) -> Iterable[int]:
+        """Return nothing for a part of the table, which would shorten the list after a restart."""
+        return () if self._progress.has_more else self._nodes.take_changes()
 
     def _feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         self._nodes.feed(upserts, removes)

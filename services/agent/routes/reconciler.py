@@ -20,7 +20,7 @@ from services.agent.drift.reconciled import ReconciledDrift
 from services.agent.loader.devices import NodeDevices
 from services.agent.netlink.worker import Worker
 from services.agent.routes.desired import Abroad, FallbackWay, NativeWay, Network, OverlayWay, Route, Routes
-from services.agent.routes.table import RouteTable, is_as_wanted
+from services.agent.routes.table import RouteTable, is_as_wanted, noticed_network
 
 BATCH: Final = 512
 FIRST_RETRY_SECONDS: Final = 1.0
@@ -86,6 +86,10 @@ class RouteReconciler(Reconciler[Network, Route]):
         self._routes.feed(upserts, removes)
         self.wake()
 
+    def is_harmless(self, notice: bytes) -> bool:
+        """Return True if a deleted route is not desired, such as that of a removed node or pod."""
+        return noticed_network(notice) not in self._routes.desired
+
     def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
         """Take changes of other clusters' networks and blocks."""
         self._routes.set_abroad(changes)
@@ -104,8 +108,9 @@ class RouteReconciler(Reconciler[Network, Route]):
 
     def register(self, sources: Mapping[int, str]) -> None:
         """Note that the node is registered, and the source addresses of its own packets to pods."""
-        self._sources.update(sources)
-        self._routes.renew()
+        if not sources.items() <= self._sources.items():
+            self._sources.update(sources)
+            self._routes.renew()
         self._registered.set()
         self.wake()
 

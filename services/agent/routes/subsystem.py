@@ -13,6 +13,7 @@ from cilia.metrics import Metrics
 from cilia.notify import Wakeup
 from services.agent.config import Config, RoutingMode
 from services.agent.drift.loop import Look
+from services.agent.drift.rationed import DECODED_PER_LOOK
 from services.agent.kernel import Kernel
 from services.agent.netlink.notices import Notices, Subject
 from services.agent.node.pool import Addresses
@@ -47,8 +48,11 @@ class RouteSubsystem(Subsystem):
             stack: Closes it in the same thread.
             renew_flows: Makes the data plane evaluate all flows again.
         """
-        routes = open_routes(config, lambda: kernel.devices, kernel.links, nodes_complete=tables.nodes.wait_complete)
-        subsystem = cls(await stack.enter_async_context(routes), kernel.notices(Subject.ROUTES, RTM_DELROUTE))
+        routes = open_routes(
+            config, lambda: kernel.devices, kernel.links, nodes_complete=tables.node_feed.wait_complete
+        )
+        reconciler = await stack.enter_async_context(routes)
+        subsystem = cls(reconciler, kernel.notices(Subject.ROUTES, RTM_DELROUTE, reconciler.is_harmless))
         # The kernel sends no notice for the IPv4 routes of a device that goes down.
         kernel.host.listeners.append(subsystem._gone.set)
         if config.routing is RoutingMode.NATIVE and (config.has_tunnel or kernel.devices.subnets):
@@ -71,8 +75,11 @@ class RouteSubsystem(Subsystem):
         self._notices.close()
 
     async def pause(self, seconds: float) -> None:
-        """Wait for so long, or until routes have gone: a restarted systemd-networkd takes all."""
-        if await self._gone.wait(seconds):
+        """Wait for so long, or until routes have gone: a restarted systemd-networkd takes all.
+
+        The pause grows with the number of routes, because a check reads all of them.
+        """
+        if await self._gone.wait(seconds * max(1, self.reconciler.desired / DECODED_PER_LOOK)):
             await asyncio.sleep(GATHERING_SECONDS)
 
     def registered(self, gateways: Addresses) -> None:

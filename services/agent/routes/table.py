@@ -12,9 +12,9 @@ from collections.abc import Iterator, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
+from cilia.netlink.rtnetlink import HEADER, NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from cilia.reconcile.plan import WriteResult
-from services.agent.routes.desired import Network, Route
+from services.agent.routes.desired import Network, Route, share_route
 
 PROTOCOL: Final = 0xC1
 """Origin of our routes (rtm_protocol); none of those that iproute2 names."""
@@ -47,7 +47,7 @@ class RouteTable:
             for payload in self._netlink.dump(RTM_GETROUTE, request):
                 if payload[5] == PROTOCOL:
                     network, route = _parse(payload)
-                    found[network] = route
+                    found[network] = share_route(route)
         return found
 
     def write(self, changes: Mapping[Network, Route | None]) -> WriteResult[Network]:
@@ -68,6 +68,12 @@ def read_foreign_routes(netlink: RtNetlink) -> Iterator[tuple[Network, Route]]:
             found, _, _, _, _, protocol, _, kind, _ = RTMSG.unpack_from(payload)
             if found == family and protocol != PROTOCOL and kind == RTN_UNICAST:
                 yield _parse(payload)
+
+
+def noticed_network(notice: bytes) -> Network | None:
+    """Return the destination in a notice about a route; None if the route is not Cilia's."""
+    payload = notice[HEADER.size :]
+    return _parse(payload)[0] if payload[5] == PROTOCOL else None
 
 
 def is_as_wanted(present: Route, wanted: Route) -> bool:
@@ -108,8 +114,8 @@ def _parse(payload: bytes) -> tuple[Network, Route]:
     device = found.get(RTA_OIF)
     source = found.get(RTA_PREFSRC)
     return network, Route(
-        gateway=str(ip_address(gateway)) if gateway else "",
+        gateway=socket.inet_ntop(family, gateway) if gateway else "",
         device=int.from_bytes(device, "little") if device else 0,
-        source=str(ip_address(source)) if source else "",
+        source=socket.inet_ntop(family, source) if source else "",
         onlink=bool(flags & RTNH_F_ONLINK),
     )
