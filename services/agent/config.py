@@ -183,9 +183,9 @@ class TimeoutConfig(Struct, frozen=True, kw_only=True):
 class HealthConfig(Struct, frozen=True, kw_only=True):
     """Health probes between nodes."""
 
-    period_seconds: float = 10.0
-    """Time in which the agent probes up to ten nodes, 0.1 to 86,400. A round over more nodes takes
-    longer. 0 turns off the probes and the health endpoint.
+    period_seconds: float = 60.0
+    """Time in which the agent probes up to ten nodes, 0.1 to 86,400. In this time, the agents
+    together probe every node. 0 turns off the probes and the health endpoint.
     """
     timeout_seconds: float = 1.0
     """Timeout of one probe, 0.01 to 60. A stall of the agent does not count."""

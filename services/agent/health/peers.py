@@ -1,14 +1,24 @@
-"""Tracks the probe order and the latest probe results of the other nodes. No I/O."""
+"""Tracks the probe order and the latest probe results of the other nodes. No I/O.
+
+A round has at most ten visits. With more peers, three of them go to this node's *neighbours*: its
+successors on a ring that all agents compute alike. Every node is therefore visited in every round.
+The other visits rotate through all peers, to find faults that affect only some pairs.
+"""
 
 import random
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from heapq import nsmallest
+from typing import Final
+from zlib import crc32
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import MAX_UNHEALTHY_PEERS, WHOLE_ROW, NodeHealth, PeerHealth, Reachability
 from cilia.contracts.tables import Node
+
+VISITS_PER_ROUND: Final = 10
+NEIGHBOURS: Final = 3
 
 
 @dataclass(slots=True, eq=False)
@@ -17,7 +27,12 @@ class Member:
 
     row: Node
     known_since: float
-    health: PeerHealth
+    probed: PeerHealth | None = None
+
+    @property
+    def health(self) -> PeerHealth:
+        """The result of the latest visit; pending before the first."""
+        return self.probed or PeerHealth(self.row.name)
 
 
 class Peers:
@@ -28,6 +43,9 @@ class Peers:
         self._chance = chance
         self._members: dict[NodeName, Member] = {}
         self._turns: deque[Member] = deque()
+        self._ailing: dict[Member, None] = {}
+        self._counts = Counter[Reachability]()
+        self._visits = self._plan_visits()
 
     def __len__(self) -> int:
         return len(self._turns)
@@ -40,35 +58,71 @@ class Peers:
         """This node; None while the cluster doesn't have it."""
         return self._members.get(self._node)
 
+    @property
+    def rounds_for_all(self) -> float:
+        """Number of rounds in which every peer is visited."""
+        return 1 if len(self) <= VISITS_PER_ROUND else len(self) / (VISITS_PER_ROUND - NEIGHBOURS)
+
+    @property
+    def has_blank_cells(self) -> bool:
+        """The cluster is small enough for a matrix, and some peer has not been visited yet."""
+        return len(self) <= WHOLE_ROW and self._counts[Reachability.PENDING] > 0
+
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName], now: float) -> None:
         """Take changes of the table of nodes."""
-        if gone := {self._members.pop(name, None) for name in removes}:
-            self._turns = deque(peer for peer in self._turns if peer not in gone)
+        for name in removes:
+            if (gone := self._members.pop(name, None)) and name != self._node:
+                self._turns.remove(gone)
+                self._ailing.pop(gone, None)
+                self._counts[gone.health.state] -= 1
         for name, row in upserts.items():
             if name in self._members:
                 self._members[name].row = row
                 continue
-            self._members[name] = Member(row, now, PeerHealth(name))
+            self._members[name] = Member(row, now)
             if name != self._node:
                 self._turns.insert(self._chance.randint(0, len(self)), self._members[name])
+                self._counts[Reachability.PENDING] += 1
+
+    def record(self, peer: Member, health: PeerHealth) -> None:
+        """Store the result of a visit to a current peer."""
+        self._counts[peer.health.state] -= 1
+        self._counts[health.state] += 1
+        peer.probed = health
+        if health.failing:
+            self._ailing[peer] = None
+        else:
+            self._ailing.pop(peer, None)
 
     def take_turn(self) -> Member | None:
         """Return the next of the round; None if there are no peers."""
-        self._turns.rotate(-1)
-        return self._turns[-1] if self._turns else None
+        return next(self._visits)
+
+    def _plan_visits(self) -> Iterator[Member | None]:
+        while True:
+            if len(self) > VISITS_PER_ROUND:
+                yield from filter(self.__contains__, self._find_neighbours())
+            for _ in range(VISITS_PER_ROUND - NEIGHBOURS):
+                self._turns.rotate(-1)
+                yield self._turns[-1] if self._turns else None
+
+    def _find_neighbours(self) -> list[Member]:
+        """Return the next nodes by a hash of the name, because similar names often share a rack."""
+        own = crc32(self._node.encode())
+        return nsmallest(NEIGHBOURS, self._turns, key=lambda peer: (crc32(peer.row.name.encode()) - own) % 2**32)
 
     def ailing(self) -> list[Member]:
         """Return those of which a probe fails."""
-        return [peer for peer in self._turns if peer.health.failing]
+        return [*self._ailing]
 
     def summarize(self, period_seconds: float) -> NodeHealth:
         """Return this node's row of the matrix, whose size doesn't grow with the cluster."""
-        cells = [peer.health for peer in self._turns]
-        counts = Counter(cell.state for cell in cells)
-        if len(cells) > WHOLE_ROW:
-            ailing = (cell for cell in cells if cell.failing)
+        if len(self) <= WHOLE_ROW:
+            cells = [peer.health for peer in self._turns]
+        else:
+            ailing = (peer.health for peer in self._ailing)
             cells = nsmallest(
                 MAX_UNHEALTHY_PEERS, ailing, key=lambda cell: (cell.state is Reachability.IMPAIRED, cell.node)
             )
         listed = tuple(sorted(cells, key=lambda cell: cell.node))
-        return NodeHealth(period_seconds, {state.value: counts[state] for state in Reachability}, listed)
+        return NodeHealth(period_seconds, {state.value: self._counts[state] for state in Reachability}, listed)

@@ -16,14 +16,15 @@ from msgspec.structs import replace
 
 from cilia.contracts.node_health import PeerHealth
 from cilia.metrics import counter
+from cilia.notify import Wakeup
 from services.agent.config import Config
 from services.agent.health.paths import Answers, Probe, judge, plan_endpoint_probes, plan_probes
-from services.agent.health.peers import Member, Peers
+from services.agent.health.peers import VISITS_PER_ROUND, Member, Peers
 
 log = logging.getLogger(__name__)
 
-VISITS_PER_PERIOD: Final = 10
-"""Most visits of a round in the configured period: with more peers a round takes longer."""
+SHORT_PERIOD_SECONDS: Final = 10.0
+"""Upper limit of the period for new and failing peers, whose results users wait for."""
 ATTEMPTS: Final = 3
 """Outcomes in a row by which a probe comes to count as failing, or as answered again."""
 RECOVERY_SECONDS: Final = 0.05
@@ -75,32 +76,47 @@ class Prober:
         self._sender = sender
         self._tell = tell
         self._unsendable: set[str] = set()
+        self._short_seconds = min(config.health.period_seconds, SHORT_PERIOD_SECONDS)
+        self._joined, self._failed = Wakeup(), Wakeup()
         self.counters = ProbeCounters()
 
     @property
-    def round_seconds(self) -> float:
+    def all_peers_seconds(self) -> float:
         """Time in which each peer is visited once."""
-        return self._config.period_seconds * max(1, len(self._peers) / VISITS_PER_PERIOD)
+        return self._config.period_seconds * self._peers.rounds_for_all
+
+    def peers_changed(self) -> None:
+        """End a long pause if a node has joined a small cluster."""
+        if self._peers.has_blank_cells:
+            self._joined.set()
 
     async def run_rounds(self) -> None:
         """Visit the peers that are well, until cancelled; jitter keeps agents apart."""
         while True:
-            await asyncio.sleep(self.round_seconds / (len(self._peers) or VISITS_PER_PERIOD) * random.uniform(0.8, 1.2))
+            share = random.uniform(0.8, 1.2) / min(len(self._peers) or VISITS_PER_ROUND, VISITS_PER_ROUND)
+            if self._peers.has_blank_cells:
+                await asyncio.sleep(share * self._short_seconds)
+            elif await self._joined.wait(share * self._config.period_seconds):
+                continue
             if (peer := self._peers.take_turn()) and not peer.health.failing:
                 await self._visit(peer)
+                if peer.health.failing:
+                    self._failed.set()
 
     async def run_rechecks(self) -> None:
         """Visit the peers that ail, until cancelled."""
-        pause = self._config.period_seconds / VISITS_PER_PERIOD
+        pause = self._short_seconds / VISITS_PER_ROUND
         while True:
-            await asyncio.sleep(min(self.round_seconds / VISITS_PER_PERIOD, MAX_RECHECK_SECONDS))
+            if not self._peers.ailing():
+                await self._failed.wait()
+            await asyncio.sleep(min(pause * self._peers.rounds_for_all, MAX_RECHECK_SECONDS))
             for peer in filter(self._peers.__contains__, self._peers.ailing()):
                 await self._visit(peer)
                 await asyncio.sleep(pause if peer.health.failing else RECOVERY_SECONDS)
 
     async def _visit(self, peer: Member) -> None:
         own, before = self._peers.own, peer.health
-        settled = asyncio.get_running_loop().time() - self._config.period_seconds / 2
+        settled = asyncio.get_running_loop().time() - self._short_seconds / 2
         if own is None or max(own.known_since, peer.known_since) > settled:
             return  # the other's programs may not know this node yet, and would report a stranger
         probes = plan_probes(own.row, peer.row)
@@ -110,13 +126,14 @@ class Prober:
         for some in await asyncio.gather(*(self._ask_endpoints(each, answers, further, before) for each in gateways)):
             answers |= some
         if answers and peer in self._peers and own in self._peers:
-            peer.health = after = judge(before.node, answers, time.time_ns())
+            after = judge(before.node, answers, time.time_ns())
             if after.failing != before.failing:
                 level = logging.WARNING if after.failing else logging.INFO
                 log.log(level, "node %s is %s: %s", after.node, after.state, after.detail or "all probes succeed")
                 self._tell(after)
             elif after.failing and not answers.keys() >= {*probes}:  # those that prove a path may be unsent
-                peer.health = replace(after, state=before.state, detail=before.detail)
+                after = replace(after, state=before.state, detail=before.detail)
+            self._peers.record(peer, after)
 
     async def _ask(
         self, probes: Sequence[Probe], before: PeerHealth, gateways: Probe | None = None

@@ -39,12 +39,13 @@ class HealthSubsystem(Subsystem):
         """Take changes of the table of nodes."""
         if self._is_on:
             self._peers.feed(upserts, removes, asyncio.get_running_loop().time())
+            self._prober.peers_changed()
 
     def summarize(self) -> NodeHealth | None:
         """Return the row; None if probes are off."""
         if not self._is_on:
             return None
-        return replace(self._peers.summarize(self._prober.round_seconds), endpoint_error=self._endpoint.error)
+        return replace(self._peers.summarize(self._prober.all_peers_seconds), endpoint_error=self._endpoint.error)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that probe, and the loop that keeps the health endpoint."""

@@ -36,13 +36,29 @@ def test_agents_that_begin_together_cover_all_nodes_soon_and_crowd_none() -> Non
     assert {peer.row.name for step in steps for peer in step} == rows.keys()
 
 
-def test_of_5000_nodes_a_row_counts_all_and_lists_a_few_with_the_worst() -> None:
-    peers = peers_of("n1", table(5000))
+def test_the_same_three_agents_visit_a_node_in_every_round() -> None:
+    rows, visitors = table(100), Counter[str]()
+    for name in rows:
+        visits = [peer.row.name for peer in one_round(peers_of(name, rows))]
+        visitors.update({*visits[:10]} & {*visits[10:20]} & {*visits[25:35]})
+    assert visitors == dict.fromkeys(rows, 3)
+
+
+def test_a_removed_peer_is_neither_counted_nor_rechecked() -> None:
+    peers = peers_of("n1", table(2))
+    (peer,) = one_round(peers)
+    peers.record(peer, PeerHealth(peer.row.name, Reachability.UNREACHABLE, ("pods/tcp/ipv4",)))
+    peers.feed({}, (peer.row.name,), 1)
+    assert (peers.ailing(), {*peers.summarize(1).counts.values()}) == ([], {0})
+
+
+def test_of_1000_nodes_a_row_counts_all_and_lists_a_few_with_the_worst() -> None:
+    peers = peers_of("n1", table(1000))
     assert peers.summarize(1).peers == ()
-    for peer in one_round(peers):
+    for peer in one_round(peers) + one_round(peers):
         state = Reachability.UNREACHABLE if peer.row.name == "n999" else Reachability.IMPAIRED
-        peer.health = PeerHealth(peer.row.name, state, ("pods/tcp/ipv4",) * 8)
+        peers.record(peer, PeerHealth(peer.row.name, state, ("pods/tcp/ipv4",) * 8))
     row = peers.summarize(1)
-    assert row.counts == {"pending": 0, "reachable": 0, "impaired": 4998, "unreachable": 1}
+    assert row.counts == {"pending": 0, "reachable": 0, "impaired": 998, "unreachable": 1}
     assert (len(row.peers), row.peers[-1].node) == (MAX_UNHEALTHY_PEERS, "n999")
     assert len(msgspec.json.encode(row)) < 2500

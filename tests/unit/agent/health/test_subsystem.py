@@ -32,7 +32,9 @@ class Network:
         self.sent = Counter[Probe]()
         self.times: list[float] = []
         self.told: list[str] = []
-        config = Config(node=NodeName("n1"), ipv4=node(1).ipv4, health=HealthConfig(**settings))
+        config = Config(
+            node=NodeName("n1"), ipv4=node(1).ipv4, health=HealthConfig(**{"period_seconds": 10} | settings)
+        )
         self.has_endpoints: Callable[[], bool] = lambda: False
         endpoint = HealthEndpoint(config, FakeLink(), lambda _: "")
         self.subsystem = HealthSubsystem(
@@ -65,7 +67,7 @@ async def cluster_of(size: int, **settings: Any) -> AsyncIterator[Network]:
         yield network
 
 
-@pytest.mark.parametrize(("size", "period", "pause"), [(3, 10, 5), (11, 10, 1), (5001, 5000, 1)])
+@pytest.mark.parametrize(("size", "period", "pause"), [(3, 10, 5), (11, 10, 1), (4901, 7000, 1)])
 @in_fake_time
 async def test_the_period_grows_so_that_the_pace_does_not(size: int, period: int, pause: int) -> None:
     async with cluster_of(size) as network:
@@ -75,6 +77,24 @@ async def test_the_period_grows_so_that_the_pace_does_not(size: int, period: int
     row = network.subsystem.summarize()
     assert row
     assert (row.period_seconds, network.told) == (period, [])
+
+
+@in_fake_time
+async def test_only_healthy_peers_wait_for_the_long_default_period() -> None:
+    async with cluster_of(2, period_seconds=HealthConfig().period_seconds) as network:
+        await sleep(13)
+        assert network.counts == {"reachable": 1}
+        network.subsystem.feed(table(3), ())
+        await sleep(19)
+        assert network.counts == {"reachable": 2}
+        network.sent.clear()
+        await sleep(600)
+        assert 8 <= max(network.sent.values()) <= 13
+        network.loses = plan_probes(node(1), node(3)).__contains__
+        await sleep(76)
+        network.loses = lambda _: False
+        await sleep(3.1)
+    assert network.told == ["n3 unreachable", "n3 reachable"]
 
 
 @in_fake_time
@@ -117,7 +137,7 @@ async def test_nodes_get_time_to_learn_of_each_other(present: range) -> None:
         network.subsystem.feed({row.name: row for row in map(node, present)}, ())
         await sleep(100)
         network.subsystem.feed(table(19), ())
-        await sleep(30)
+        await sleep(40)
     assert network.times[0] >= 105
     assert network.counts == {"reachable": 18}
 
