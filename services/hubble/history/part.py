@@ -74,7 +74,7 @@ async def _feed(bus: Bus, wanted: ObserveFlows, archive: FlowArchive) -> None:
 def _read_uptime(recorder: TimelineRecorder, sql: Connection) -> tuple[Span, ...]:
     """Return the periods in which this replica was recording. The current period never ends."""
     spans = read_spans(sql)
-    if spans and recorder.has_written and abs(time.time_ns() - spans[-1].until_ns) < SILENCE_NS:
+    if spans and recorder.has_written and abs(time.time_ns() - recorder.deferred_ns - spans[-1].until_ns) < SILENCE_NS:
         return (*spans[:-1], Span(spans[-1].since_ns, FOREVER))
     return spans
 

@@ -33,6 +33,8 @@ from services.hubble.history.flows.pages import merge_pages, with_downtime
 log = logging.getLogger(__name__)
 
 ANNOUNCE_SECONDS: Final = 1.0
+ALONE_SECONDS: Final = 5.0
+"""Interval while no other replica is known. A new replica gets an announcement at once."""
 VALID_SECONDS: Final = 10.0
 """Time for which an announcement holds."""
 ANSWER_SECONDS: Final = 30.0
@@ -73,7 +75,7 @@ class Replicas:
             while True:
                 with suppress(Unavailable):
                     await self._bus.publish(subject, msgspec.json.encode(await self._survey(self._name)))
-                await self._joined.wait(ANNOUNCE_SECONDS)
+                await self._joined.wait(ANNOUNCE_SECONDS if self._valid().keys() - {self._name} else ALONE_SECONDS)
         finally:
             await self._bus.unsubscribe(subscription)
 

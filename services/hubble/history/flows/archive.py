@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import FlowBatch, RecalledFlows, RecallFlows
 from cilia.errors import Unavailable
+from cilia.notify import Wakeup
 from services.hubble.history.config import Retention
 from services.hubble.history.database import Database, scalar
 from services.hubble.history.flows.backlog import Backlog, FlowCounters
@@ -22,6 +23,8 @@ from services.hubble.history.flows.search import Search
 from services.hubble.history.flows.writing import append, trim, without_stored
 
 FLUSH_SECONDS: Final = 1.0
+IDLE_SECONDS: Final = 15.0
+"""Interval at which the retention is enforced while no flows arrive."""
 OVERLAP_NS: Final = 60 * 10**9
 """How far before the archive's end the rings are read at a start. It covers the flows that a crash
 left unwritten, and in a new cluster those of agents that started before hubble.
@@ -38,11 +41,14 @@ class FlowArchive:
         self._backlog = Backlog(retention.age_ns, self.counters)
         self._taken_ns = clock()
         self._resumed_ns = 0
+        self._offered = Wakeup()
         self._writing, self._searching = asyncio.Lock(), asyncio.Lock()
 
     def offer(self, batch: FlowBatch) -> None:
         """Take flows without waiting."""
         self._backlog.offer(batch, self._clock())
+        if batch.flows or self._backlog.gaps:
+            self._offered.set()
 
     async def make_room(self) -> None:
         """Write early if flows arrive in a burst, as they do after an outage."""
@@ -64,7 +70,10 @@ class FlowArchive:
     async def run(self) -> None:
         """Write until cancelled."""
         while True:
+            removed = self.counters.removed
             await asyncio.gather(self.flush(), asyncio.sleep(FLUSH_SECONDS))
+            if removed == self.counters.removed and not self._backlog.gaps:
+                await self._offered.wait(IDLE_SECONDS)
 
     async def flush(self) -> None:
         """Write the backlog, or count it as lost, and keep to the retention."""

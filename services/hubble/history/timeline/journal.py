@@ -42,6 +42,11 @@ class Journal:
         self._entry: Entry | None = None
         self._confirmed_ns = 0
 
+    @property
+    def has_rows(self) -> bool:
+        """A checkpoint or changes are waiting to be written."""
+        return self._entry is not None and (self._entry.checkpoint is not None or bool(self._entry.changes))
+
     def add(self, change: RowChange) -> None:
         """Note a change; outside of a span the next checkpoint has it."""
         if self._entry is None:

@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 
 TABLES: Final[tuple[Table[Any, Any], ...]] = (POLICIES, IDENTITIES, ENDPOINTS, NODES, PREFIXES)
 TICK_SECONDS: Final = 0.5
+IDLE_TICKS: Final = 10
+"""After this many ticks without a change or a reader, only one tick in this many is written."""
 
 
 class TimelineRecorder:
@@ -35,6 +37,8 @@ class TimelineRecorder:
         self._tables = {table.name: TableSubscriber(bus, table, ALL) for table in TABLES}
         self._journal = Journal(self._copy_state)
         self._confirmed = Wakeup()
+        self._quiet_ticks = 0
+        self._skipped_ns = 0
         self._written = Broadcast()
         self.written_ns = time.time_ns()
         """End of what was written, or the time of the start."""
@@ -51,8 +55,14 @@ class TimelineRecorder:
             "timeline-write": self._write,
         }
 
+    @property
+    def deferred_ns(self) -> int:
+        """Time by which the stored span ends early, because idle ticks were not written."""
+        return max(self._skipped_ns - self.written_ns, 0)
+
     async def reach(self, time_ns: int) -> None:
         """Wait, bounded, until a time that has just passed is written."""
+        self._quiet_ticks = 0
         if time_ns < time.time_ns() + SILENCE_NS:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SILENCE_NS / 1e9):
@@ -75,7 +85,13 @@ class TimelineRecorder:
     async def _confirm(self) -> None:
         while True:
             if all(table.is_current for table in self._tables.values()):
-                self._journal.confirm(time.time_ns())
+                self._journal.confirm(now_ns := time.time_ns())
+                self._quiet_ticks = 0 if self._journal.has_rows else self._quiet_ticks + 1
+                if self._quiet_ticks < IDLE_TICKS or self._quiet_ticks % IDLE_TICKS == 0:
+                    self._confirmed.set()
+                else:
+                    self._skipped_ns = now_ns
+            elif self.deferred_ns:  # store the end of the span before the gap
                 self._confirmed.set()
             await asyncio.sleep(TICK_SECONDS)
 
