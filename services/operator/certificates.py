@@ -15,8 +15,10 @@ from cilia.bus import Bus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
-from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.errors import Failure, NoResponders, Refused, Unavailable
+from cilia.fanout import Fanout
 from cilia.owner.config import OwnerConfig
+from cilia.pace import Pace
 from cilia.pki.authority import expiry
 from cilia.tls import Credentials
 
@@ -25,7 +27,8 @@ log = logging.getLogger(__name__)
 ASK_SECONDS: Final = 600.0
 """Time for which what was heard counts."""
 ANSWER_SECONDS: Final = 3.0
-AT_ONCE: Final = 32
+AGENTS_PER_ROUND: Final = 1000
+"""Agents that one round asks, at once. Those that have been due for longest go first."""
 
 Way = Callable[[], Awaitable[str]]
 """Gives the PEM of a certificate; empty: there is none."""
@@ -60,37 +63,56 @@ class Certificates:
         """Return the end of each; without TLS there are none."""
         if self._config.nats.credentials is None:
             return {}
-        ways = self._ways(nodes)
-        self._ends = {name: end for name, end in self._ends.items() if name in ways}
-        now, turns = self._clock(), asyncio.Semaphore(AT_ONCE)
-        self._questions = {name: self._questions.get(name) or _Question(now) for name in ways}
-        due = [name for name, question in self._questions.items() if question.due <= now]
-        await asyncio.gather(*(self._learn(name, ways[name], turns) for name in due))
+        ways, agents = self._ways(), {str(Principal(Role.AGENT, node)): NodeName(node) for node in nodes}
+        now = self._clock()
+        self._questions = {name: self._questions.get(name) or _Question(now) for name in (*ways, *agents)}
+        self._ends = {name: end for name, end in self._ends.items() if name in self._questions}
+        due = {name: question.due for name, question in self._questions.items() if question.due <= now}
+        first = sorted(due.keys() & agents.keys(), key=due.__getitem__)[:AGENTS_PER_ROUND]
+        await asyncio.gather(
+            self._ask_agents({agents[name]: name for name in first}),
+            *(self._learn(name, way) for name, way in ways.items() if name in due),
+        )
         return self._ends
 
-    def _ways(self, nodes: Iterable[str]) -> Mapping[str, Way]:
-        """Return how to learn the certificate of each principal."""
-        subjects = self._bus.subjects
-        agents = {str(Principal(Role.AGENT, node)): subjects.node(NodeName(node), "certificate") for node in nodes}
-        services = {str(role): subjects.request(role, "certificate") for role in (*SERVICES, *OPTIONAL)}
+    def _ways(self) -> Mapping[str, Way]:
+        """Return how to learn the certificate of each component and server."""
+        request = self._bus.subjects.request
         return {
-            **{name: partial(self._ask, subject) for name, subject in {**services, **agents}.items()},
+            **{str(role): partial(self._ask, request(role, "certificate")) for role in (*SERVICES, *OPTIONAL)},
             Role.NATS: partial(self._shake_hands, self._config.nats.urls[0]),
             Role.ETCD: partial(self._shake_hands, f"//{self._config.etcd.endpoints[0]}"),
         }
 
-    async def _learn(self, name: str, way: Way, turns: asyncio.Semaphore) -> None:
-        question = self._questions[name]
-        async with turns:
-            try:
-                pem = await way()
-                if pem:
-                    self._ends[name] = expiry(pem.encode())
-            except (Refused, Unavailable, OSError, ValueError) as error:  # a timeout is an OSError
-                self._log_failure(name, error)
-                question.due = self._clock() + question.backoff.next_seconds()
+    async def _ask_agents(self, principals: Mapping[NodeName, str]) -> None:
+        answers = await Fanout(self._bus, "certificate", Empty(), OwnCertificate).ask(principals, ANSWER_SECONDS)
+        pace = Pace()
+        for node, answer in answers.items():
+            if isinstance(answer, Failure):
+                self._retry(principals[node], answer)
             else:
-                self._questions[name] = _Question(self._clock() + ASK_SECONDS)
+                self._record(principals[node], answer.pem)
+            await pace.keep()
+
+    async def _learn(self, name: str, way: Way) -> None:
+        try:
+            self._record(name, await way())
+        except (Refused, Unavailable, OSError, ValueError) as error:  # a timeout is an OSError
+            self._retry(name, error)
+
+    def _record(self, name: str, pem: str) -> None:
+        try:
+            if pem:
+                self._ends[name] = expiry(pem.encode())
+        except ValueError as error:
+            self._retry(name, error)
+        else:
+            self._questions[name] = _Question(self._clock() + ASK_SECONDS)
+
+    def _retry(self, name: str, error: Exception) -> None:
+        self._log_failure(name, error)
+        question = self._questions[name]
+        question.due = self._clock() + question.backoff.next_seconds()
 
     def _log_failure(self, name: str, error: Exception) -> None:
         """Log a failure. An optional component that was never seen is mentioned only once."""

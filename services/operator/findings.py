@@ -7,7 +7,6 @@ is written only once.
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
-from functools import lru_cache
 
 from cilia.consistency import check_blocks
 from cilia.contracts.ipam import PoolUsage
@@ -58,14 +57,9 @@ def of_blocks(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Found:
 
 def of_policies(policies: Mapping[str, PolicyObject]) -> Found:
     """Return the stored policies that this version cannot read, each with the cause."""
-    problems = {key: _problem(row) for key, row in policies.items()}
+    problems = {key: load_policy(row).problem for key, row in policies.items()}
     advice = "apply a corrected version or delete it"
     return {key: f"is unreadable and fails closed: {problem}; {advice}" for key, problem in problems.items() if problem}
-
-
-@lru_cache(maxsize=65_536)
-def _problem(row: PolicyObject) -> str:
-    return load_policy(row).problem
 
 
 def of_certificates(ends: Mapping[str, datetime], now: datetime, days: float) -> Found:

@@ -4,8 +4,9 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 
 import msgspec
 
@@ -23,12 +24,11 @@ from services.operator.findings import (
     Found,
     Kind,
     changes,
-    of_blocks,
     of_certificates,
     of_compaction,
-    of_policies,
     of_pools,
 )
+from services.operator.row_checks import RowChecks
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +51,7 @@ class Rounds:
     leader_fence: Compare
     wall_ns: Callable[[], int] = time.time_ns
     compaction: CompactionMonitor | None = None
+    _rows: RowChecks = field(default_factory=RowChecks, init=False)
 
     async def run(self) -> None:
         """Look now and then, until cancelled."""
@@ -69,8 +70,8 @@ class Rounds:
         """
         looks: Mapping[Kind, Callable[[], Awaitable[Found | None]]] = {
             Kind.POOL: self._look_at_pools,
-            Kind.BLOCK: self._look_at_blocks,
-            Kind.POLICY: self._look_at_policies,
+            Kind.BLOCK: partial(self._rows.check_blocks, self.cache),
+            Kind.POLICY: partial(self._rows.check_policies, self.cache),
             Kind.CERTIFICATE: self._look_at_certificates,
             Kind.COMPACTION: self._check_compaction,
         }
@@ -91,12 +92,6 @@ class Rounds:
         subject = self.bus.subjects.request("ipam", "usage")
         usages = await self.bus.request(subject, Empty(), PoolUsages, timeout=3.0)
         return of_pools(usages.pools, self.config.pool_share)
-
-    async def _look_at_blocks(self) -> Found:
-        return of_blocks(self.cache.pools, self.cache.nodes.values())
-
-    async def _look_at_policies(self) -> Found:
-        return await asyncio.to_thread(of_policies, dict(self.cache.policies))
 
     async def _look_at_certificates(self) -> Found:
         ends = await self.certificates.ends(list(self.cache.nodes))

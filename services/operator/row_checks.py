@@ -1,0 +1,36 @@
+"""Checks the cached rows in a thread, and again only after they have changed."""
+
+import asyncio
+
+from cilia.contracts.tables import Node, PolicyObject, Pool
+from services.operator.cache import OperatorCache
+from services.operator.findings import Found, of_blocks, of_policies
+
+
+class RowChecks:
+    """The rows that were checked last, and their findings."""
+
+    def __init__(self) -> None:
+        self._pools: dict[str, Pool] = {}
+        self._nodes: dict[str, Node] = {}
+        self._policies: dict[str, PolicyObject] = {}
+        self._of_blocks: Found = {}
+        self._of_policies: Found = {}
+
+    async def check_blocks(self, cache: OperatorCache) -> Found:
+        """Return the findings about address blocks."""
+        if (cache.pools, cache.nodes) != (self._pools, self._nodes):
+            pools, nodes = dict(cache.pools), dict(cache.nodes)
+            self._of_blocks = await asyncio.to_thread(of_blocks, pools, nodes.values())
+            self._pools, self._nodes = pools, nodes
+        return self._of_blocks
+
+    async def check_policies(self, cache: OperatorCache) -> Found:
+        """Return the findings about policies. Only new and changed policies are parsed."""
+        if cache.policies != self._policies:
+            rows = dict(cache.policies)
+            changed = {key: row for key, row in rows.items() if self._policies.get(key) != row}
+            kept = {key: text for key, text in self._of_policies.items() if key in rows and key not in changed}
+            self._of_policies = {**kept, **await asyncio.to_thread(of_policies, changed)}
+            self._policies = rows
+        return self._of_policies
