@@ -18,6 +18,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
 from cilia.errors import Refused, Unavailable
+from cilia.fanout import Fanout
 from cilia.localcluster.discovery import credentials_directory, find_cluster
 from cilia.netns import enter, inside
 from cilia.pki.directory import REVOKED, PkiDirectory
@@ -25,7 +26,6 @@ from cilia.tls import AUTHORITIES, CERTIFICATE
 
 HANDSHAKE_SECONDS: Final = 3.0
 NATS_PORT: Final = 4222
-AT_ONCE: Final = 64
 RELOAD_SECONDS: Final = 15.0
 PAUSE_SECONDS: Final = 0.1
 NOT_REACHED: Final = (
@@ -88,19 +88,23 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
     asker = Principal(Role.OPERATOR)  # it may ask for certificates, and looks after them otherwise
     config = BusConfig(urls=tuple(nats.split(",")), tls=directory.of(asker), connect_seconds=HANDSHAKE_SECONDS)
     async with connect_bus(config, cluster=directory.cluster, name=f"{asker}.pki") as bus:
-        turns = asyncio.Semaphore(AT_ONCE)
+        asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
+        nodes = [NodeName(each.name) for each in asked if each.role is Role.AGENT]
+        of_agents = await Fanout(bus, "certificate", Empty(), OwnCertificate).ask(nodes, HANDSHAKE_SECONDS)
 
         async def has_newest(principal: Principal) -> bool | None:
-            of_agent = bus.subjects.node(NodeName(principal.name), "certificate")
-            subject = of_agent if principal.role is Role.AGENT else bus.subjects.request(principal.role, "certificate")
-            async with turns:
+            if principal.role is Role.AGENT:
+                answer = of_agents[NodeName(principal.name)]
+            else:
+                subject = bus.subjects.request(principal.role, "certificate")
                 try:
                     answer = await bus.request(subject, Empty(), OwnCertificate, timeout=HANDSHAKE_SECONDS)
-                except (Refused, Unavailable):
-                    return None
+                except (Refused, Unavailable) as error:
+                    answer = error
+            if not isinstance(answer, OwnCertificate):
+                return None
             return answer.pem == (directory.of(principal) / CERTIFICATE).read_text()
 
-        asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
         answers = zip(asked, await asyncio.gather(*map(has_newest, asked)), strict=True)
         return {each: has for each, has in answers if has is not None or each.role not in OPTIONAL}
 

@@ -8,7 +8,6 @@ from typing import Any, Final
 from cilia import __version__
 from cilia.contracts.flow_events import FlowStatus
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.flow_stream import FlowStream
 from cilia.hubble.masks import read_mask
@@ -17,7 +16,7 @@ from cilia.hubble.policy_events import PolicyEdits
 from cilia.hubble.requests import EventSelection, read_query, read_span
 from cilia.hubble.schema import Proto, message_class
 from cilia.hubble.transport import Method, Replies
-from cilia.relay.agents import ask_all
+from cilia.relay.census import read_namespaces, read_statuses
 from cilia.relay.events import agent_events
 from cilia.relay.past import CHUNK
 from cilia.relay.relay import Relay
@@ -91,17 +90,17 @@ class Observer:
                 if status
                 else {"state": "NODE_UNAVAILABLE"}
             )
-            for name, status in (await self._census()).items()
+            for name, status in (await read_statuses(self._agents)).items()
         ]
         yield [message_class("observer.GetNodesResponse")(nodes=nodes)]
 
     async def _namespaces(self, _: Proto) -> Replies:
-        names = {name for status in (await self._census()).values() if status for name in status.namespaces}
-        namespaces = [{"cluster": self._cluster, "namespace": name} for name in sorted(names)]
+        names = await read_namespaces(self._agents)
+        namespaces = [{"cluster": self._cluster, "namespace": name} for name in names]
         yield [message_class("observer.GetNamespacesResponse")(namespaces=namespaces)]
 
     async def _status(self, _: Proto) -> Replies:
-        census = await self._census()
+        census = await read_statuses(self._agents)
         present = [status for status in census.values() if status]
         away = [f"{self._cluster}/{name}" for name, status in census.items() if not status]
         status = message_class("observer.ServerStatusResponse")(
@@ -112,9 +111,6 @@ class Observer:
             flows_rate=sum(status.per_second for status in present),
         )
         yield [status]
-
-    async def _census(self) -> dict[NodeName, FlowStatus | None]:
-        return await ask_all(self._agents, "flow-status", Empty(), FlowStatus)
 
 
 def _figures(statuses: Sequence[FlowStatus], version: str) -> dict[str, Any]:

@@ -28,6 +28,8 @@ STALE_ANSWER_SECONDS: Final = 0.5
 AT_ONCE: Final = 512
 """Agents that are asked at a time: the answers of thousands would not be read before they are due.
 """
+STARTS_AT_ONCE: Final = 64
+"""Requests that start in one iteration of the event loop."""
 HISTORY_SECONDS: Final = (10.0, 30.0)
 """Timeouts of the attempts to get a page. NATS drops a hung replica during the first attempt."""
 RECONNECT_SECONDS: Final = 3.0
@@ -76,11 +78,13 @@ async def ask_all(
     nodes = sorted({*(nodes or agents.nodes())})
     answers, waiting = dict[NodeName, R | None].fromkeys(nodes), iter(nodes)
 
-    async def ask_next() -> None:
+    async def ask_next(worker: int) -> None:
+        for _ in range(worker // STARTS_AT_ONCE):
+            await asyncio.sleep(0)
         for node in waiting:
             answers[node] = await agents.ask(node, call, request, reply)
 
-    await asyncio.gather(*(ask_next() for _ in range(min(len(nodes), AT_ONCE))))
+    await asyncio.gather(*(ask_next(worker) for worker in range(min(len(nodes), AT_ONCE))))
     return answers
 
 

@@ -1,7 +1,7 @@
 """Lets clients wait until every node has programmed a revision of the Services.
 
 Nodes are polled only while a client waits. At most one request per node is in flight, and all
-waiting clients share its response.
+waiting clients share its response. All nodes are asked at once, so hung agents delay no others.
 """
 
 import asyncio
@@ -16,7 +16,8 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Failure, Unavailable
+from cilia.fanout import Fanout
 from cilia.notify import Broadcast, Wakeup
 from cilia.table.heads import Heads
 from services.loadbalancer.informer import Informer
@@ -26,8 +27,6 @@ log = logging.getLogger(__name__)
 MAX_SECONDS: Final = 60.0
 ASK_SECONDS: Final = 1.0
 PAUSE_SECONDS: Final = 0.25
-QUESTIONS: Final = 256
-"""Questions that are under way at once."""
 
 
 class Waiter:
@@ -38,7 +37,6 @@ class Waiter:
         self._wanted: list[Revision] = []
         self._answers: dict[str, tuple[Revision, ServicesInForce]] = {}
         self._asked: set[str] = set()
-        self._questions = asyncio.Semaphore(QUESTIONS)
         self._wakeup, self._answered = Wakeup(), Broadcast()
 
     async def wait(self, request: WaitRealised) -> Realised:
@@ -62,10 +60,10 @@ class Waiter:
                 async with self._informer.turn:
                     topology = self._informer.cache.topology
                     self._answers = {node: each for node, each in self._answers.items() if topology.is_live(node)}
-                    for node in filter(topology.is_live, self._late(max(self._wanted))) if self._wanted else ():
-                        if node not in self._asked:
-                            self._asked.add(node)
-                            group.create_task(self._ask(NodeName(node)))
+                    late = filter(topology.is_live, self._late(max(self._wanted))) if self._wanted else ()
+                    if nodes := [NodeName(node) for node in late if node not in self._asked]:
+                        self._asked.update(nodes)
+                        group.create_task(self._ask(nodes, max(self._wanted)))
                 self._answered.notify()  # a node may have been removed
 
     async def _reach(self, revision: Revision) -> Revision:
@@ -104,26 +102,20 @@ class Waiter:
     def _late(self, revision: Revision) -> list[str]:
         return [node for node in self._informer.cache.topology.sites if not self._has(node, revision)]
 
-    async def _ask(self, node: NodeName) -> None:
-        subject = self._bus.subjects.node(node, "services-await")
-        try:
-            async with self._questions:
-                while self._wanted and not self._has(node, revision := max(self._wanted)):
-                    services, backends = (
-                        _sequences(each.changelog.heads, revision) for each in self._informer.publishers
-                    )
-                    question = AwaitServices(services, backends, ASK_SECONDS)
-                    answer = await self._bus.request(subject, question, ServicesInForce, timeout=2 * ASK_SECONDS)
-                    if not answer.complete:
-                        break
-                    self._answers[node] = revision, answer
-                    self._answered.notify()
-                    if self._questions.locked():  # others first
-                        break
-        except (Unavailable, Refused) as error:
-            log.debug("failed to get the programmed Service revision of node %s: %s", node, error)
-        finally:
+    async def _ask(self, nodes: list[NodeName], revision: Revision) -> None:
+        def record(node: NodeName, answer: ServicesInForce | Failure) -> None:
             self._asked.discard(node)
+            if isinstance(answer, Failure):
+                log.debug("failed to get the programmed Service revision of node %s: %s", node, answer)
+            elif answer.complete:
+                self._answers[node] = revision, answer
+                self._answered.notify()
+                if max(self._wanted, default=revision) > revision:
+                    self._wakeup.set()
+
+        services, backends = (_sequences(each.changelog.heads, revision) for each in self._informer.publishers)
+        question = AwaitServices(services, backends, ASK_SECONDS)
+        await Fanout(self._bus, "services-await", question, ServicesInForce).stream(nodes, 2 * ASK_SECONDS, record)
 
     def _progress(self, revision: Revision, asked_ns: int, *, is_complete: bool) -> Realised:
         since_ns, heard_ns = self._informer.cache.recent.get(revision, (asked_ns, 0))

@@ -21,7 +21,6 @@ from cilia.errors import Failure, Unknown
 
 MAX_ROWS: Final = 30
 """Nodes that the default table shows. The other agents are not asked."""
-AT_ONCE: Final = 500
 _COLUMNS: Final = ("node", "step", "wireguard", "peers", "sent", "received", "public key", "device", "port")
 
 
@@ -79,13 +78,11 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 async def _ask_agents(session: Session, names: Sequence[NodeName]) -> tuple[NodeEncryptionView, ...]:
     views = list[NodeEncryptionView]()
-    for first in range(0, len(names), AT_ONCE):
-        batch = names[first : first + AT_ONCE]
-        for node, answer in (await session.ask_nodes(batch, "status", Empty(), AgentStatus, ANSWER_SECONDS)).items():
-            if isinstance(answer, Failure):
-                views.append(NodeEncryptionView(node=node, error=str(answer)))
-            else:
-                views.append(NodeEncryptionView(**asdict(answer.encryption or NodeEncryption()), node=node))
+    for node, answer in (await session.ask_nodes(names, "status", Empty(), AgentStatus, ANSWER_SECONDS)).items():
+        if isinstance(answer, Failure):
+            views.append(NodeEncryptionView(node=node, error=str(answer)))
+        else:
+            views.append(NodeEncryptionView(**asdict(answer.encryption or NodeEncryption()), node=node))
     return tuple(views)
 
 

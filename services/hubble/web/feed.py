@@ -11,14 +11,13 @@ from msgspec.structs import replace
 
 from cilia.commands.observe.record import as_event
 from cilia.commands.session import Session
-from cilia.contracts.flow_events import Flow, FlowFilter, FlowStatus, ObserveFlows, PeerFilter
+from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter
 from cilia.contracts.flows import FlowPage, ListFlows
-from cilia.contracts.messages import Empty
 from cilia.contracts.names import is_label
 from cilia.errors import Refused, Unavailable
 from cilia.notify import Wakeup
 from cilia.pace import Pace
-from cilia.relay.agents import ask_all
+from cilia.relay.census import read_namespaces
 from cilia.relay.notices import Item, Listening
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
@@ -100,8 +99,7 @@ class Feed:
 
     async def namespaces(self) -> list[str]:
         """Return the namespaces that the agents have seen in flows during the last hour."""
-        statuses = await ask_all(self.relay.agents, "flow-status", Empty(), FlowStatus)
-        return sorted(filter(is_label, {name for status in statuses.values() if status for name in status.namespaces}))
+        return [*filter(is_label, await read_namespaces(self.relay.agents))]
 
     def _with_rate(self, wanted: ObserveFlows) -> ObserveFlows:
         nodes = len(wanted.nodes or self.relay.agents.nodes()) or 1

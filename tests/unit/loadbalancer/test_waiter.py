@@ -10,7 +10,6 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.services import SHARDS, shard_of
-from services.loadbalancer import waiter
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.loadbalancer.replica import Replica, running
 from tests.unit.loadbalancer.world import KEYS, service
@@ -124,12 +123,11 @@ async def test_nothing_is_vouched_for_of_the_future_or_without_etcd() -> None:
 
 
 @in_fake_time
-async def test_questions_are_bounded_and_a_straggler_keeps_no_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiter, "QUESTIONS", 1)
+async def test_a_large_cluster_asks_only_its_stragglers_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cilia.fanout.SMALL_CLUSTER_NODES", 0)
     async with running() as replica:
         agents = Agents(replica)
         agents.behind.add("n1")
-        waiting = asyncio.create_task(agents.wait())
-        await asyncio.sleep(ANSWER_SECONDS / 2)
-        assert len(agents.asked) == 1
-        assert (await waiting).stragglers == ("n1",)
+        assert (await agents.wait()).stragglers == ("n1",)
+        asked = [node for node, _ in agents.asked]
+        assert asked.count("n1") > asked.count("n2") == 1

@@ -1,0 +1,41 @@
+"""Reads the state of all agents' flow buffers, for Hubble's status calls and the web page."""
+
+from typing import Final
+
+from cilia.contracts.flow_events import FlowStatus
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall
+from cilia.errors import Failure
+from cilia.fanout import Fanout, take_census
+from cilia.relay.agents import ANSWER_SECONDS, Agents, ask_all
+
+CALL: Final = SummarizedCall.FLOW_STATUS
+
+
+async def read_statuses(agents: Agents) -> dict[NodeName, FlowStatus | None]:
+    """Return each node's status, or None if it is unavailable.
+
+    In a large cluster the statuses come from heartbeats, and list no namespaces.
+    """
+    if len(agents.nodes()) <= SMALL_CLUSTER_NODES:
+        return await ask_all(agents, CALL.value, Empty(), FlowStatus)
+    census = await take_census(agents.bus, agents.nodes(), call=CALL, reply=FlowStatus, timeout=ANSWER_SECONDS)
+    return {node: each if isinstance(each, FlowStatus) else None for node, each in census.outcomes.items()}
+
+
+async def read_namespaces(agents: Agents) -> list[str]:
+    """Return the namespaces in the last hour's flows. A large cluster's stale nodes are skipped."""
+    found = set[str]()
+
+    def add(_: NodeName, status: FlowStatus | Failure | None) -> None:
+        if isinstance(status, FlowStatus):
+            found.update(status.namespaces)
+
+    if len(agents.nodes()) <= SMALL_CLUSTER_NODES:
+        for node, status in (await read_statuses(agents)).items():
+            add(node, status)
+    else:
+        live = agents.nodes().keys() - agents.silent()
+        await Fanout(agents.bus, CALL.value, Empty(), FlowStatus).stream(live, ANSWER_SECONDS, add)
+    return sorted(found)
