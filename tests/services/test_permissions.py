@@ -22,6 +22,7 @@ import pytest
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus, connect_bus
+from cilia.calls import Calls, serve_node
 from cilia.commands.pki_servers import compare_holders
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.flows import FlowPage, ListFlows, RecordFlows
@@ -44,6 +45,7 @@ from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChan
 from cilia.contracts.principals import Principal, Role
 from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
 from cilia.contracts.subjects import EVERY_SHARD
+from cilia.contracts.summaries import SummarizedCall
 from cilia.contracts.tables import (
     ADDRESSES,
     ENDPOINTS,
@@ -57,11 +59,13 @@ from cilia.contracts.tables import (
     STALE_NODES,
     Endpoint,
 )
-from cilia.errors import Refused, Unavailable
+from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.fanout import Fanout, take_census
 from cilia.kvstore import Record, connect_kvstore
 from cilia.kvstore.users import enforce_permissions
 from cilia.localcluster.credentials import make_credentials
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
+from cilia.relay.live import meanwhile
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode
 from laboratory.balancing import manifests
@@ -431,3 +435,18 @@ async def test_no_agent_may_publish_where_a_request_to_itself_wants_the_answer(s
             while subjects.ack(N1) not in heard:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         assert forged not in heard
+
+
+async def test_an_observer_reads_summaries_and_a_fanout_keeps_to_its_permissions(secure: Secure) -> None:
+    names = [NodeName(f"n{number}") for number in range(1, 200)]
+    calls: Calls = {"status": (Empty, lambda _: asyncio.sleep(0, Empty()))}
+    async with (
+        secure.connected("agent.n1") as agent,
+        meanwhile(serve_node(agent, N1, calls)),
+        secure.connected("observer.eve") as eve,
+    ):
+        await agent.flush()
+        census = await take_census(eve, names, call=SummarizedCall.STATUS, reply=Empty, timeout=10)
+        assert (census.outcomes[N1], type(census.outcomes[N2]), secure.violations()) == (Empty(), NoResponders, [])
+        refused = await Fanout(eve, "report", Empty(), Empty).ask(names, 10)
+        assert {*map(type, refused.values())} == {Refused}

@@ -6,13 +6,14 @@ import msgspec
 
 from cilia.contracts.ipam import PoolUsage, PoolUsages
 from cilia.contracts.keys import Keys
-from cilia.contracts.tables import Finding, Pool
+from cilia.contracts.tables import Finding, PolicyObject, Pool
 from cilia.owner.leadership import leader_fence
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
 from services.operator.compaction import CompactionMonitor
 from services.operator.config import Config
 from services.operator.rounds import Rounds
+from services.operator.row_checks import RowChecks
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.agent.scripted_bus import ScriptedBus
 
@@ -57,3 +58,12 @@ async def test_a_new_leader_keeps_the_compaction_finding_until_it_sees_a_compact
     etcd.forget_history()
     await successor.look()
     assert key not in etcd.keys(KEYS.findings)
+
+
+async def test_a_policy_finding_lasts_while_other_policies_change_and_ends_with_its_policy() -> None:
+    checks, cache = RowChecks(), OperatorCache(KEYS)
+    for name in ("a", "b"):
+        cache.policies[name] = PolicyObject("CiliumNetworkPolicy", "shop", name, "{")
+        assert [*await checks.check_policies(cache)] == [*cache.policies]
+    del cache.policies["a"]
+    assert [*await checks.check_policies(cache)] == ["b"]
