@@ -2,8 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Generator
-from typing import Final, TypeAlias, TypeVar
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, Final, TypeAlias, TypeVar
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
@@ -24,9 +24,14 @@ class Pace:
         self._clock = clock
         self._since = clock()
 
+    @property
+    def is_due(self) -> bool:
+        """Whether the work has used up its turn."""
+        return self._clock() - self._since > TURN_SECONDS
+
     async def keep(self) -> None:
         """Pause for a moment if the last pause is long ago; ask after each item."""
-        if self._clock() - self._since > TURN_SECONDS:
+        if self.is_due:
             await asyncio.sleep(0)
             self._since = self._clock()
 
@@ -40,7 +45,8 @@ async def in_steps(work: Steps[T]) -> T:
         except StopIteration as end:
             found: T = end.value
             return found
-        await pace.keep()
+        if pace.is_due:
+            await pace.keep()
 
 
 def at_once(work: Steps[T]) -> T:
@@ -51,3 +57,19 @@ def at_once(work: Steps[T]) -> T:
         except StopIteration as end:
             found: T = end.value
             return found
+
+
+def collect(items: Iterable[T]) -> Steps[list[T]]:
+    """Return the items of a slow iterator."""
+    found = []
+    for item in items:
+        found.append(item)
+        yield
+    return found
+
+
+def drain(groups: dict[Any, Any]) -> Steps[None]:
+    """Empty a dict of large values, which would take too long to free all at once."""
+    while groups:
+        groups.popitem()
+        yield

@@ -2,19 +2,21 @@
 
 One loop of the component writes it (``reset``, ``commit``), and the publisher's loops read it.
 Every replica builds one from etcd, so any replica can serve snapshots or take over as leader. A new
-leader's first delta for a shard covers its entire log, regardless of what the old leader sent.
+leader's first delta for a shard repeats the recent changes, which the old leader may not have sent.
 """
 
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from itertools import groupby, islice, repeat
+from itertools import groupby, islice, repeat, takewhile
 from operator import itemgetter
 from typing import Final, Generic, TypeVar
 
 from cilia.contracts.distribution import Beacon, Delta
 from cilia.contracts.tables import Table
+from cilia.pace import at_once
 from cilia.table.heads import Heads
+from cilia.table.reload import Reload
 from cilia.table.wire import Packed, encode_delta, encode_packed
 
 K = TypeVar("K")
@@ -84,6 +86,7 @@ class Changelog(Generic[K, V]):
         self.epoch = 0
         self.sequence = 0
         self._rows: dict[str, dict[K, V]] = {}
+        self._lent: set[str] = set()
         self._computed = computed
         self._reset_at = 0
         self.expected = 0
@@ -105,25 +108,48 @@ class Changelog(Generic[K, V]):
         """Rows by shard."""
         return self._rows if self._computed is None else self._computed
 
-    def reset(self, rows: Mapping[K, V], sequence: int, epoch: int) -> None:
+    @property
+    def is_computed(self) -> bool:
+        """Whether the component holds the rows, in another form."""
+        return self._computed is not None
+
+    def lend(self, shards: Collection[str]) -> Mapping[str, Mapping[K, V]]:
+        """Return the rows of some shards. Unless they are computed, later commits leave them as
+        they are, because a commit copies a lent shard before it changes it.
+        """
+        if self._computed is not None:
+            return self._computed
+        lent = {shard: self._rows[shard] for shard in shards if shard in self._rows}
+        self._lent.update(lent)
+        return lent
+
+    def reset(self, rows: Mapping[K, V] | Reload[K, V], sequence: int, epoch: int) -> None:
         """Take over the whole table as of ``sequence``; ``rows`` are without meaning where they are
         computed.
 
-        Within one epoch this is a commit of the differences, so that subscribers need no snapshot;
-        where rows are computed those before are gone, so they do. What is older than the state is
+        Within one epoch this is a commit of the differences, so that subscribers need no snapshot.
+        They do need one if the differences are many, or the rows are computed. An older state is
         ignored. Epochs begin at 1.
         """
         if (epoch, sequence) < (self.epoch, self.sequence):
             return
-        if epoch == self.epoch and self._computed is None:
-            known = {key: row for shard in self._rows.values() for key, row in shard.items()}
-            changed = {key: row for key, row in rows.items() if known.get(key) != row}
-            self.commit(sequence, changed, [key for key in known if key not in rows])
+        reload = rows if isinstance(rows, Reload) else Reload(self.table)
+        if not isinstance(rows, Reload):
+            at_once(reload.prepare(rows, self._rows))
+        if epoch != self.epoch or self._computed is not None:
+            self._begin_log(sequence, epoch)
+        elif sequence == self.sequence:
             return
+        elif reload.differences is None:
+            self._begin_log(sequence, epoch)
+        else:
+            upserts = {key: row for key, row in reload.differences.items() if row is not None}
+            self.commit(sequence, upserts, [key for key in reload.differences if key not in upserts])
+        self._rows, reload.shards = reload.shards, self._rows
+        self._lent.clear()
+
+    def _begin_log(self, sequence: int, epoch: int) -> None:
         self.epoch, self.sequence, self.log_start, self._reset_at = epoch, sequence, sequence, sequence
-        self._rows = {}
-        for key, row in rows.items():
-            self._rows.setdefault(self.table.shard(key), {})[key] = row
         self._order.clear()
         self._logged = 0
         self.heads.reset(sequence)
@@ -180,6 +206,9 @@ class Changelog(Generic[K, V]):
             pending.traceparent = traceparent or pending.traceparent
 
     def _store(self, shard: str, changes: Iterable[tuple[K, V | None]]) -> None:
+        if shard in self._lent:
+            self._lent.remove(shard)
+            self._rows[shard] = self._rows[shard].copy()
         rows = self._rows.setdefault(shard, {})
         for key, row in changes:
             if row is None:
@@ -209,7 +238,8 @@ class Changelog(Generic[K, V]):
             return {}
         if since < self.log_start:
             return None
-        return {key: row for at, rows in self._log.get(shard, ()) if at > since for key, row in rows}
+        recent = list(takewhile(lambda entry: entry[0] > since, reversed(self._log.get(shard, ()))))
+        return {key: row for _, rows in reversed(recent) for key, row in rows}
 
     def lead(self, since: int) -> int:
         """Begin to publish, with changes after ``since`` that the last leader may not have sent.
@@ -219,10 +249,10 @@ class Changelog(Generic[K, V]):
             doesn't reach back so far.
         """
         self.leading = True
-        since, start = max(since, self.log_start), self.log_start
-        self._pending = {
-            shard: _Pending(start, self.changes(shard, start) or {}) for shard, _ in self.heads.since(since)
-        }
+        since, self._pending = max(since, self.log_start), {}
+        for shard, _ in self.heads.since(since):
+            previous = next((at for at, _ in reversed(self._log.get(shard, ())) if at <= since), self.log_start)
+            self._pending[shard] = _Pending(previous, self.changes(shard, since) or {})
         return since
 
     def follow(self) -> None:

@@ -22,6 +22,7 @@ from cilia.table.batches import Packed, SubscribersOf, pack
 from cilia.table.beacons import BEACON_GAP_SECONDS, BeaconSchedule
 from cilia.table.changelog import LOG_LIMIT, Changelog
 from cilia.table.counters import PublisherCounters
+from cilia.table.reload import Reload
 from cilia.table.snapshot_server import SnapshotServer
 from cilia.table.wire import Packed as PackedRows
 from cilia.table.wire import encode
@@ -79,11 +80,11 @@ class TablePublisher(Generic[K, V]):
         self._snapshots = SnapshotServer(bus, self.changelog, self._advanced, self.counters, turn=turn or nullcontext())
         bus.on_reconnect(self._beacon_due.set)
 
-    def reset(self, rows: Mapping[K, V], sequence: int, epoch: int) -> None:
+    def reset(self, rows: Mapping[K, V] | Reload[K, V], sequence: int, epoch: int) -> None:
         """Take over the whole table as of ``sequence``; see :meth:`Changelog.reset`."""
-        before = self.changelog.epoch
+        before = self.changelog.epoch, self.changelog.heads.start
         self.changelog.reset(rows, sequence, epoch)
-        if self.changelog.epoch != before:
+        if (self.changelog.epoch, self.changelog.heads.start) != before:
             self._beacons.vouch_from(self.changelog.sequence)
         self._notify()
         self._beacon_due.set()

@@ -14,6 +14,7 @@ from cilia.contracts.permissions import is_inbox
 from cilia.errors import Unavailable
 from cilia.mailbox import Inbox
 from cilia.notify import Broadcast
+from cilia.pace import collect, in_steps
 from cilia.table.changelog import Changelog
 from cilia.table.counters import PublisherCounters
 from cilia.table.resync import CHUNK_SECONDS
@@ -97,11 +98,14 @@ class SnapshotServer(Generic[K, V]):
 
     async def _answer(self, message: Msg, request: SnapshotRequest) -> None:
         async with self._turn:
-            chunks = self._snapshots.answer(message.subject.rpartition(".")[2], request)
+            chunks = self._snapshots.stream(message.subject.rpartition(".")[2], request)
+            if self._changelog.is_computed:
+                chunks = iter(await in_steps(collect(chunks)))
         for chunk in chunks:
             await self._bus.publish(message.reply, chunk)
+            self._counters.answer_bytes += len(chunk)
+            await asyncio.sleep(0)  # a Pace would give a whole turn to each of the workers
         self._counters.answers += 1
-        self._counters.answer_bytes += sum(map(len, chunks))
 
     async def _wait_for(self, sequence: int) -> None:
         changelog = self._changelog

@@ -1,14 +1,14 @@
 """Encodes snapshots in chunks: entire shards, or their changes since a given sequence.
 
-A snapshot is built without yielding, so it is consistent at one sequence. A shard's encoded rows
-stay in a bounded cache until it changes, and are compressed on the second request. This helps after
-a cluster-wide restart, when all agents request the same data.
+A snapshot is consistent at one sequence, although its chunks are encoded one by one. A shard's
+encoded rows stay in a bounded cache until it changes, and are compressed on the second request.
+This helps after a cluster-wide restart, when all agents request the same data.
 """
 
 import zlib
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import Final, Generic, TypeVar
 
@@ -35,8 +35,14 @@ class _Kept:
     version: tuple[int, int]
     blocks: Sequence[Block]
     size: int
-    asked: bool = False
-    packed: Sequence[bytes] = ()
+    packed: list[bytes] = field(default_factory=list)
+
+    def compressed(self) -> Iterator[bytes]:
+        """Yield each block in compressed form."""
+        for index, block in enumerate(self.blocks):
+            if index == len(self.packed):
+                self.packed.append(zlib.compress(bytes(array(block)), COMPRESSION))
+            yield self.packed[index]
 
 
 class Snapshots(Generic[K, V]):
@@ -51,19 +57,28 @@ class Snapshots(Generic[K, V]):
         """Return the chunks that answer a request; if ``shard`` is EVERY_SHARD, for those that the
         request names, or for all.
         """
+        return list(self.stream(shard, request))
+
+    def stream(self, shard: str, request: SnapshotRequest) -> Iterator[bytes]:
+        """Return the chunks of :meth:`answer` lazily. The changelog may change between two chunks,
+        unless its rows are computed.
+        """
         changelog = self._changelog
+        head = changelog.epoch, changelog.sequence
         names: Sequence[str] = request.shards if shard == EVERY_SHARD else (shard,)
         if request.since and request.epoch == changelog.epoch:
             changes = self._changes(names, request.since)
             if changes is not None:
                 upserts = pack((key, row) for key, row in changes.items() if row is not None)
                 removes = pack(key for key, row in changes.items() if row is None)
-                return self._chunks(request.since, upserts, removes)
-        if len(names) == 1:
-            return self._shard_alone(names[0])
-        return self._chunks(
-            0, merge(block for each in names or list(changelog.rows) for block in self._keep(each).blocks)
-        )
+                pairs = zip_longest(upserts, removes, fillvalue=EMPTY)
+                return _chunks((*head, request.since), ((*pair, b"") for pair in pairs))
+        versions = {each: changelog.version(each) for each in names or changelog.rows}
+        if len(names) == 1 and (kept := self._find(names[0], versions[names[0]])) and kept.size >= COMPRESSED_BYTES:
+            return _chunks((*head, 0), ((EMPTY, EMPTY, each) for each in kept.compressed()))
+        rows = changelog.lend(versions)
+        blocks = merge(block for each, version in versions.items() for block in self._blocks(each, version, rows))
+        return _chunks((*head, 0), ((block, EMPTY, b"") for block in blocks))
 
     def _changes(self, shards: Sequence[str], since: int) -> dict[K, V | None] | None:
         changelog = self._changelog
@@ -77,39 +92,34 @@ class Snapshots(Generic[K, V]):
             together |= changes
         return together
 
-    def _shard_alone(self, shard: str) -> list[bytes]:
-        kept = self._keep(shard)
-        if kept.size < COMPRESSED_BYTES:
-            return self._chunks(0, kept.blocks)
-        if kept.asked and not kept.packed:
-            kept.packed = [zlib.compress(bytes(array(block)), COMPRESSION) for block in kept.blocks]
-        kept.asked = True
-        if not kept.packed:
-            return self._chunks(0, kept.blocks)
-        return [self._chunk(0, part, len(kept.packed), packed=each) for part, each in enumerate(kept.packed)]
-
-    def _keep(self, shard: str) -> _Kept:
-        version, kept = self._changelog.version(shard), self._kept.pop(shard, None)
+    def _find(self, shard: str, version: tuple[int, int]) -> _Kept | None:
+        kept = self._kept.get(shard)
         if kept is None or kept.version != version:
-            self._size -= kept.size if kept is not None else 0
-            blocks = list(pack(self._changelog.rows.get(shard, {}).items()))  # maybe computed just now
-            kept = _Kept(version, blocks, sum(len(block.items) for block in blocks))
-            self._size += kept.size
-        self._kept[shard] = kept
-        while self._size > KEPT_BYTES and len(self._kept) > 1:
-            self._size -= self._kept.popitem(last=False)[1].size
+            return None
+        self._kept.move_to_end(shard)
         return kept
 
-    def _chunks(self, since: int, upserts: Iterable[Block], removes: Iterable[Block] = ()) -> list[bytes]:
-        return list(self._encode(since, list(zip_longest(upserts, removes, fillvalue=EMPTY)) or [(EMPTY, EMPTY)]))
+    def _blocks(self, shard: str, version: tuple[int, int], rows: Mapping[str, Mapping[K, V]]) -> Iterator[Block]:
+        if kept := self._find(shard, version):
+            yield from kept.blocks
+            return
+        blocks = []
+        for block in pack(rows.get(shard, {}).items()):  # maybe computed just now
+            blocks.append(block)
+            yield block
+        if former := self._kept.pop(shard, None):
+            self._size -= former.size
+        kept = self._kept[shard] = _Kept(version, blocks, sum(len(block.items) for block in blocks))
+        self._size += kept.size
+        while self._size > KEPT_BYTES and len(self._kept) > 1:
+            self._size -= self._kept.popitem(last=False)[1].size
 
-    def _encode(self, since: int, pairs: list[tuple[Block, Block]]) -> Iterator[bytes]:
-        for part, (upserts, removes) in enumerate(pairs):
-            yield self._chunk(since, part, len(pairs), upserts, removes)
 
-    def _chunk(
-        self, since: int, part: int, parts: int, upserts: Block = EMPTY, removes: Block = EMPTY, packed: bytes = b""
-    ) -> bytes:
-        """Write a part in the shape of a :class:`~cilia.contracts.distribution.SnapshotChunk`."""
-        epoch, sequence, last = self._changelog.epoch, self._changelog.sequence, part == parts - 1
-        return encode((epoch, sequence, since, part, last, array(upserts), array(removes), packed))
+def _chunks(head: tuple[int, int, int], parts: Iterator[tuple[Block, Block, bytes]]) -> Iterator[bytes]:
+    """Yield at least one :class:`~cilia.contracts.distribution.SnapshotChunk`, encoded."""
+    following: tuple[Block, Block, bytes] | None = next(parts, (EMPTY, EMPTY, b""))
+    number = 0
+    while following is not None:
+        (upserts, removes, packed), following = following, next(parts, None)
+        yield encode((*head, number, following is None, array(upserts), array(removes), packed))
+        number += 1
