@@ -6,7 +6,7 @@ commit, watch resumption (:mod:`cilia.kvstore.watch`) and timeouts.
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any, Final
 
@@ -104,19 +104,21 @@ class Etcd:
             if not window.advance(response, page):
                 return
 
-    async def children(self, prefix: str) -> list[str]:
-        """Return what all keys have between ``prefix`` and the next slash, each once.
+    async def children(self, prefix: str, known: Collection[str] = ()) -> list[str]:
+        """Return the distinct names between ``prefix`` and the next slash, except known ones.
 
-        It costs a request for each, however many keys there are.
+        It costs a request for each name. Only the gaps between the known names are read, so etcd
+        does not count their keys.
         """
         found: list[str] = []
-        start, end = prefix.encode(), prefix_end(prefix)
-        while True:
-            response = await self._range(message("RangeRequest")(key=start, range_end=end, limit=1, keys_only=True))
-            if not response.kvs:
-                return found
-            found.append(response.kvs[0].key.decode().removeprefix(prefix).partition("/")[0])
-            start = prefix_end(f"{prefix}{found[-1]}/")
+        skipped = sorted(f"{prefix}{name}/" for name in known)
+        starts, ends = [prefix.encode(), *map(prefix_end, skipped)], [*map(str.encode, skipped), prefix_end(prefix)]
+        for start, end in zip(starts, ends, strict=True):
+            request = message("RangeRequest")(key=start, range_end=end, limit=1, keys_only=True)
+            while request.key < end and (response := await self._range(request)).kvs:
+                found.append(response.kvs[0].key.decode().removeprefix(prefix).partition("/")[0])
+                request.key = prefix_end(f"{prefix}{found[-1]}/")
+        return [name for name in found if name not in known]
 
     async def txn(self, txn: Txn) -> TxnResult:
         """Carry a transaction out, maybe together with others (:mod:`cilia.kvstore.group_commit`).

@@ -1,8 +1,9 @@
 """Interface of a component's cache, which turns etcd key changes into row changes. No I/O."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar, runtime_checkable
+
+from msgspec import Struct
 
 from cilia.contracts.ids import Revision
 from cilia.contracts.tables import Table
@@ -11,8 +12,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
-@dataclass(frozen=True, slots=True)
-class RowChange(Generic[K, V]):
+class RowChange(Struct, Generic[K, V], frozen=True, gc=False):
     """A row of a table that appeared or changed, or went (None)."""
 
     table: Table[K, V]
@@ -33,4 +33,17 @@ class Cache(Protocol):
 
     def delete(self, key: str) -> Iterable[RowChange[Any, Any]]:
         """Fold a deleted key in; return the changes of tables that it means."""
+        ...
+
+
+@runtime_checkable
+class ReplaceableCache(Cache, Protocol):
+    """A cache that keeps serving its old state while a second one is loaded."""
+
+    def blank(self) -> Self:
+        """Return an empty cache with the same settings and the same notifications."""
+        ...
+
+    def adopt(self, loaded: Self) -> Iterable[None]:
+        """Take over the state of a loaded cache now; return the steps that free the old state."""
         ...

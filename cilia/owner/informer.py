@@ -5,18 +5,22 @@ that all tables advance their sequence.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from cilia.contracts.ids import Revision
 from cilia.kvstore import Changes, Record, Reset
-from cilia.owner.cache import Cache, RowChange
+from cilia.owner.cache import Cache, ReplaceableCache, RowChange
 from cilia.owner.mirror import Mirror
 from cilia.owner.survivors import Survivors
 from cilia.owner.unreadable import Unreadable
+from cilia.pace import Steps, at_once, drain, in_steps
 from cilia.table.publisher import TablePublisher
+from cilia.table.reload import Reload
+
+EVENTS_AT_ONCE: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,39 +41,89 @@ class Informer:
     async def run(self) -> None:
         """Follow etcd until cancelled."""
         async for step in self.mirror.follow(self.prefixes, self.survivors):
-            self.take(step)
+            await in_steps(self._take(step))
             self.ready.set()
 
     def take(self, step: Reset | Changes) -> None:
-        """Fold a step in and commit it to every table."""
+        """Fold a step in and commit it to every table, without pausing."""
+        at_once(self._take(step))
+
+    def _take(self, step: Reset | Changes) -> Steps[None]:
+        """Apply a step. Once the cache is ready, it is at one revision during every pause."""
+        if isinstance(step, Changes):
+            for part in _divide(step):
+                self._advance(part)
+                yield
+        elif not self.ready.is_set():
+            yield from self._install((yield from self._load(self.cache, step)), step)
+        elif isinstance(self.cache, ReplaceableCache):
+            loaded = self.cache.blank()
+            reloads = yield from self._load(loaded, step)
+            freeing = self.cache.adopt(loaded)
+            yield from self._install(reloads, step)
+            yield from freeing
+        else:
+            yield from self._install(at_once(self._load(self.cache, step)), step)
+
+    def _advance(self, step: Changes) -> None:
         rows: dict[str, dict[Any, Any]] = {publisher.name: {} for publisher in self.publishers}
         for change in fold(self.cache, step, self.unreadable):
             rows[change.table.name][change.key] = change.row
         for publisher in self.publishers:
             commit_step(publisher, rows[publisher.name], step, self.mirror.epoch)
 
+    def _load(self, cache: Cache, step: Reset) -> Steps[list[Reload[Any, Any]]]:
+        reloads = {publisher.name: Reload(publisher.changelog.table) for publisher in self.publishers}
+        for changes in _fold_each(cache, step, self.unreadable):
+            for change in changes:
+                reloads[change.table.name].set(change.key, change.row)
+            yield
+        for publisher in self.publishers:
+            yield from reloads[publisher.name].compare(publisher.changelog.rows)
+        return list(reloads.values())
+
+    def _install(self, reloads: Sequence[Reload[Any, Any]], step: Reset) -> Steps[None]:
+        return install(self.publishers, reloads, step.revision, self.mirror.epoch)
+
+
+def install(
+    publishers: Sequence[TablePublisher[Any, Any]], reloads: Sequence[Reload[Any, Any]], revision: int, epoch: int
+) -> Steps[None]:
+    """Reset all tables in the first step, and then free their old rows."""
+    for publisher, reload in zip(publishers, reloads, strict=True):
+        publisher.reset(reload, revision, epoch)
+    for reload in reloads:
+        yield from drain(reload.shards)
+
+
+def _divide(step: Changes) -> Iterator[Changes]:
+    """Divide a large step, but never within a revision."""
+    previous, first, events = step.previous, 0, step.events
+    for index in range(EVENTS_AT_ONCE, len(events)):
+        revision = events[index - 1].revision
+        if index - first >= EVENTS_AT_ONCE and events[index].revision != revision:
+            yield Changes(previous, revision, events[first:index])
+            previous, first = revision, index
+    yield Changes(previous, step.revision, events[first:]) if first else step
+
 
 def fold(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> list[RowChange[Any, Any]]:
     """Fold a step into the cache; return the changes of tables that it means, in order."""
-    changes: list[RowChange[Any, Any]] = []
+    return [change for changes in _fold_each(cache, step, unreadable) for change in changes]
 
-    def put(record: Record) -> None:
+
+def _fold_each(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> Iterator[Iterable[RowChange[Any, Any]]]:
+    def put(record: Record) -> Iterable[RowChange[Any, Any]]:
         revision = Revision(record.mod_revision)
-        changes.extend(unreadable.guard(record.key, lambda: cache.put(record.key, record.value, revision), ()))
+        return unreadable.guard(record.key, partial(cache.put, record.key, record.value, revision), ())
 
-    match step:
-        case Reset(records=records):
-            cache.clear()
-            unreadable.clear()
-            for record in records:
-                put(record)
-        case Changes(events=events):
-            for event in events:
-                if event.removed:
-                    changes += unreadable.guard(event.key, partial(cache.delete, event.key), ())
-                else:
-                    put(event.record)
-    return changes
+    if isinstance(step, Reset):
+        cache.clear()
+        unreadable.clear()
+        yield from map(put, step.records)
+        return
+    for event in step.events:
+        yield unreadable.guard(event.key, partial(cache.delete, event.key), ()) if event.removed else put(event.record)
 
 
 def commit_step(publisher: TablePublisher[Any, Any], rows: dict[Any, Any], step: Reset | Changes, epoch: int) -> None:

@@ -4,15 +4,19 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final, NamedTuple
 
 from cilia.kvstore import Etcd, Record, Txn, absent, delete, put, unchanged
+from cilia.pace import Pace
+from cilia.split_dict import SplitDict
 
 log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 5
 """Each is lost only to others who write the same rows at once."""
 KEYS_AT_ONCE: Final = 50
+TRANSACTIONS_AT_ONCE: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,11 +24,12 @@ class Survivors:
     """All rows below some prefixes.
 
     Attributes:
-        rows: Returns them by key, as the service has last heard of them.
+        rows: Returns them by key, as the service has last heard of them. Many rows are better
+            returned as lazy pairs; the cache does not change while they are read.
     """
 
     prefixes: tuple[str, ...]
-    rows: Callable[[], Mapping[str, bytes]]
+    rows: Callable[[], Mapping[str, bytes] | Iterable[tuple[str, bytes]]]
 
 
 class Step(NamedTuple):
@@ -54,15 +59,37 @@ async def write_survivors(etcd: Etcd, survivors: Survivors) -> None:
     Raises:
         Unavailable: Some of it may be written.
     """
-    rows = survivors.rows()
     for _ in range(ATTEMPTS):
-        records = [record for prefix in survivors.prefixes for record in (await etcd.range(prefix))[0]]
-        steps = plan(rows, records)
-        parts = [steps[at : at + KEYS_AT_ONCE] for at in range(0, len(steps), KEYS_AT_ONCE)]
+        steps, is_complete = await _compare(etcd, survivors), True
         log.warning("writing %d rows below %s back to the restored etcd", len(steps), ", ".join(survivors.prefixes))
-        outcomes = await asyncio.gather(*(etcd.txn(_transaction(part)) for part in parts))
-        if all(outcome.succeeded for outcome in outcomes):
+        starts = range(0, len(steps), KEYS_AT_ONCE)
+        for first in range(0, len(starts), TRANSACTIONS_AT_ONCE):
+            parts = (steps[at : at + KEYS_AT_ONCE] for at in starts[first : first + TRANSACTIONS_AT_ONCE])
+            outcomes = await asyncio.gather(*(etcd.txn(_transaction(part)) for part in parts))
+            is_complete &= all(outcome.succeeded for outcome in outcomes)
+        if is_complete:
             return
+
+
+async def _compare(etcd: Etcd, survivors: Survivors) -> list[Step]:
+    """Plan page by page. Deletions come first, so that no address has two owners in between."""
+    rows, unseen, pace = survivors.rows(), SplitDict[str, bytes](), Pace()
+    for key, value in rows.items() if isinstance(rows, Mapping) else rows:
+        unseen[key] = value
+        await pace.keep()
+    deletions, found = list[Step](), SplitDict[str, int]()
+    for prefix in survivors.prefixes:
+        async for page, _ in etcd.pages(prefix):
+            for step in plan({each.key: unseen.pop(each.key) for each in page if each.key in unseen}, page):
+                if step.value is None:
+                    deletions.append(step)
+                else:
+                    unseen[step.key], found[step.key] = step.value, step.revision
+    writes: dict[str, list[Step]] = {prefix: [] for prefix in (*survivors.prefixes, "")}
+    for key in unseen:  # in the order of the prefixes, so that an identity precedes its endpoints
+        writes[next(filter(key.startswith, writes))].append(Step(key, unseen.pop(key), found.take(key) or 0))
+        await pace.keep()
+    return list(chain(deletions, *writes.values()))
 
 
 def _transaction(steps: Iterable[Step]) -> Txn:

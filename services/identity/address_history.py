@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from cilia.contracts.identity_service import LOCATED_SECONDS, PodsChanged, PreviousPod
 from cilia.contracts.tables import Endpoint
 from cilia.notify import Wakeup
+from cilia.split_dict import SplitDict
 
 KEEP_SECONDS: Final = 120.0
 MAX_ENDED: Final = 65_536
@@ -44,7 +45,7 @@ class AddressHistory:
 
     def reset(self) -> None:
         """Forget the history. Rows noted before the next :meth:`take` have an unknown age."""
-        self._began: dict[str, float] = {}
+        self.began = SplitDict[str, float]()
         self._previous: dict[str, list[_Ended]] = {}
         self._expiry: deque[tuple[str, _Ended]] = deque()
         self._is_loading = True
@@ -78,7 +79,7 @@ class AddressHistory:
 
     def age(self, address: str) -> float | None:
         """Return the seconds since the current pod got an address, if they are known."""
-        return self._age(self._began.get(address))
+        return self._age(self.began.get(address))
 
     def previous(self, address: str) -> Iterator[PreviousPod]:
         """Yield the pods that recently had an address, oldest first."""
@@ -89,7 +90,7 @@ class AddressHistory:
         return None if moment is None else self._clock() - moment
 
     def _begin(self, address: str) -> None:
-        now = self._began[address] = self._clock()
+        now = self.began[address] = self._clock()
         if (previous := self._previous.get(address)) and now - previous[-1].ended < 2 * LOCATED_SECONDS:
             if len(self._reused) < MAX_REUSED:
                 self._reused.add(address)
@@ -99,7 +100,7 @@ class AddressHistory:
             self.urgent.set()
 
     def _end(self, address: str, row: Endpoint) -> None:
-        ended = _Ended(row, self._began.pop(address, None), self._clock())
+        ended = _Ended(row, self.began.take(address), self._clock())
         self._previous[address] = [*self._previous.get(address, ()), ended][-MAX_PER_ADDRESS:]
         self._expiry.append((address, ended))
         while len(self._expiry) > MAX_ENDED or ended.ended - self._expiry[0][1].ended > KEEP_SECONDS:

@@ -5,7 +5,9 @@ The cache may lag behind etcd, so a transaction verifies every decision based on
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from copy import copy
+from itertools import chain
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -114,6 +116,22 @@ class IdentityCache:
         self.blocks: dict[NodeName, Blocks] = {}
         """Blocks of each node."""
 
+    def blank(self) -> Self:
+        """Return an empty cache with the same settings and the same notifications."""
+        blank = copy(self)
+        blank.history = AddressHistory()
+        blank.clear()
+        return blank
+
+    def adopt(self, loaded: Self) -> Iterable[None]:
+        """Take over the state of a loaded cache now; return the steps that free the old state."""
+        freeing = chain(self.endpoints.drain(), self.history.began.drain())
+        loaded.history = loaded.endpoints.history = self.history
+        vars(self).update(vars(loaded))
+        self.history.reset()
+        self._notify_addresses()
+        return freeing
+
     @property
     def identities(self) -> Mapping[Identity, str]:
         """Number -> canonical labels, of this cluster's own."""
@@ -121,7 +139,7 @@ class IdentityCache:
 
     @property
     def uses(self) -> Mapping[str, Identity]:
-        """Keys of endpoints and references -> the identity that each uses."""
+        """Keys of references -> the identity that each uses."""
         return self._uses
 
     @property
@@ -143,7 +161,7 @@ class IdentityCache:
 
     def users(self, identity: Identity) -> int:
         """Count the endpoints and references that use an identity."""
-        return self._users[identity]
+        return self._users[identity] + self.endpoints.users[identity]
 
     def is_required(self, canonical: str) -> bool:
         """Return True if a policy, a Service or a node needs an identity for these labels."""
@@ -154,7 +172,9 @@ class IdentityCache:
         return {
             identity: revision
             for identity, revision in self._created.items()
-            if not self._users[identity] and self._canonical[identity] not in self._required
+            if identity not in self.endpoints.users
+            and identity not in self._users
+            and self._canonical[identity] not in self._required
         }
 
     def missing(self) -> tuple[str, ...]:
@@ -179,9 +199,7 @@ class IdentityCache:
         """Fold a written key in; return the changes of tables that it means."""
         keys = self._keys
         if key.startswith(keys.endpoints):
-            endpoint = _ENDPOINT.decode(value)
-            self._begin_use(key, endpoint.identity)
-            return self.endpoints.put(endpoint, revision)
+            return self.endpoints.put(_ENDPOINT.decode(value), revision)
         if key.startswith(keys.identities):
             return self._put_identity(Identity(int(key.removeprefix(keys.identities))), value.decode(), revision)
         if key.startswith(keys.identity_refs):
@@ -215,7 +233,6 @@ class IdentityCache:
         """Fold a deleted key in; return the changes of tables that it means."""
         keys = self._keys
         if key.startswith(keys.endpoints):
-            self._end_use(key)
             return self.endpoints.delete(_endpoint_key(key.removeprefix(keys.endpoints)))
         if key.startswith(keys.identities):
             return self._delete_identity(Identity(int(key.removeprefix(keys.identities))))

@@ -1,12 +1,16 @@
-"""Indexes the endpoints of the local and remote clusters by key and by address. No I/O.
+"""Indexes the endpoints of the local and remote clusters by key, address and namespace. No I/O.
 
 If a local-cluster pod and a remote one have the same address, the local pod always wins.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Any
 
-from cilia.contracts.ids import Revision
+from msgspec.structs import replace
+
+from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.pod_names import POD_NAMES, PodNames
 from cilia.contracts.tables import (
@@ -20,6 +24,8 @@ from cilia.contracts.tables import (
     owner_number,
 )
 from cilia.owner.cache import RowChange
+from cilia.pace import Steps, drain
+from cilia.split_dict import SplitDict
 from services.identity.address_history import AddressHistory
 
 Change = RowChange[Any, Any]
@@ -29,17 +35,38 @@ class EndpointIndex:
     """Rows of all endpoints."""
 
     def __init__(self, history: AddressHistory | None = None) -> None:
-        self._history = history or AddressHistory()
-        self._rows: dict[EndpointKey, Endpoint] = {}
-        self._at: dict[str, Endpoint] = {}
-        self._remote_rows: dict[EndpointKey, Endpoint] = {}
-        self._remote_at: dict[str, Endpoint] = {}
-        self._remote_since: dict[EndpointKey, Revision] = {}
+        self.history = history or AddressHistory()
+        self.users: Counter[Identity] = Counter()
+        """Number of this cluster's endpoints with each identity."""
+        self.count = 0
+        self._by_node: dict[str, dict[EndpointKey, Endpoint]] = {}
+        self._by_namespace: dict[str, dict[EndpointKey, Endpoint]] = {}
+        self._at = SplitDict[str, Endpoint]()
+        self._remote_at = SplitDict[str, Endpoint]()
+        self._remote_since = SplitDict[EndpointKey, Revision]()
 
     @property
-    def rows(self) -> Iterable[Endpoint]:
-        """Rows of this cluster's own."""
-        return self._rows.values()
+    def rows(self) -> Iterator[Endpoint]:
+        """Rows of this cluster's own. The index may change while they are iterated."""
+        for node in list(self._by_node):
+            if not cluster_of(node):
+                yield from list(self._by_node.get(node, {}).values())
+
+    @property
+    def namespaces(self) -> list[str]:
+        """The namespaces that have an endpoint in any cluster."""
+        return list(self._by_namespace)
+
+    def in_namespace(self, namespace: str) -> list[Endpoint]:
+        """Return the endpoints of a namespace in all clusters."""
+        return list(self._by_namespace.get(namespace, {}).values())
+
+    def drain(self) -> Steps[None]:
+        """Free the rows of an index that is no longer used."""
+        for index in (self._at, self._remote_at, self._remote_since):
+            yield from index.drain()
+        yield from drain(self._by_namespace)
+        yield from drain(self._by_node)
 
     def at(self, addresses: Iterable[str]) -> Iterator[Endpoint]:
         """Yield the endpoints that have some addresses, each once."""
@@ -55,14 +82,18 @@ class EndpointIndex:
 
     def put(self, row: Endpoint, revision: Revision) -> tuple[Change, ...]:
         """Take a written row; return the changes of tables that it means."""
-        key = EndpointKey(row.node, row.id)
+        row = _compact(row)
+        key, is_remote = EndpointKey(row.node, row.id), cluster_of(row.node)
         owners = self._owners_before(key, row)
         former = self._remove(key)
-        rows, at = self._indexes_of(key)
-        rows[key] = row
-        at.update(dict.fromkeys(filter(None, (row.ipv4, row.ipv6)), row))
+        self._by_node.setdefault(row.node, {})[key] = row
+        self._by_namespace.setdefault(row.namespace, {})[key] = row
+        self.count += 1
+        for address in filter(None, (row.ipv4, row.ipv6)):
+            (self._remote_at if is_remote else self._at)[address] = row
         self._note_owners(owners)
-        if rows is self._rows:
+        if not is_remote:
+            self.users[row.identity] += 1
             addresses = RowChange(ADDRESSES, _pod_key(row), PodAddresses(row.ipv4, row.ipv6, revision))
         else:
             self._remote_since[key] = revision
@@ -81,18 +112,15 @@ class EndpointIndex:
 
     def _owners_before(self, key: EndpointKey, row: Endpoint | None) -> dict[str, Endpoint | None]:
         """Return the current owners of the addresses that a write or deletion affects."""
-        rows = filter(None, (self._indexes_of(key)[0].get(key), row))
+        rows = filter(None, (self._by_node.get(key.node, {}).get(key), row))
         return {address: self._owner(address) for each in rows for address in (each.ipv4, each.ipv6) if address}
 
     def _note_owners(self, before: dict[str, Endpoint | None]) -> None:
         for address, owner in before.items():
-            self._history.note(address, owner, self._owner(address))
+            self.history.note(address, owner, self._owner(address))
 
     def _owner(self, address: str) -> Endpoint | None:
         return self._at.get(address) or self._remote_at.get(address)
-
-    def _indexes_of(self, key: EndpointKey) -> tuple[dict[EndpointKey, Endpoint], dict[str, Endpoint]]:
-        return (self._remote_rows, self._remote_at) if cluster_of(key.node) else (self._rows, self._at)
 
     def _remote_addresses(self, row: Endpoint) -> Change:
         """Return the change that a remote pod has those of its addresses that none of ours has."""
@@ -110,14 +138,37 @@ class EndpointIndex:
         return [self._remote_addresses(rival) for rival in rivals if rival is not None]
 
     def _remove(self, key: EndpointKey) -> Endpoint | None:
-        rows, at = self._indexes_of(key)
-        row = rows.pop(key, None)
-        self._remote_since.pop(key, None)
-        if row is not None:
-            for address in (row.ipv4, row.ipv6):
-                if at.get(address) is row:
-                    del at[address]
+        row = self._by_node.get(key.node, {}).get(key)
+        if row is None:
+            return None
+        self.count -= 1
+        for index, group in ((self._by_node, row.node), (self._by_namespace, row.namespace)):
+            del index[group][key]
+            if not index[group]:
+                del index[group]
+        if cluster_of(key.node):
+            at = self._remote_at
+            del self._remote_since[key]
+        else:
+            at = self._at
+            self.users[row.identity] -= 1
+            if not self.users[row.identity]:
+                del self.users[row.identity]
+        for address in (row.ipv4, row.ipv6):
+            if at.get(address) is row:
+                del at[address]
         return row
+
+
+@lru_cache(maxsize=1 << 17)
+def _shared(value: Any) -> Any:
+    return value
+
+
+def _compact(row: Endpoint) -> Endpoint:
+    """Return an equal row that shares its repetitive values with other rows."""
+    identity, namespace, ports, owner = _shared((row.identity, row.namespace, row.named_ports, row.owner))
+    return replace(row, node=_shared(row.node), identity=identity, namespace=namespace, named_ports=ports, owner=owner)
 
 
 def _name_changes(key: EndpointKey, former: Endpoint | None, row: Endpoint | None) -> tuple[Change, ...]:

@@ -27,6 +27,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised, WaitKnown
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused, Unavailable
+from cilia.pace import Pace
 from services.identity.allocator import Allocator
 from services.identity.gc import IdentityGC
 from services.identity.numbering import store_if_absent
@@ -73,7 +74,9 @@ class Renumbering:
         """
         cache, absent = self.allocator.cache, set[NodeName]()
         pods = defaultdict[Identity, list[Endpoint]](list)
+        pace = Pace()
         for row in cache.endpoints.rows:
+            await pace.keep()
             if row.identity in cache.strays:
                 pods[row.identity].append(row)
         for stray, rows in pods.items():

@@ -4,6 +4,8 @@ These are the endpoints, their identities and the numbering, because the pods ar
 Rows of remote clusters are left out, because the mesh component imports them again.
 """
 
+from collections.abc import Iterator
+
 import msgspec
 
 from cilia.contracts.keys import Keys
@@ -16,21 +18,18 @@ from services.identity.holds import held_key
 def survivors_of(keys: Keys, cache: IdentityCache) -> Survivors:
     """Return the rows as the cache has them."""
 
-    def rows() -> dict[str, bytes]:
-        identities = cache.identities.items()
-        numbers = {
-            canonical: cache.number_of(canonical) or number for number, canonical in identities
-        }  # twins share one
-        addresses = cache.addresses.stored.items()
-        return {
-            **({keys.numbering: msgspec.json.encode(cache.numbering)} if cache.numbering_revision else {}),
-            **{keys.identity(number): canonical.encode() for number, canonical in identities},
-            **{keys.identity_value(canonical): str(number).encode() for canonical, number in numbers.items()},
-            **dict.fromkeys((key for key in cache.uses if key.startswith(keys.identity_refs)), b""),
-            **dict.fromkeys(map(keys.identity_unused, cache.marks), b""),
-            **{held_key(keys, criterion): b"" for criterion in cache.addresses.held},
-            **{address_keys(keys) + address: msgspec.json.encode(each.labels) for address, each in addresses},
-            **{keys.endpoint(row.node, row.id): msgspec.json.encode(row) for row in cache.endpoints.rows},
-        }
+    def rows() -> Iterator[tuple[str, bytes]]:
+        if cache.numbering_revision:
+            yield keys.numbering, msgspec.json.encode(cache.numbering)
+        for number, canonical in cache.identities.items():
+            yield keys.identity(number), canonical.encode()
+            yield keys.identity_value(canonical), str(cache.number_of(canonical) or number).encode()  # twins share it
+        yield from ((key, b"") for key in cache.uses)
+        yield from ((keys.identity_unused(number), b"") for number in cache.marks)
+        yield from ((held_key(keys, criterion), b"") for criterion in cache.addresses.held)
+        for address, stored in cache.addresses.stored.items():
+            yield address_keys(keys) + address, msgspec.json.encode(stored.labels)
+        for row in cache.endpoints.rows:
+            yield keys.endpoint(row.node, row.id), msgspec.json.encode(row)
 
     return Survivors((keys.all_identities, keys.endpoints), rows)

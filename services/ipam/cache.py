@@ -4,8 +4,9 @@ The cache may lag behind etcd, so a transaction verifies every grant chosen from
 """
 
 from collections.abc import Iterable, Mapping
+from copy import copy
 from ipaddress import ip_address
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
@@ -105,6 +106,20 @@ class IpamCache:
         self.remotes: dict[str, Membership] = {}
         self.revision = Revision(0)
         """Revision of the latest write that the cache has."""
+
+    def blank(self) -> Self:
+        """Return an empty cache with the same notifications."""
+        blank = copy(self)
+        blank.encryption, blank._known_pools = copy(self.encryption), dict(self._known_pools)
+        blank.clear()
+        return blank
+
+    def adopt(self, loaded: Self) -> Iterable[None]:
+        """Take over the state of a loaded cache. The old state is small enough to free at once."""
+        vars(self).update(vars(loaded))
+        self.pools_changed.set()
+        self.encryption.changed.set()
+        return ()
 
     @property
     def survivors(self) -> Survivors:

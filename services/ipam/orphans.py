@@ -66,7 +66,7 @@ class Orphans:
             Unavailable, Refused: Some of it may be done.
         """
         members = set(self.cache.nodes)  # one may go, with its endpoints, while these are read
-        names = {*map(NodeName, await self.etcd.children(self.keys.endpoints))} - members
+        names = {*map(NodeName, await self.etcd.children(self.keys.endpoints, members))}
         names |= {block.node for block in self.cache.blocks}
         self._rounds = {name: self._rounds.get(name, 0) + 1 for name in names - self.cache.nodes.keys()}
         for name, rounds in self._rounds.items():

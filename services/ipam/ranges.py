@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_address, ip_network
 
+from cilia.spans import number_of
+
 Network = IPv4Network | IPv6Network
 
 
@@ -31,7 +33,11 @@ class BlockRange:
                 at = end + 1
         return (*runs, range(at, 1 << (self.block_prefix - self.network.prefixlen)))
 
-    @property
+    @cached_property
+    def _first(self) -> int:
+        return number_of(str(self.network.network_address))
+
+    @cached_property
     def _bits(self) -> int:
         return self.network.max_prefixlen - self.block_prefix
 
@@ -58,9 +64,10 @@ class BlockRange:
 
     def offers(self, cidr: str) -> bool:
         """Tell whether a block is one that nodes get without asking for an address."""
-        if not self.contains(cidr):
+        address, _, length = cidr.partition("/")  # ip_network is too slow for all blocks of a pool
+        if int(length) != self.block_prefix:
             return False
-        position = (int(ip_network(cidr)[0]) - int(self.network[0])) >> self._bits
+        position = (number_of(address) - self._first) >> self._bits
         return any(position in run for run in self._runs)
 
     def block_of(self, address: str) -> str | None:

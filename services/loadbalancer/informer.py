@@ -16,10 +16,11 @@ from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Event, Reset
 from cilia.notify import Broadcast
-from cilia.owner.informer import commit_step
+from cilia.owner.informer import commit_step, install
 from cilia.owner.mirror import Mirror
 from cilia.pace import in_steps
 from cilia.table.publisher import TablePublisher
+from cilia.table.reload import Reload
 from services.loadbalancer.advertising.publication import Publication
 from services.loadbalancer.state.records import OwnKeys
 from services.loadbalancer.tables.cache import Cache
@@ -85,6 +86,8 @@ class Informer:
 
     async def _take(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
+            await in_steps(self.cache.pods.drain())
+            await in_steps(self.cache.tables.drain())
             self.cache.clear()
             difference = await in_steps(self.cache.fold(Event(record, removed=False) for record in step.records))
         else:
@@ -93,6 +96,12 @@ class Informer:
         advertised = await in_steps(self.cache.advertising.settle(difference.services))
         advertised.conditions.update(self.cache.tables.conditions.take_changes())
         self.publication.commit(advertised, step, self._mirror.epoch)
-        services, backends = self.publishers
-        commit_step(services, difference.services, step, self._mirror.epoch)
-        commit_step(backends, difference.backends, step, self._mirror.epoch)
+        tables: tuple[dict[Any, Any], ...] = difference
+        if isinstance(step, Changes):
+            for publisher, rows in zip(self.publishers, tables, strict=True):
+                commit_step(publisher, rows, step, self._mirror.epoch)
+            return
+        reloads = [Reload(publisher.changelog.table) for publisher in self.publishers]
+        for publisher, reload, rows in zip(self.publishers, reloads, tables, strict=True):
+            await in_steps(reload.prepare(rows, publisher.changelog.rows))
+        await in_steps(install(self.publishers, reloads, step.revision, self._mirror.epoch))

@@ -14,6 +14,7 @@ from cilia.contracts.tables import Node, Pool
 from cilia.mesh.conflicts import clash
 from cilia.notify import Broadcast
 from cilia.owner.survivors import Survivors
+from cilia.split_dict import SplitDict
 from services.mesh.clusters import Change, ClusterRows
 from services.mesh.config import Config
 from services.mesh.exports.choice import Choice
@@ -53,9 +54,9 @@ class MeshCache:
         """Prefixes of the keys that it folds."""
         self.choice = Choice(keys.export, config)
         self.remotes: dict[str, Connection] = {}
-        self.imported: dict[str, bytes] = {}
+        self.imported = SplitDict[str, bytes]()
         """Key -> value of the rows and standings of all remote clusters."""
-        self.survivors = Survivors(self._imported, self.imported.copy)
+        self.survivors = Survivors(self._imported, lambda: self.imported)
         """The same: a restore doesn't undo what other clusters have."""
         self.membership = self._own.claims()
         """Our own claims."""

@@ -152,9 +152,10 @@ class FakeEtcd(Etcd):
     async def pages(self, prefix: str, **options: Any) -> AsyncGenerator[tuple[list[Record], int], None]:
         yield await self.range(prefix, **options)
 
-    async def children(self, prefix: str) -> list[str]:
+    async def children(self, prefix: str, known: Iterable[str] = ()) -> list[str]:
         self._answer()
-        return list(dict.fromkeys(key.removeprefix(prefix).partition("/")[0] for key in self.keys(prefix)))
+        names = dict.fromkeys(key.removeprefix(prefix).partition("/")[0] for key in self.keys(prefix))
+        return [name for name in names if name not in known]
 
     async def txn(self, txn: Txn) -> TxnResult:
         self._answer()

@@ -12,6 +12,8 @@ import msgspec
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.tables import Endpoint
+from cilia.pace import Steps, drain
+from cilia.split_dict import SplitDict
 from services.loadbalancer.state.index import Index, assign
 
 Terms = tuple[str, ...]
@@ -36,17 +38,23 @@ class Pods:
     """All pods of the cluster."""
 
     def __init__(self) -> None:
-        self._identity: dict[str, int] = {}
+        self._identity = SplitDict[str, int]()
         self._pods = Index[int, str, bytes]()
         self._terms: dict[int, Terms] = {}
         self._identities = Index[str, int, Terms]()
         self._selectors = Index[str, str, Terms]()
         self._filed: dict[str, str] = {}
 
+    def drain(self) -> Steps[None]:
+        """Free the pods before a reload."""
+        yield from self._identity.drain()
+        yield from drain(self._pods.groups)
+        yield from drain(self._identities.groups)
+
     def set_pod(self, key: str, new: Pod | None) -> Pod | None:
         """Take a pod's change; return what it was."""
         old = None
-        if (identity := self._identity.pop(key, None)) is not None:
+        if (identity := self._identity.take(key)) is not None:
             old = _POD.decode(self._pods[identity][key])
             self._pods.set(identity, key, None)
         if new is not None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.node_addresses import API_SERVICE
 from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
-from cilia.pace import Steps
+from cilia.pace import Steps, drain
 from cilia.spans import Span
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
@@ -79,6 +79,11 @@ class Derivation:
         self._touched: dict[str, set[str]] = {}
         self._derived = Index[str, str, tuple[tuple[BackendKey, ...], tuple[int, ...]]]()
         self._dependents: list[tuple[int, str, str]] = []
+
+    def drain(self) -> Steps[None]:
+        """Free the largest indexes before a reload."""
+        for index in (self.rosters, self._derived.groups, self.backends):
+            yield from drain(index)
 
     def touch(self, service: str, addresses: Iterable[str] = ()) -> None:
         """Have a service's row derived anew, and those of some of its addresses."""

@@ -1,11 +1,13 @@
 """Computes the writes that bring the export in etcd to its desired state. No I/O."""
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 from itertools import chain
 
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.mesh_service import Counts
+from cilia.pace import Steps
+from cilia.split_dict import SplitDict
 
 Write = tuple[str, bytes | None]
 """A key and its value; None: it is removed."""
@@ -36,9 +38,9 @@ class Backlog:
         )
         self._queues: dict[tuple[str, bool], dict[str, None]] = {each: {} for each in order}
         """Prefix, and whether the row is wanted -> keys to write."""
-        self._stored: dict[str, bytes] | None = None
+        self._stored: SplitDict[str, bytes] | None = None
         self._sizes: Counter[str] = Counter()
-        self.wanted: dict[str, bytes] = {}
+        self.wanted = SplitDict[str, bytes]()
         self.on_change: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -54,17 +56,24 @@ class Backlog:
         """Have a row exported; None: not any more."""
         if self.wanted.get(key) == value:
             return
-        self._sizes[self._kind(key)] += (value is not None) - (self.wanted.pop(key, None) is not None)
+        self._sizes[self._kind(key)] += (value is not None) - (self.wanted.take(key) is not None)
         if value is not None:
             self.wanted[key] = value
         self._compare(key)
 
-    def begin(self, stored: Mapping[str, bytes]) -> None:
+    def begin(self, stored: Iterable[tuple[str, bytes]]) -> Steps[None]:
         """Take what etcd has; keys of kinds that this version doesn't write are left alone."""
         self.end()
-        self._stored = {key: value for key, value in stored.items() if key.startswith(self._kinds)}
-        for key in chain(self._stored, self.wanted):
-            self._compare(key)
+        rows = SplitDict[str, bytes]()
+        for key, value in stored:
+            if key.startswith(self._kinds):
+                rows[key] = self.wanted[key] if self.wanted.get(key) == value else value  # one copy
+            yield
+        self._stored = rows
+        for key in chain(rows, self.wanted):
+            if rows.get(key) != self.wanted.get(key):
+                self._compare(key)
+            yield
 
     def end(self) -> None:
         """Forget what etcd has: another may write there now."""
@@ -85,14 +94,14 @@ class Backlog:
             writes.append((key, value))
         for key, value in writes:
             assert self._stored is not None
-            self._stored.pop(key, None)
+            self._stored.take(key)
             if value is not None:
                 self._stored[key] = value
             self._compare(key)
         return writes
 
     def _kind(self, key: str) -> str:
-        return next(kind for kind in self._kinds if key.startswith(kind))
+        return next(filter(key.startswith, self._kinds))
 
     def _compare(self, key: str) -> None:
         if self._stored is None:

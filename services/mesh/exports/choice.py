@@ -7,7 +7,7 @@ The cost of a change is proportional to the number of affected rows.
 from collections import Counter
 from collections.abc import Collection, Mapping
 from ipaddress import ip_address, ip_network
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -19,13 +19,14 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label, from_canonical
 from cilia.contracts.mesh import Membership
 from cilia.contracts.tables import Endpoint, Node
+from cilia.split_dict import SplitDict
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 
 
-class _Pod(NamedTuple):
+class _Pod(msgspec.Struct, frozen=True, gc=False):
     identity: Identity
     addresses: tuple[str, ...]
     value: bytes
@@ -41,7 +42,7 @@ class Choice:
         self._node_networks = tuple(map(ip_network, config.node_networks))
         self._numbers = range(0)
         self._nodes: set[str] = set()
-        self._pods: dict[str, _Pod] = {}
+        self._pods = SplitDict[str, _Pod]()
         self._bearers: dict[Identity, set[str]] = {}
         self._chosen: set[Identity] = set()
         self._addresses: Counter[str] = Counter()

@@ -29,8 +29,10 @@ from cilia.contracts.mesh import Pulse
 from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, put, unchanged
+from cilia.kvstore.listing import Listing
 from cilia.metrics import Metrics, counter
 from cilia.notify import Wakeup
+from cilia.pace import collect, in_steps
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog, Write
 from services.mesh.exports.shares import Shares
@@ -127,12 +129,15 @@ class Exporter:
             await asyncio.sleep(POLL_SECONDS)
         self._fences.clear()
         await self._write([(export.membership, self.backlog.wanted[export.membership])])
-        stored = {record.key: record.value for record in (await self.etcd.range(export.root))[0]}
-        backends = (key for key in stored if key.startswith(export.backends))
-        self.shares.inherit({key.removeprefix(export.backends): stored[key] for key in backends})
-        self.backlog.begin(stored)
+        stored = Listing()
+        async for page, _ in self.etcd.pages(export.root):
+            await in_steps(stored.extend(page))
+        backends = ((each.key.removeprefix(export.backends), each.value) for each in stored.below(export.backends))
+        self.shares.inherit(dict(await in_steps(collect(backends))))
+        await in_steps(self.backlog.begin((each.key, each.value) for each in stored))
+        pulse = next((each.value for each in stored.below(export.pulse) if each.key == export.pulse), b"")
         try:
-            return msgspec.json.decode(stored.get(export.pulse, b""), type=Pulse)
+            return msgspec.json.decode(pulse, type=Pulse)
         except msgspec.DecodeError:
             return Pulse(1, 0)
 

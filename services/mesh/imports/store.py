@@ -93,8 +93,8 @@ class Store:
         """
         rows: dict[str, bytes] = {}
         for kind in kinds:
-            records, _ = await self._etcd.range(self._prefixes[kind])
-            rows.update((f"{kind}/{each.key.removeprefix(self._prefixes[kind])}", each.value) for each in records)
+            async for records, _ in self._etcd.pages(self._prefixes[kind]):
+                rows.update((f"{kind}/{each.key.removeprefix(self._prefixes[kind])}", each.value) for each in records)
         return rows
 
     async def write(self, rows: Rows) -> None:

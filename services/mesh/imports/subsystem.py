@@ -146,7 +146,7 @@ class Imports:
         """Remove what is stored of clusters without a connection: a restore may leave that."""
         keys, names = self._keys, set[str]()
         for prefix in imported_prefixes(keys):
-            names.update(await self._etcd.children(prefix))
+            names.update(await self._etcd.children(prefix, set(self._imports)))
         for prefix in (keys.standings, keys.secrets):
             records, _ = await self._etcd.range(prefix, keys_only=True)
             names.update(record.key.removeprefix(prefix) for record in records)

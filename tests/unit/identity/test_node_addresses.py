@@ -124,7 +124,7 @@ async def test_a_removed_server_lingers_and_an_empty_list_keeps_the_last_one() -
         assert cluster.servers == {OUTSIDE}
         assert cluster.labels(OUTSIDE) == {SERVER, f"cidr:{OUTSIDE}/32", "reserved:world-ipv4"}
         stored = {key: cluster.etcd.value(key) for key in cluster.etcd.records if key.startswith(KEYS.all_identities)}
-        assert survivors_of(KEYS, cluster.cache).rows() == stored
+        assert dict(survivors_of(KEYS, cluster.cache).rows()) == stored
 
 
 @in_fake_time

@@ -67,7 +67,7 @@ def test_they_are_neither_counted_allocated_collected_nor_written_back_after_a_r
     cache = with_remote().cache
     assert (cache.identities, cache.unused(), cache.uses, cache.strays) == ({}, {}, {}, set())
     assert cache.number_of(LABELS) is None
-    assert survivors_of(KEYS, cache).rows() == {}
+    assert dict(survivors_of(KEYS, cache).rows()) == {}
 
 
 @in_fake_time

@@ -74,7 +74,7 @@ async def test_what_survives_a_restore_of_etcd_is_all_that_was_written() -> None
     written = tuple(record for record in etcd.records.values() if record.key.startswith(survivors.prefixes))
     fold(cache, Reset(etcd.revision, written), Unreadable())
     assert len(written) > 5
-    assert plan(survivors.rows(), written) == []
+    assert plan(dict(survivors.rows()), written) == []
 
 
 @in_fake_time

@@ -95,8 +95,8 @@ async def test_a_node_that_is_removed_during_a_look_is_no_orphan(monkeypatch: py
     await setting.fill()
     children = setting.etcd.children
 
-    async def answer_late(prefix: str) -> Sequence[str]:
-        found = await children(prefix)
+    async def answer_late(prefix: str, known: set[str]) -> Sequence[str]:
+        found = await children(prefix, known)
         await setting.replica.removal.remove(N1)
         setting.replica.catch_up()
         return found

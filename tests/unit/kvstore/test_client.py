@@ -65,6 +65,7 @@ async def test_the_next_level_of_keys_is_read_without_reading_them_all(etcd: Etc
             fake.set(f"c/{name}/{number}", b"")
     await etcd.put("d/n3/1", b"")
     assert await etcd.children("c/") == await fake.children("c/") == ["n1-a", "n1.b", "n1", "n10", "n2"]
+    assert await etcd.children("c/", {"n1", "n1-a", "n15"}) == ["n1.b", "n10", "n2"]
     assert await etcd.children("e/") == []
 
 

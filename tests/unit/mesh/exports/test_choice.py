@@ -11,6 +11,7 @@ from cilia.contracts.identities import PREFIX_SCOPE, Numbering, Reserved
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.mesh_service import Counts
 from cilia.contracts.tables import Endpoint, Node
+from cilia.pace import at_once
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from tests.unit.mesh.home import DB, WEB, encode, endpoint, home, labels, node
@@ -67,7 +68,7 @@ def test_a_node_goes_without_labels_and_unclaimed_addresses(
 
 def test_a_batch_is_bounded_by_bytes_and_has_one_row_at_least() -> None:
     backlog = cache_of(home(KEYS)).choice.backlog
-    backlog.begin({})
+    at_once(backlog.begin(()))
     assert [key for key, _ in backlog.take(100, 1)] == [EXPORT.membership]
     assert len(backlog.take(100, 350)) == 2
     assert len(backlog) == 3
@@ -102,7 +103,7 @@ def test_over_any_history_no_endpoint_is_without_its_identity_and_the_export_end
     rows, export = home(KEYS), dict[str, bytes]()
     cache = cache_of(rows, export_selector="app=web")
     backlog = cache.choice.backlog
-    backlog.begin(export)
+    at_once(backlog.begin(export.items()))
 
     def write() -> None:
         for key, value in backlog.take(1, 1 << 20):
@@ -116,7 +117,7 @@ def test_over_any_history_no_endpoint_is_without_its_identity_and_the_export_end
             case "write":
                 write()
             case "succeed":
-                backlog.begin(export)
+                at_once(backlog.begin(export.items()))
             case "read anew":
                 cache.clear()
                 for key, value in rows.items():
