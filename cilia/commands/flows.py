@@ -9,8 +9,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.commands.arguments import Nouns, add_output, sole_command
-from cilia.commands.observe.filters import Term, add_filters, at_side, read_peers, read_term, values_of, wanted_flows
-from cilia.commands.observe.pods import find_pods, require_pods, workloads_of
+from cilia.commands.observe.filters import (
+    Term,
+    add_filters,
+    at_home,
+    at_side,
+    namespaces_of,
+    read_peers,
+    read_term,
+    values_of,
+    wanted_flows,
+)
+from cilia.commands.observe.pods import find_pods, read_candidates, require_pods, workloads_of
 from cilia.commands.observe.printer import FlowPrinter
 from cilia.commands.observe.record import add_addresses, as_event, fetch_flows
 from cilia.commands.observe.words import describe_cause, name_end
@@ -103,7 +113,9 @@ async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[
                 "recorded flows contain only verdicts, and a reply counts as its request; "
                 "use 'cilia monitor --last N' for packets"
             )
-    endpoints = await session.endpoints(of_mesh=True) if any(term.subject in BY_POD for term in arguments.terms) else []
+    terms = [at_home(term, session.cluster) for term in arguments.terms if term.subject in BY_POD]
+    peers = [peer for term in terms for peer in read_peers(term, namespaces_of(arguments.terms))]
+    endpoints = await read_candidates(session, peers)
 
     def read(term: Term, namespaces: Sequence[str]) -> list[FlowFilter]:
         pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in BY_POD else ()

@@ -52,9 +52,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         owned = {view.address: view for view in _in_use(nodes, pods.endpoints)}
         views = [owned.get(str(each)) or await _unowned(session, each, nodes, remotes) for each in addresses]
     else:
-        endpoints = [
-            each for each in await session.endpoints(of_mesh=True) if arguments.namespace in (None, each.namespace)
-        ]
+        endpoints = await session.endpoints(of_mesh=True, namespace=arguments.namespace)
         listed = _in_use(() if arguments.namespace else nodes, endpoints)
         views = [view for view in listed if arguments.clusters.has(cluster_of(view.node), session.cluster)]
     if arguments.output.is_data:

@@ -99,7 +99,7 @@ async def drain(arguments: argparse.Namespace, session: Session) -> None:
     if not draining:
         note(f"node {name} accepts new pods")
         return
-    left = sum(endpoint.node == name for endpoint in await session.endpoints())
+    left = len(await session.endpoints(node=name))
     rest = (
         f"it still has {count(left, 'pod')}"
         if left

@@ -17,6 +17,7 @@ from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.output import note, note_if_slow, warn
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
+from cilia.contracts.identity_service import EndpointSearch, LocatePods, PodsLocated
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.messages import Message
@@ -31,6 +32,7 @@ from cilia.localcluster.discovery import find_cluster
 from cilia.netns import enter
 from cilia.relay.live import meanwhile, observe
 from cilia.table.subscriber import ALL, TableSubscriber
+from cilia.table.wire import BLOCK_ROWS
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -46,6 +48,9 @@ LAST_SECONDS = 0.02
 """Time for further answers of replicas once all have come that were expected."""
 CHANGE_SECONDS = 60.0
 """Time for a change of policies: some thousand take seconds to read, more on a busy machine."""
+MAX_READ_PERIODS: Final = 24
+MAX_SUGGESTED: Final = 5000
+"""Number of endpoints up to which all are read, to suggest a name for a misspelt one."""
 _PENDING: Final = 64
 """Messages that may wait to be printed; the bus keeps the next ones, and drops them at last."""
 
@@ -90,6 +95,7 @@ class Session:
         self.cluster = cluster
         self.person = person
         self.credentials = credentials
+        self._endpoint_count = 0
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
         """Ask any replica of a service."""
@@ -240,9 +246,8 @@ class Session:
         subscriber = TableSubscriber(self.bus, table, shards or ALL, clock=asyncio.get_running_loop().time)
         running = asyncio.create_task(subscriber.run(), name=f"read {table.name}")
         try:
-            async with asyncio.timeout(timeout):
-                with note_if_slow(f"waiting for the {table.name} table"):
-                    await subscriber.wait_complete()
+            with note_if_slow(f"waiting for the {table.name} table"):
+                await _wait_for_snapshot(subscriber, timeout)
         except TimeoutError:
             raise Unavailable(table.owner, f"no snapshot of {table.name} within {timeout:g} s") from None
         finally:
@@ -258,19 +263,81 @@ class Session:
         """Return the nodes whose agents are silent."""
         return await self.read(STALE_NODES)
 
-    async def endpoints(self, *, of_mesh: bool = False) -> list[Endpoint]:
-        """Return this cluster's endpoints, by namespace and name.
+    async def endpoints(
+        self, *, of_mesh: bool = False, node: str | None = None, namespace: str | None = None, prefix: str = ""
+    ) -> list[Endpoint]:
+        """Return this cluster's endpoints, by namespace and name. Without a node or a namespace,
+        this reads the whole table.
 
         Args:
             of_mesh: Those of remote clusters follow; their nodes are no agents that can be asked.
+            prefix: Beginning of the name of the pod or of its owner, within ``namespace``.
         """
-        rows = (row for row in (await self.read(ENDPOINTS)).values() if of_mesh or not cluster_of(row.node))
+        if node is not None and not all(map(is_label, node.split("/"))):
+            return []
+        search = None if namespace is None else EndpointSearch(namespace, prefix)
+        found = await self._search(search) if search and not node else None
+        if found is None:
+            table = await self.read(ENDPOINTS, shards=[node] if node else ())
+            found = [row for row in table.values() if search is None or search.matches(row)]
+        rows = (row for row in found if of_mesh or not cluster_of(row.node))
         return sorted(rows, key=lambda row: (cluster_of(row.node), row.namespace, row.name, row.node))
 
-    async def find_endpoint(self, name: str) -> tuple[NodeName, EndpointReference]:
+    async def _search(self, search: EndpointSearch) -> list[Endpoint] | None:
+        """Return all pages of a search; None if the table must be read instead."""
+        found: list[Endpoint] = []
+        while (page := await self._locate(LocatePods((), search))) and page.total is not None:
+            found += page.endpoints
+            self._endpoint_count = page.total
+            if not page.has_more:
+                return found
+            search = msgspec.structs.replace(search, after=(found[-1].node, found[-1].id))
+        return None
+
+    async def _locate(self, request: LocatePods) -> PodsLocated | None:
+        try:
+            return await self.request("identity", "locate", request, PodsLocated, timeout=GLANCE_SECONDS)
+        except Unavailable:  # a read of the table retries, also with other replicas
+            return None
+
+    async def endpoints_at(self, addresses: Collection[str]) -> list[Endpoint]:
+        """Return the endpoints of any cluster that have one of some addresses."""
+        if located := await self._locate(LocatePods(tuple(addresses))):
+            return list(located.endpoints)
+        return [row for row in await self.endpoints(of_mesh=True) if row.ipv4 in addresses or row.ipv6 in addresses]
+
+    async def suggestible_endpoints(self, *, of_mesh: bool = False) -> list[Endpoint]:
+        """Return the endpoints to suggest after a search found none; none in a large cluster."""
+        return await self.endpoints(of_mesh=of_mesh) if self._endpoint_count <= MAX_SUGGESTED else []
+
+    async def endpoint(self, name: str, *, of_mesh: bool = False) -> Endpoint:
         """Find an endpoint as :func:`choose_endpoint` does."""
-        endpoint = choose_endpoint(await self.endpoints(), name)
+        scope, _, own = name.rpartition("/")
+        rows = await self.endpoints(of_mesh=of_mesh, namespace=scope.rpartition("/")[2] or "default", prefix=own)
+        if own.isdecimal():
+            rows = list(dict.fromkeys(rows + await self.endpoints(of_mesh=of_mesh, node=scope or "default")))
+        try:
+            return choose_endpoint(rows, name)
+        except Unknown:
+            return choose_endpoint(await self.suggestible_endpoints(of_mesh=of_mesh) or rows, name)
+
+    async def find_endpoint(self, name: str) -> tuple[NodeName, EndpointReference]:
+        """Return the node of a named endpoint, and the reference that its agent accepts."""
+        endpoint = await self.endpoint(name)
         return endpoint.node, EndpointReference(id=endpoint.id)
+
+
+async def _wait_for_snapshot(subscriber: TableSubscriber[K, V], timeout: float) -> None:
+    """Wait for a table. The timeout begins again while the rows of a large one keep arriving."""
+    for _ in range(MAX_READ_PERIODS):
+        received = subscriber.counters.rows
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await subscriber.wait_complete()
+            return
+        if subscriber.counters.rows - received < BLOCK_ROWS:
+            break
+    raise TimeoutError
 
 
 def from_environment(arguments: argparse.Namespace, variable: str) -> str | None:

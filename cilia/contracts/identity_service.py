@@ -72,10 +72,27 @@ class Published(Message, frozen=True):
     revision: Revision
 
 
+class EndpointSearch(Message, frozen=True):
+    """Selects endpoints of one namespace, in the local and the remote clusters."""
+
+    namespace: str
+    prefix: str = ""
+    """Beginning of the name of the pod or of its owner."""
+    after: tuple[str, int] = ("", 0)
+    """Node and ID of the last endpoint of the previous page."""
+
+    def matches(self, row: Endpoint) -> bool:
+        """Return True if the search selects an endpoint."""
+        is_named = row.name.startswith(self.prefix) or row.owner.partition("/")[2].startswith(self.prefix)
+        return is_named and row.namespace == self.namespace and (row.node, row.id) > self.after
+
+
 class LocatePods(Message, frozen=True):
     """``identity.locate``: look up the pods that currently have the given addresses."""
 
     addresses: tuple[str, ...]
+    search: EndpointSearch | None = None
+    """Looks pods up by name instead. ``addresses`` must then be empty."""
 
 
 class PreviousPod(Message, frozen=True):
@@ -98,6 +115,12 @@ class PodsLocated(Message, frozen=True):
     """Address -> seconds since its current pod got it, unless the pod is older than the replica."""
     previous: tuple[PreviousPod, ...] = ()
     """The earlier pods of each address, oldest first."""
+    total: int | None = None
+    """Number of all endpoints, in response to a search. None means that the caller must read the
+    table, because too many endpoints match or the component is too old to search.
+    """
+    has_more: bool = False
+    """The search has another page."""
 
 
 class PodsChanged(Message, frozen=True):

@@ -52,11 +52,6 @@ class EndpointIndex:
             if not cluster_of(node):
                 yield from list(self._by_node.get(node, {}).values())
 
-    @property
-    def namespaces(self) -> list[str]:
-        """The namespaces that have an endpoint in any cluster."""
-        return list(self._by_namespace)
-
     def in_namespace(self, namespace: str) -> list[Endpoint]:
         """Return the endpoints of a namespace in all clusters."""
         return list(self._by_namespace.get(namespace, {}).values())

@@ -57,6 +57,7 @@ from cilia.contracts.tables import Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
 from cilia.label_filter import LabelFilter
+from cilia.pace import in_steps
 from services.identity.address_labels import prefix_labels
 from services.identity.address_writer import reserve_criteria
 from services.identity.allocator import Allocator
@@ -64,6 +65,7 @@ from services.identity.cache import IdentityCache
 from services.identity.errors import BadField
 from services.identity.member import Blocks, Member
 from services.identity.numbers import reserved_identity
+from services.identity.search import search_endpoints
 
 WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
 """Sources of the labels that workloads have by themselves or by their namespace."""
@@ -141,6 +143,10 @@ class Requests:
 
     async def locate(self, request: LocatePods) -> PodsLocated:
         """Return the current and recent pods of addresses, as far as this replica knows."""
+        if request.search is not None:
+            if request.addresses:
+                raise BadField("addresses", request.addresses[0], "addresses cannot be combined with a search")
+            return await in_steps(search_endpoints(self.cache.endpoints, request.search))
         pods, history = tuple(self.cache.endpoints.at(request.addresses)), self.cache.history
         ages = {address: round(age, 4) for address in request.addresses if (age := history.age(address)) is not None}
         previous = tuple(pod for address in set(request.addresses) for pod in history.previous(address))

@@ -269,12 +269,18 @@ async def delete_policies(session: Session, namespaces: set[str]) -> None:
 
 async def remove_remains(session: Session) -> None:
     """Remove policies and Services of tests that were killed: their pods are gone."""
-    alive = {endpoint.namespace for endpoint in await session.endpoints()}
+
+    async def abandoned(namespaces: set[str]) -> set[str]:
+        return {
+            each for each in namespaces if each.startswith(NAMESPACE) and not await session.endpoints(namespace=each)
+        }
+
     found = {key.split("/")[1] for key in await session.read(POLICIES)}
-    await delete_policies(session, {name for name in found - alive if name.startswith(NAMESPACE)})
+    await delete_policies(session, await abandoned(found))
     with suppress(Unavailable):  # reported when this test creates its own
         ours = [name for name in await list_services(session) if name.startswith(NAMESPACE)]
-        await delete_services(session, [name for name in ours if name.partition("/")[0] not in alive])
+        gone = await abandoned({name.partition("/")[0] for name in ours})
+        await delete_services(session, [name for name in ours if name.partition("/")[0] in gone])
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from cilia.commands.containers import CLUSTER, NODE, join_containers
 from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
 from cilia.commands.engine import find_container
 from cilia.commands.output import note
-from cilia.commands.session import Session, choose_endpoint, with_session
+from cilia.commands.session import Session, with_session
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, LocalEndpoint
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Endpoint
@@ -145,7 +145,7 @@ async def create_endpoint(arguments: argparse.Namespace, session: Session) -> No
         netns = (await find_container(arguments.container)).netns()
     else:
         netns = arguments.netns or f"/proc/{arguments.pid}/ns/net"
-    for other in await session.endpoints():
+    for other in await session.endpoints(namespace=namespace, prefix=name):
         if (other.namespace, other.name) == (namespace, name) and other.node != arguments.node:
             raise LivesElsewhere(other)
     labels = (dict(arguments.label), dict(arguments.namespace_label))
@@ -179,8 +179,7 @@ async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> N
     if arguments.selector.terms:
         found = await select_endpoints(arguments, session)
     else:
-        rows = await session.endpoints()
-        found = [choose_endpoint(rows, qualify(arguments, name)) for name in arguments.names]
+        found = [await session.endpoint(qualify(arguments, name)) for name in arguments.names]
     if not found:
         raise BadInput("endpoint delete", f"no endpoint was named, or matched by -l in namespace {arguments.namespace}")
     for each in found:

@@ -14,7 +14,7 @@ from msgspec.structs import asdict
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.clusters import Clusters, add_clusters
 from cilia.commands.output import Output, name_some, say, warn
-from cilia.commands.session import GLANCE_SECONDS, Session, choose_endpoint, if_known, with_session
+from cilia.commands.session import GLANCE_SECONDS, Session, if_known, with_session
 from cilia.contracts.agent import EndpointState, LocalEndpoint, LocalEndpoints
 from cilia.contracts.ids import Identity
 from cilia.contracts.inspection import FindIsolation, Isolations
@@ -93,11 +93,12 @@ async def select_endpoints(
         clusters: Those that are listed if no endpoint is named; None: not even a name means a
             remote cluster's.
     """
-    rows = await session.endpoints(of_mesh=clusters is not None)
-    named = [choose_endpoint(rows, qualify(arguments, name)) for name in arguments.names]
-    if clusters is not None and not cluster_of(arguments.node or ""):
-        rows = [row for row in rows if clusters.has(cluster_of(row.node), session.cluster)]
-    rows = named or [row for row in rows if arguments.namespace in (None, row.namespace)]
+    of_mesh = clusters is not None
+    rows = [await session.endpoint(qualify(arguments, name), of_mesh=of_mesh) for name in arguments.names]
+    if not rows:
+        rows = await session.endpoints(of_mesh=of_mesh, node=arguments.node, namespace=arguments.namespace)
+        if clusters is not None and not cluster_of(arguments.node or ""):
+            rows = [row for row in rows if clusters.has(cluster_of(row.node), session.cluster)]
     rows = [row for row in rows if arguments.node in (None, row.node)]
     if arguments.node and not rows and not cluster_of(arguments.node):
         await session.require_nodes([arguments.node])

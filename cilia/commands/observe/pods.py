@@ -2,6 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_network
+from typing import Final
 
 from cilia.commands.observe.filters import OURS, Term, at_home, namespaces_of, read_peers
 from cilia.commands.output import warn
@@ -12,6 +14,23 @@ from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unknown
 from cilia.selection import End, PeerSelection
+
+MAX_LOCATED: Final = 256
+"""Size of a network up to which its addresses are looked up one by one."""
+
+
+async def read_candidates(session: Session, peers: Sequence[PeerFilter]) -> list[Endpoint]:
+    """Return at least the endpoints that :func:`find_pods` finds for some filters."""
+    names = sorted({name.removesuffix("*").partition("/") for peer in peers for name in peer.pods + peer.workloads})
+    networks = [ip_network(prefix) for peer in peers for prefix in peer.prefixes]
+    if any(not namespace for namespace, _, _ in names) or any(each.num_addresses > MAX_LOCATED for each in networks):
+        return await session.endpoints(of_mesh=True)
+    found: list[Endpoint] = []
+    for namespace, _, prefix in names:
+        found += await session.endpoints(of_mesh=True, namespace=namespace, prefix=prefix)
+    for network in networks:
+        found += await session.endpoints_at([str(address) for address in network])
+    return found
 
 
 def find_pods(endpoints: Iterable[Endpoint], peers: Iterable[PeerFilter]) -> Iterator[End]:
@@ -44,10 +63,13 @@ async def require_pods(session: Session, terms: Sequence[Term]) -> None:
     wanted = [term for term in terms if term.side and not term.is_negated]
     named = {term: read_peers(at_home(term, session.cluster), namespaces_of(terms)) for term in wanted}
     named = {term: peers for term, peers in named.items() if peers[0].pods or peers[0].workloads}
-    endpoints = await if_known("endpoints", session.endpoints(of_mesh=True)) if named else None
+    endpoints = await if_known(
+        "endpoints", read_candidates(session, [peer for some in named.values() for peer in some])
+    )
     for term, peers in named.items():
         if endpoints is None or any(find_pods(endpoints, peers)):
             continue
         if term.subject != "namespace" and not term.text.endswith("*"):
-            raise Unknown("endpoint", term.text, map(endpoint_name, endpoints))
+            known = await if_known("endpoints", session.suggestible_endpoints(of_mesh=True))
+            raise Unknown("endpoint", term.text, map(endpoint_name, known or endpoints))
         warn(f"{term.option} {term.text}: no endpoint currently matches")

@@ -78,8 +78,7 @@ def _describe_invalid(records: Sequence[FqdnRecord]) -> Iterator[str]:
 async def _read(session: Session, source: str, request: ListFqdns) -> list[FqdnRecord]:
     """Return the records of a pod, or of some pods of a workload."""
     namespace, _, name = source.partition("/")
-    rows = await if_known(f"the DNS cache of {source}", session.endpoints()) or ()
-    near = [row for row in rows if row.namespace == namespace]
+    near = await if_known(f"the DNS cache of {source}", session.endpoints(namespace=namespace, prefix=name)) or ()
     pods = [row for row in near if row.name == name] or [
         row for row in near if workload_of(row.name, row.owner) == name
     ]

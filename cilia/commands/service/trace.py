@@ -1,7 +1,6 @@
 """``cilia service trace``: the backend that a client's node would choose, and policy's verdict."""
 
 import argparse
-import asyncio
 from collections.abc import Sequence
 from functools import partial
 
@@ -26,6 +25,7 @@ from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
+from cilia.contracts.mesh import cluster_of
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.sharing import Sharing
 from cilia.errors import BadInput
@@ -95,8 +95,13 @@ async def trace(arguments: argparse.Namespace, session: Session) -> None:
 
 async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[Client, TraceService]:
     to = Destination.parse(arguments.to)
-    nodes, pods = await asyncio.gather(session.nodes(), session.endpoints())
-    client = find_client(as_address(arguments.client) or qualify(arguments, arguments.client), to, nodes, pods)
+    name = as_address(arguments.client) or qualify(arguments, arguments.client)
+    if as_address(name):
+        pods = [pod for pod in await session.endpoints_at([name]) if not cluster_of(pod.node)]
+    else:
+        pods = [] if name.startswith("node/") else [await session.endpoint(name)]
+    nodes = await session.nodes()
+    client = find_client(name, to, nodes, pods)
     if arguments.node:
         if not client.is_external:
             raise BadInput(

@@ -18,10 +18,15 @@ from cilia.bus.refusals import Refusals
 from cilia.commands.cli import main
 from cilia.commands.session import Session
 from cilia.contracts.flow_events import ObserveFlows
+from cilia.contracts.identity_service import LocatePods, PodsLocated
+from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Empty, Message, Problem, ProblemCode, Reply
 from cilia.contracts.subjects import Subjects
-from cilia.contracts.tables import Table
+from cilia.contracts.tables import ENDPOINTS, Table
 from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.pace import at_once
+from services.identity.endpoints import EndpointIndex
+from services.identity.search import search_endpoints
 from tests.fakes.clock import FakeTimeLoop
 from tests.unit.commands.results import check_result
 
@@ -161,6 +166,14 @@ class FakeSession(Session):
         if isinstance(rows, Exception):
             raise rows
         return {key: row for key, row in rows.items() if not shards or table.shard(key) in shards}
+
+    async def _locate(self, request: LocatePods) -> PodsLocated | None:
+        index = EndpointIndex()
+        for row in (await self.read(ENDPOINTS)).values():
+            index.put(row, Revision(1))
+        if request.search:
+            return at_once(search_endpoints(index, request.search))
+        return PodsLocated(tuple(index.at(request.addresses)))
 
     async def ask_replicas(self, service: str, call: str, message: Message, reply: type[Any], **_: Any) -> list[Any]:
         subject = self.bus.subjects.request(service, call)
