@@ -44,7 +44,7 @@ async def run(config: Config) -> None:
 
         async def follow_etcd() -> None:
             async for step in resources.mirror.follow((keys.leaders, keys.services)):
-                shadows.take_services(step, keys.services)
+                await shadows.take_services(step, keys.services)
 
         async def record() -> None:
             await ready.wait()

@@ -18,6 +18,7 @@ from cilia.contracts.flows import RecordedFlow
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.kvstore import Etcd, TransactionTooLarge
 from cilia.owner.unreadable import Unreadable
+from cilia.pace import Pace, in_steps
 from services.recorder.flow_table import FlowTable
 
 PIECE: Final = 2000
@@ -70,8 +71,8 @@ class FlowStore:
                 summary = unreadable.guard(each.key, partial(_SUMMARY.decode, each.value), summary)
         table = FlowTable(limit, since_ns=summary.since_ns)
         table.evicted = summary.evicted
-        for record in pieces:
-            table.restore(unreadable.guard(record.key, partial(read_flows, record.value), ()))
+        decoded = (unreadable.guard(each.key, partial(read_flows, each.value), ()) for each in pieces)
+        await in_steps(step for flows in decoded for step in table.restore(flows))
         self._pieces = [record.key for record in pieces]
         times = (int(key.removeprefix(self._keys.flows).partition("-")[0]) for key in self._pieces)
         self._newest_ns = max(times, default=0)
@@ -83,11 +84,17 @@ class FlowStore:
         Raises:
             Unavailable: Some of it may be written; the table still names all of it.
         """
-        new, grown = set(table.new), set(table.grown) if counts else set()
-        written = {key: table.rows[key] for key in new | grown}
+        new, pace, written = set(table.new), Pace(), dict[str, RecordedFlow]()
+        for key in (*new, *(table.grown if counts else ())):
+            if flow := table.rows.get(key):
+                written[key] = flow
+            await pace.keep()
         await self._put(list(written.values()))
-        table.new -= new
-        table.grown -= {key for key, flow in written.items() if table.rows.get(key) is flow}  # others grew meanwhile
+        for key, flow in written.items():
+            table.new.discard(key)
+            if table.rows.get(key) is flow:  # otherwise it has grown meanwhile
+                table.grown.discard(key)
+            await pace.keep()
         summary = msgspec.json.encode(RecordSummary(table.since_ns, table.evicted))
         if summary != self._summary and (new or counts):
             await self._etcd.put(self._keys.flow_summary, summary)

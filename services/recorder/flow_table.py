@@ -1,10 +1,9 @@
 """Bounded in-memory table of the cluster's distinct flows and their counts. No I/O."""
 
-from bisect import bisect_right, insort
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
-from heapq import nsmallest
-from itertools import islice
+from heapq import heappush, heappushpop
 from typing import Final
 
 import msgspec
@@ -18,6 +17,7 @@ from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import protocol_name
 from cilia.dns.quota import NameQuota
+from cilia.pace import Steps
 from cilia.proxy.quota import RequestQuota, without_example
 
 MAX_PER_PAGE: Final = 1000
@@ -25,6 +25,8 @@ PAGE_BYTES: Final = 960 << 10
 """A page must fit into a message, also if its flows have long names."""
 MAKE_ROOM: Final = 50
 """Flows of which one goes when there are too many, so that finding the oldest costs each little."""
+STEP_FLOWS: Final = 500
+"""Flows that are examined between two possible pauses."""
 
 _RESERVED: Final = {int(item): item.label for item in Reserved if item is not Reserved.UNKNOWN}
 
@@ -33,7 +35,10 @@ LabelsOf = Callable[[Identity], tuple[str, ...] | None]
 
 
 class FlowTable:
-    """Flows by key. Who changes it writes ``new`` and ``grown`` down, and empties them."""
+    """Flows by key. Who changes it writes ``new`` and ``grown`` down, and empties them.
+
+    Only one task at a time may restore, add or evict. Pages may be read meanwhile.
+    """
 
     def __init__(self, limit: int, *, since_ns: int) -> None:
         self._limit = limit
@@ -49,16 +54,18 @@ class FlowTable:
         self.grown: set[str] = set()
         """Keys of flows whose count or time changed."""
 
-    def restore(self, flows: Iterable[RecordedFlow]) -> None:
+    def restore(self, flows: Iterable[RecordedFlow]) -> Steps[None]:
         """Take what was written down, the oldest writing first."""
         for flow in flows:
             self._charge(flow)
-            self.rows[key_of(flow)] = self._shared(flow)
-        self._order = sorted(self.rows)
-        self._make_room()
+            if (key := key_of(flow)) not in self.rows:
+                insort(self._order, key)
+            self.rows[key] = self._shared(flow)
+            yield
+        yield from self.evict()
 
     def add(self, flow: RecordedFlow) -> None:
-        """Add what was seen to what is known of the same flow."""
+        """Add what was seen to what is known of the same flow. Call :meth:`evict` afterwards."""
         flow = self._charge(flow)
         key = key_of(flow)
         known = self.rows.get(key)
@@ -66,7 +73,6 @@ class FlowTable:
             self.rows[key] = self._shared(flow)
             self.new.add(key)
             insort(self._order, key)
-            self._make_room()
             return
         if flow.destination.has_more_addresses:
             flow = structs.replace(flow, destination=known.destination)  # one example is enough
@@ -84,47 +90,46 @@ class FlowTable:
         )
         self.grown.add(key)
 
-    def page(self, query: ListFlows) -> FlowPage:
+    def page(self, query: ListFlows) -> Steps[FlowPage]:
         """Return the flows that a query means, in the order of their keys."""
         limit = min(max(query.limit, 1), MAX_PER_PAGE)
-        keys = list(islice(self._matching(query), limit + 1))
-        flows = tuple(self.rows[key] for key in keys[:limit])
+        found, after = dict[str, RecordedFlow](), query.after
+        while len(found) <= limit and (at := bisect_right(self._order, after)) < len(self._order):
+            some = self._order[at : at + STEP_FLOWS]
+            found.update((key, self.rows[key]) for key in some if _matches(query, self.rows[key]))
+            after = some[-1]
+            yield
+        keys, flows = list(found), tuple(found.values())[:limit]
         while len(flows) > 1 and len(msgspec.json.encode(flows)) > PAGE_BYTES:
             limit = len(flows) // 2
             flows = flows[:limit]
         return FlowPage(flows, keys[limit - 1] if len(keys) > limit else "", self.since_ns, self.evicted)
 
-    def _matching(self, query: ListFlows) -> Iterator[str]:
-        namespace = f"k8s:{NAMESPACE}={query.namespace}"
-        for at in range(bisect_right(self._order, query.after), len(self._order)):
-            flow = self.rows[self._order[at]]
-            ends = (flow.source, flow.destination)
-            if (
-                flow.last_ns >= query.since_ns
-                and (query.with_queries or not flow.query)
-                and (query.with_requests or not flow.request)
-                and query.verdict in (None, flow.verdict)
-                and (not query.workload or query.workload in map(_workload, ends))
-                and (not query.namespace or any(namespace in end.labels for end in ends))
-            ):
-                yield self._order[at]
-
-    def _make_room(self) -> None:
+    def evict(self) -> Steps[None]:
         """Evict the oldest flows: first requests, then external flows and DNS queries."""
         if len(self.rows) <= self._limit:
             return
         excess = len(self.rows) - self._limit + self._limit // MAKE_ROOM
-        for key in nsmallest(excess, self.rows, key=self._worth):
-            del self.rows[key]
+        victims: list[tuple[bool, bool, int, int, str]] = []
+        for place, (key, flow) in enumerate(self.rows.items()):
+            is_external = bool(flow.source.address or flow.destination.address or flow.query)
+            rank = bool(flow.request), is_external, -flow.last_ns, -place, key
+            (heappush if place < excess else heappushpop)(victims, rank)
+            if not place % STEP_FLOWS:
+                yield
+        for *_, key in victims:
+            del self.rows[key], self._order[bisect_left(self._order, key)]
             self.new.discard(key)
             self.grown.discard(key)
             self.evicted += 1
-        self._order = sorted(self.rows)
+            yield
         self._ends.clear()
         self._request_quota = RequestQuota()
         self._quota = NameQuota()
         for flow in self.rows.values():
-            self._charge(flow)
+            if flow.query or flow.request or flow.destination.names:
+                self._charge(flow)
+                yield
 
     def _charge(self, flow: RecordedFlow) -> RecordedFlow:
         """Count a flow against the quota of its source, and return it as it is recorded."""
@@ -138,15 +143,23 @@ class FlowTable:
             return structs.replace(flow, request=self._request_quota.limit(edge, flow.request))
         return flow
 
-    def _worth(self, key: str) -> tuple[bool, bool, int]:
-        flow = self.rows[key]
-        return not flow.request, not (flow.source.address or flow.destination.address or flow.query), flow.last_ns
-
     def _shared(self, flow: RecordedFlow) -> RecordedFlow:
         """Return a flow whose ends are objects that others share."""
         ends = (self._ends.setdefault(end, end) for end in (flow.source, flow.destination))
         source, destination = ends
         return structs.replace(flow, source=source, destination=destination)
+
+
+def _matches(query: ListFlows, flow: RecordedFlow) -> bool:
+    ends = (flow.source, flow.destination)
+    return (
+        flow.last_ns >= query.since_ns
+        and (query.with_queries or not flow.query)
+        and (query.with_requests or not flow.request)
+        and query.verdict in (None, flow.verdict)
+        and (not query.workload or query.workload in map(_workload, ends))
+        and (not query.namespace or any(f"k8s:{NAMESPACE}={query.namespace}" in end.labels for end in ends))
+    )
 
 
 def _workload(end: RecordedPeer) -> str:

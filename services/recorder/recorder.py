@@ -6,7 +6,7 @@ Only the leader records, so there is one writer. A new leader loads the flows fr
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -22,6 +22,7 @@ from cilia.errors import Refused, Unavailable
 from cilia.lifecycle import supervise
 from cilia.metrics import counter
 from cilia.notify import Broadcast, Wakeup
+from cilia.pace import Pace, in_steps
 from cilia.policy.observed.record import BadFlows
 from cilia.table.subscriber import TableSubscriber
 from services.recorder.config import Config
@@ -73,6 +74,8 @@ class Recorder:
         self._clock = clock
         self._table = FlowTable(config.distinct_flows, since_ns=0)
         self._last_batch: dict[str, str] = {}
+        self._turn, self._pace = asyncio.Lock(), Pace()
+        """Reports take turns, because a thousand of them at once would block the event loop."""
         self._write_wanted = Wakeup()
         self._written = Broadcast()
         self._begun = self._done = 0  # numbers of the newest writing, and of the newest that succeeded
@@ -108,7 +111,7 @@ class Recorder:
 
     async def list(self, query: ListFlows) -> FlowPage:
         """Answer ``recorder.flows``."""
-        return self._table.page(query)
+        return await in_steps(self._table.page(query))
 
     async def record(self, report: RecordFlows) -> Empty:
         """Answer ``recorder.record``.
@@ -117,12 +120,7 @@ class Recorder:
             Unavailable: It isn't written yet; the agent sends it again.
         """
         self._counters.reports += 1
-        if self._last_batch.get(report.node) == report.batch and report.batch:
-            self._counters.repeated += 1
-        else:
-            self._last_batch[report.node] = report.batch
-            self._counters.lost += report.lost
-            await self._take(report)
+        await self._take(report)
         try:
             async with asyncio.timeout(STORED_SECONDS):
                 await self._stored()
@@ -131,22 +129,34 @@ class Recorder:
         return Empty()
 
     async def _take(self, report: RecordFlows) -> None:
-        flows, deadline = [], asyncio.get_running_loop().time() + IDENTITY_SECONDS
-        for seen in (*report.flows, *report.queries, *report.requests):
-            flow = await self._label(seen, deadline)
-            if flow is None:
-                self._counters.unknown += 1
-                continue
-            self._table.add(flow)
-            flows.append(flow)
+        flows = await self._label_all(report)
         try:
-            verdicts = self._shadows.judge_all([flow for flow in flows if not flow.query])
+            async with self._turn:
+                if report.batch and self._last_batch.get(report.node) == report.batch:
+                    self._counters.repeated += 1
+                    return
+                self._last_batch[report.node] = report.batch
+                self._counters.lost += report.lost
+                for flow in flows:  # without a pause, so that a cancelled report is not half recorded
+                    if flow is None:
+                        self._counters.unknown += 1
+                    else:
+                        self._table.add(flow)
+                await self._pace.keep()
+                await in_steps(self._table.evict())
+                verdicts = await self._shadows.judge_all([flow for flow in flows if flow and not flow.query])
         except BadFlows as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "flows")) from error
         if verdicts:
             message = msgspec.json.encode(ShadowVerdicts(report.node, verdicts))
             await self._bus.publish(self._bus.subjects.shadow(), message)
             self._counters.shadow_verdicts += len(verdicts)
+
+    async def _label_all(self, report: RecordFlows) -> Sequence[RecordedFlow | None]:
+        async with self._turn:
+            await self._pace.keep()
+        deadline = asyncio.get_running_loop().time() + IDENTITY_SECONDS
+        return [await self._label(seen, deadline) for seen in (*report.flows, *report.queries, *report.requests)]
 
     async def _label(self, seen: DistinctFlow, deadline: float) -> RecordedFlow | None:
         """Return a flow with labels; None if an identity is still unknown at the deadline."""

@@ -1,19 +1,25 @@
 """Tracks the shadow policies in the policies table, and the Services in etcd that they use."""
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Changes, Reset
 from cilia.owner.unreadable import Unreadable
+from cilia.pace import Pace, collect, in_steps
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.language.parse import ParsedPolicy, enforcement_among
 from cilia.policy.observed.shadow import Shadows
 from cilia.policy.stored.recovery import load_policy
 from cilia.table.subscriber import TableSubscriber
+
+MANY_POLICIES: Final = 100
+"""More policies than this are compiled in a thread."""
 
 
 class ShadowPolicies:
@@ -26,7 +32,7 @@ class ShadowPolicies:
         self._policies: dict[str, ParsedPolicy] = {}
         self._services = ServiceIndex()
         self._unreadable = Unreadable()
-        self._shadows: Shadows | None = None
+        self._shadows: asyncio.Future[Shadows] | Shadows | None = None
         """None: something has changed since they were made."""
 
     @property
@@ -34,32 +40,39 @@ class ShadowPolicies:
         """Number of policies in shadow."""
         return sum(each.policy.shadow for each in self._policies.values())
 
-    def judge_all(self, flows: Sequence[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
+    async def judge_all(self, flows: Sequence[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
         """Return the verdicts on those flows in which a policy in shadow has a say.
 
         Raises:
             BadFlows: An end of a flow is none.
         """
         if self._shadows is None:
-            self._shadows = self._read() if self.count else Shadows({})
-        return self._shadows.judge_all(flows)
+            if not self.count:
+                self._shadows = Shadows({})
+            elif len(self._policies) <= MANY_POLICIES:
+                self._shadows = self._prepare()()
+            else:
+                self._shadows = asyncio.get_running_loop().run_in_executor(None, self._prepare())
+        shadows = self._shadows if isinstance(self._shadows, Shadows) else await asyncio.shield(self._shadows)
+        return tuple(filter(None, await in_steps(collect(map(shadows.judge, flows))))) if shadows else ()
 
     async def watch(self) -> None:
         """Read policies as they change, until cancelled."""
         async for changes in self._table.changes():
             for change in changes:
+                parsed = await in_steps(collect(self._parse(*each) for each in change.upserts.items()))
                 for key in change.removes:
                     self._policies.pop(key, None)
                     self._services.refer(key, frozenset())
-                for key, row in change.upserts.items():
-                    self._take(key, row)
-            self._shadows = None
+                self._policies.update(parsed)
+                self._shadows = None
 
-    def take_services(self, step: Reset | Changes, prefix: str) -> None:
+    async def take_services(self, step: Reset | Changes, prefix: str) -> None:
         """Take what etcd tells of the objects of services, which are below a prefix."""
-        values: dict[str, bytes | None]
+        values, pace = dict[str, bytes | None](), Pace()
         if isinstance(step, Reset):
-            values = dict.fromkeys(self._services.parts) | {each.key: each.value for each in step.records}
+            values = dict.fromkeys(self._services.parts)
+            values.update(await in_steps(collect((each.key, each.value) for each in step.below(prefix))))
         else:
             values = {each.key: None if each.removed else each.record.value for each in step.events}
         for key, value in values.items():
@@ -69,15 +82,18 @@ class ShadowPolicies:
                 if self._services.concerned_by(key, part):
                     self._shadows = None
                 self._services.put(key, part)
+                await pace.keep()
 
-    def _read(self) -> Shadows:
+    def _prepare(self) -> Callable[[], Shadows]:
+        """Return a function that compiles a copy of the current state."""
         policies = {key: each.policy for key, each in self._policies.items()}
         options = enforcement_among(self._policies.values()).unaudited(self._options)
         named = self._services.find(each for policy in policies.values() for each in policy.services)
         parts = self._services.parts.items()
         services = {key: part for key, part in parts if part.service in named or part.is_unreadable}
-        return Shadows(policies, options, remember=self._remember, services=services)
+        return partial(Shadows, policies, options, remember=self._remember, services=services)
 
-    def _take(self, key: str, row: PolicyObject) -> None:
-        self._policies[key] = load_policy(row)
-        self._services.refer(key, self._policies[key].policy.services)
+    def _parse(self, key: str, row: PolicyObject) -> tuple[str, ParsedPolicy]:
+        parsed = load_policy(row)
+        self._services.refer(key, parsed.policy.services)
+        return key, parsed

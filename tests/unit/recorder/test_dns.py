@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flows import ListFlows, RecordedFlow, RecordedPeer
 from cilia.dns.quota import ADDRESSES, NAMES
+from cilia.pace import at_once
 from services.recorder.flow_store import read_flows
 from services.recorder.flow_table import PAGE_BYTES, FlowTable
 from tests.fakes.clock import in_fake_time
@@ -26,7 +27,7 @@ def table_of(*flows: RecordedFlow) -> FlowTable:
 
 def test_addresses_of_a_name_stay_bounded_after_a_takeover() -> None:
     table = table_of()
-    table.restore(table_of(*(to_name("store.test", host) for host in range(3000))).rows.values())
+    at_once(table.restore(table_of(*(to_name("store.test", host) for host in range(3000))).rows.values()))
     table.add(to_name("store.test", 3000))
     assert (len(table.rows), sum(flow.count for flow in table.rows.values())) == (ADDRESSES + 1, 3001)
 
@@ -41,9 +42,9 @@ def test_random_domains_are_bounded_for_their_source_only() -> None:
 
 def test_a_page_of_long_names_fits_into_a_message() -> None:
     table = table_of(*(replace(to_name("n" * 900), port=port) for port in range(1000)))
-    first = table.page(ListFlows(limit=1000))
+    first = at_once(table.page(ListFlows(limit=1000)))
     assert len(msgspec.json.encode(first)) <= PAGE_BYTES
-    assert len({*first.flows, *table.page(ListFlows(first.next, 1000)).flows}) == 1000
+    assert len({*first.flows, *at_once(table.page(ListFlows(first.next, 1000))).flows}) == 1000
 
 
 @in_fake_time
@@ -52,5 +53,5 @@ async def test_queries_are_stored_and_listed_where_older_programs_do_not_see_the
     await store(etcd).write(table_of(seen(53), query), counts=False)
     assert [read_flows(etcd.value(key)) for key in pieces(etcd) if not key.endswith("-dns")] == [(seen(53),)]
     table = await loaded(etcd)
-    assert table.page(ListFlows()).flows == (seen(53),)
-    assert {*table.page(ListFlows(with_queries=True)).flows} == {seen(53), query}
+    assert at_once(table.page(ListFlows())).flows == (seen(53),)
+    assert {*at_once(table.page(ListFlows(with_queries=True))).flows} == {seen(53), query}

@@ -11,6 +11,7 @@ import pytest
 from cilia.contracts.flows import RecordedFlow, RecordedPeer
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.errors import Unavailable
+from cilia.pace import at_once
 from services.recorder.flow_store import PIECE, SPARE_PIECES, FlowStore
 from services.recorder.flow_table import FlowTable, key_of
 from tests.fakes.clock import in_fake_time
@@ -107,7 +108,7 @@ async def test_nothing_new_writes_nothing() -> None:
 @in_fake_time
 async def test_many_flows_take_several_pieces() -> None:
     etcd, table = FakeEtcd(), FlowTable(100_000, since_ns=7)
-    table.restore([seen(port) for port in range(PIECE + 10)])
+    at_once(table.restore([seen(port) for port in range(PIECE + 10)]))
     table.new.update(table.rows)
     await store(etcd).write(table, counts=False)
     assert len(pieces(etcd)) == 2

@@ -3,6 +3,7 @@
 from cilia.contracts.flow_events import LABEL_CHARACTERS
 from cilia.contracts.flows import DistinctFlow, FlowPeer, ListFlows, PolicyVerdict, RecordedFlow
 from cilia.contracts.ids import Identity
+from cilia.pace import at_once
 from services.recorder.flow_table import FlowTable, recorded
 
 OF_B = "k8s:io.cilium.k8s.policy.cluster=b"
@@ -41,7 +42,7 @@ def test_what_several_nodes_saw_of_a_flow_adds_up_also_under_another_identity_of
     kept.add(seen(count=2, last_ns=20))
     kept.add(seen(source=FlowPeer(400, "shop/web"), count=3, last_ns=10))
     kept.add(seen(port=81))
-    first, other = sorted(kept.page(ListFlows()).flows, key=lambda flow: flow.port)
+    first, other = sorted(at_once(kept.page(ListFlows())).flows, key=lambda flow: flow.port)
     assert (first.count, first.first_ns, first.last_ns) == (5, 5, 20)
     assert first.source.labels == LABELS[300]
     assert (first.protocol, other.port) == ("TCP", 81)
@@ -69,7 +70,7 @@ def test_pages_hold_every_flow_once_also_while_flows_come_in_between() -> None:
         kept.add(seen(port))
     found, after = [], ""
     for turn in range(100):
-        page = kept.page(ListFlows(after=after, limit=7))
+        page = at_once(kept.page(ListFlows(after=after, limit=7)))
         found += [flow.port for flow in page.flows]
         kept.add(seen(1000 + turn))
         after = page.next
@@ -82,11 +83,11 @@ def test_a_page_holds_what_is_asked_for() -> None:
     kept = table()
     kept.add(seen(80, last_ns=10))
     kept.add(seen(81, last_ns=20, source=FlowPeer(2, "", "192.0.2.9")))
-    assert [flow.port for flow in kept.page(ListFlows(since_ns=15)).flows] == [81]
-    assert [flow.port for flow in kept.page(ListFlows(workload="shop/web")).flows] == [80]
-    assert len(kept.page(ListFlows(workload="shop/db", namespace="shop")).flows) == 2
-    assert kept.page(ListFlows(namespace="lab")).flows == ()
-    assert kept.page(ListFlows(verdict=PolicyVerdict.DENIED)).flows == ()
+    assert [flow.port for flow in at_once(kept.page(ListFlows(since_ns=15))).flows] == [81]
+    assert [flow.port for flow in at_once(kept.page(ListFlows(workload="shop/web"))).flows] == [80]
+    assert len(at_once(kept.page(ListFlows(workload="shop/db", namespace="shop"))).flows) == 2
+    assert at_once(kept.page(ListFlows(namespace="lab"))).flows == ()
+    assert at_once(kept.page(ListFlows(verdict=PolicyVerdict.DENIED))).flows == ()
 
 
 def test_the_oldest_make_room_outsiders_first_and_are_counted() -> None:
@@ -95,22 +96,27 @@ def test_the_oldest_make_room_outsiders_first_and_are_counted() -> None:
         kept.add(seen(port, last_ns=port))
     for port in range(1000, 1100):
         kept.add(seen(port, last_ns=port, source=FlowPeer(2, "", "192.0.2.9")))
+    at_once(kept.evict())
     ports = {flow.port for flow in kept.rows.values()}
     assert set(range(60)) <= ports
     assert len(ports) <= 100
     assert 1099 in ports
     assert kept.evicted == 160 - len(ports)
     assert kept.new == set(kept.rows)
-    assert len(kept.page(ListFlows(limit=1000)).flows) == len(ports)
+    assert len(at_once(kept.page(ListFlows(limit=1000))).flows) == len(ports)
 
 
 def test_the_same_workload_in_two_clusters_is_two_peers_and_one_that_is_not_exported_is_its_cluster() -> None:
     kept = table()
     for source in (FlowPeer(300, "shop/web"), FlowPeer(0x20100, "shop/web"), FlowPeer(0x20101, cluster="b")):
         kept.add(seen(source=source))
-    assert {flow.source.labels for flow in kept.page(ListFlows()).flows} == {LABELS[300], LABELS[0x20100], (OF_B,)}
+    assert {flow.source.labels for flow in at_once(kept.page(ListFlows())).flows} == {
+        LABELS[300],
+        LABELS[0x20100],
+        (OF_B,),
+    }
     for workload, identity in (("shop/web", 300), ("b/shop/web", 0x20100)):
-        assert [flow.source.identity for flow in kept.page(ListFlows(workload=workload)).flows] == [identity]
+        assert [flow.source.identity for flow in at_once(kept.page(ListFlows(workload=workload))).flows] == [identity]
 
 
 def test_a_remote_pod_can_not_fill_a_page_with_its_labels() -> None:

@@ -9,6 +9,7 @@ from cilia.contracts.flow_events import HttpDetails
 from cilia.contracts.flows import ListFlows
 from cilia.contracts.http_requests import RequestSummary
 from cilia.datapath.clock import UnixClock
+from cilia.pace import at_once
 from cilia.proxy import quota
 from services.agent.flows.export import FlowExport
 from services.agent.flows.naming import flow_of
@@ -47,7 +48,7 @@ def test_requests_are_bounded_and_all_counted_also_after_a_takeover(field, form,
     table = table_of()
     for first in (0, 400):
         flows, before, table = distinct(1000), table, table_of()
-        table.restore(before.rows.values())
+        at_once(table.restore(before.rows.values()))
         for number in range(first, first + 400):
             add(flows, **{field: form.format(number)})
         reported = told(flows)
@@ -74,5 +75,5 @@ async def test_requests_are_stored_and_listed_where_older_programs_do_not_see_th
     await store(etcd).write(table_of(seen(80), request), counts=False)
     assert [read_flows(etcd.value(key)) for key in pieces(etcd) if not key.endswith("-http")] == [(seen(80),)]
     table = await loaded(etcd)
-    assert table.page(ListFlows(with_queries=True)).flows == (seen(80),)
-    assert {*table.page(ListFlows(with_requests=True)).flows} == {seen(80), request}
+    assert at_once(table.page(ListFlows(with_queries=True))).flows == (seen(80),)
+    assert {*at_once(table.page(ListFlows(with_requests=True))).flows} == {seen(80), request}

@@ -35,5 +35,5 @@ async def test_a_verdict_in_shadow_goes_with_the_service() -> None:
             (Changes(2, 3, (Event(DB, False),)), True),
             (Reset(4, ()), False),
         ):
-            stage.shadows.take_services(step, KEYS.services)
-            assert [each.would_be for each in stage.shadows.judge_all([FLOW])] == [would_pass]
+            await stage.shadows.take_services(step, KEYS.services)
+            assert [each.would_be for each in await stage.shadows.judge_all([FLOW])] == [would_pass]
