@@ -7,14 +7,18 @@ of subscribers need not be exact, because an omitted subscriber detects the gap 
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
-from cilia.contracts.distribution import DeltaBatch
+from msgspec import Raw
+
 from cilia.table.changelog import Outgoing
 from cilia.table.wire import BLOCK_BYTES, encode
 
 K = TypeVar("K")
 V = TypeVar("V")
+
+MAX_PAIRS: Final = 50_000
+"""Most deltas in all batches together. Beyond that, copying them would block the event loop."""
 
 SubscribersOf = Callable[[str], Iterable[str]]
 """Shard -> names of the subscribers that hold it."""
@@ -22,7 +26,7 @@ SubscribersOf = Callable[[str], Iterable[str]]
 
 @dataclass(frozen=True, slots=True)
 class AddressedBatch:
-    """A message for one subscriber."""
+    """An encoded :class:`~cilia.contracts.distribution.DeltaBatch` for one subscriber."""
 
     subscriber: str
     payload: bytes
@@ -42,19 +46,19 @@ def pack(outgoing: Sequence[Outgoing[K, V]], subscribers_of: SubscribersOf) -> P
     if any(each.packed is not None for each in outgoing):
         return Packed((), outgoing)
     by_subscriber: dict[str, list[Outgoing[K, V]]] = {}
+    pairs = 0
     for each in outgoing:
         for subscriber in subscribers_of(each.shard):
             by_subscriber.setdefault(subscriber, []).append(each)
-    if not 0 < len(by_subscriber) < len(outgoing):
-        return Packed((), outgoing)
-    batches = []
-    for subscriber, some in by_subscriber.items():
-        batches.append(_address(subscriber, some))
-        if len(batches[-1].payload) > BLOCK_BYTES:
+            pairs += 1
+        if pairs > MAX_PAIRS or len(by_subscriber) >= len(outgoing):
             return Packed((), outgoing)
+    if not by_subscriber:
+        return Packed((), outgoing)
+    encoded, batches = {each.shard: Raw(encode((each.shard, each.delta))) for each in outgoing}, []
+    for subscriber, some in by_subscriber.items():
+        payload = encode(([encoded[each.shard] for each in some],))
+        if len(payload) > BLOCK_BYTES:
+            return Packed((), outgoing)
+        batches.append(AddressedBatch(subscriber, payload, max(each.traceparent for each in some)))
     return Packed(batches, ())
-
-
-def _address(subscriber: str, some: Sequence[Outgoing[K, V]]) -> AddressedBatch:
-    batch = DeltaBatch(tuple((each.shard, each.delta) for each in some))
-    return AddressedBatch(subscriber, encode(batch), max(each.traceparent for each in some))

@@ -69,6 +69,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         store = _make_store(bus, informer, capacities, services)
         checks = partial(check_dns_rules, informer), partial(admit_layer7, informer), secrets.check_policies
         requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys(), *checks)
+        inspector = Inspector(informer, waiter)
         owner = Owner(
             resources=resources,
             unreadable=informer.unreadable,
@@ -76,13 +77,14 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
             calls={
                 **requests.calls,
                 **secrets.calls,
-                **Inspector(informer, waiter).calls,
+                **inspector.calls,
                 "services": (ListServiceParts, services.list_parts),
                 "edits": (ListEdits, informer.edits),
             },
             loops={
                 "informer": informer.run,
                 "acknowledgements": lambda: hear_acknowledgements(bus, ledger, capacities.learn, progressed),
+                "inspection": inspector.read_ahead,
                 "newest revision": newest.follow,
                 "secrets": lambda: run_while_elected(resources.election, secrets.announce),
                 "history": lambda: history.prune_while(lambda: resources.election.leading),

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final
 
 from cilia.contracts.ids import Identity
@@ -9,17 +10,18 @@ from cilia.contracts.tables import BY_NAME
 from cilia.policy.engine.differences import Difference, PeersChanged
 from cilia.policy.engine.groups import Group, GroupKey
 from cilia.policy.engine.mapstate import ANY_PEER, NO_ENTRIES, Entries
-from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
+from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses, Remainder
 from cilia.policy.engine.peersets import Layout
 from cilia.policy.engine.selectors import Seen, SelectorIndex
 
 Moves = Mapping[Identity, tuple[Seen | None, Seen | None]]
 """Peers that are seen otherwise than before; None: not there."""
 
+MAX_CACHED_CRITERIA: Final = 512
 NO_GROUP: Final = Group(GroupKey(frozenset(), open_ingress=False, open_egress=False, admits_host=False))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Comparison:
     """Comparison of one batch.
 
@@ -32,6 +34,10 @@ class Comparison:
     moves: Moves
     present_before: Mapping[PeerClasses, tuple[PeerClass, ...]]
     _members: dict[tuple[Criteria, bool], Mapping[PeerClass, Collection[Identity]]] = field(default_factory=dict)
+
+    @cached_property
+    def _moved(self) -> frozenset[Identity]:
+        return frozenset(self.moves)
 
     def compare(self, old: Group | None, new: Group | None) -> Difference:
         """Return the difference between a group's state before the batch and another's (or its own)
@@ -56,7 +62,7 @@ class Comparison:
                     _rows_of(layout, group.criteria.restrict(peers)) for group, layout in ((old, before), (new, now))
                 )
                 if members and was is not is_now and was != is_now:
-                    changes.append(PeersChanged(members, was, is_now))
+                    changes.append(PeersChanged(_lasting(members), was, is_now))
         return Difference(tuple(changes))
 
     def _find_members(self, criteria: Criteria, *, with_moved: bool) -> Mapping[PeerClass, Collection[Identity]]:
@@ -65,12 +71,18 @@ class Comparison:
         """
         found = self._members.get((criteria, with_moved))
         if found is None:
-            left_out = frozenset[Identity]() if with_moved else self.moves.keys()
+            if len(self._members) >= MAX_CACHED_CRITERIA:
+                self._members.clear()
+            left_out = frozenset[Identity]() if with_moved else self._moved
             found = self._members[criteria, with_moved] = {
-                peers: tuple(members) if left_out.isdisjoint(members) else tuple(set(members) - left_out)
-                for peers, members in criteria.find_members(self.index).items()
+                peers: members if isinstance(members, Remainder) else tuple(members)
+                for peers, members in criteria.find_members(self.index, left_out).items()
             }
         return found
+
+
+def _lasting(members: Collection[Identity]) -> Collection[Identity]:
+    return members.listed if isinstance(members, Remainder) else members
 
 
 def _rows_of(layout: Layout[PeerClass], peers: PeerClass | None) -> Entries:

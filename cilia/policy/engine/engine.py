@@ -144,6 +144,10 @@ class Engine:
         """Return the specs in force that select a subject, each with its policy's key."""
         return [(bound.policy, bound.spec) for bound in self._specs.of_subject(self._index.selecting(subject))]
 
+    def policies_of(self, subject: Peer) -> set[str]:
+        """Return the keys of the enforced policies that select a real or hypothetical subject."""
+        return {bound.policy for bound in self._specs.of_subject(self._index.match(subject))}
+
     def labels_in_namespace(self, namespace: str, remote: str = "") -> dict[str, str]:
         """Return the labels of a namespace, ours or a remote cluster's, as its pods bear them."""
         place = Label("k8s", NAMESPACE, namespace)
@@ -205,6 +209,8 @@ class Engine:
     def load(self, events: Iterable[Event]) -> None:
         """Take events like :meth:`apply`, without the cost of computing the differences."""
         groups_before, _ = self._update(events)
+        for group in self._groups.values():  # otherwise the first change would have to do it
+            group.lay_out(group.classes.present)
         self._forget_idle(groups_before)
 
     def _update(self, events: Iterable[Event]) -> tuple[dict[Identity, Group | None], Comparison]:
@@ -222,13 +228,21 @@ class Engine:
         present_before = self._move_peers(moves)
         return self._regroup(), Comparison(self._index, moves, present_before)
 
+    def discard(self) -> None:
+        """Free the state piece by piece, to let other threads run. The engine is then unusable."""
+        for part in (self, self._specs, self._index, self.services):
+            for held in vars(part).values():
+                while isinstance(held, dict | set) and held:
+                    (held.popitem if isinstance(held, dict) else held.pop)()
+
     def _forget_idle(self, groups_before: Mapping[Identity, Group | None]) -> None:
         """Drop what was not in use before the batch and still isn't; take note of what no longer
         is.
         """
         emptied = {group for group in groups_before.values() if group is not None and not group.subjects}
-        for group in self._idle_groups - emptied:
-            if not group.subjects:
+        while self._idle_groups:  # freeing thousands at once would keep other threads from running
+            group = self._idle_groups.pop()
+            if not group.subjects and group not in emptied:
                 self._drop(group)
         self._specs.release()
         self._idle_groups = emptied

@@ -4,16 +4,19 @@ A policy that allows a thousand identities thus costs the same as for one, until
 expanded. Subject groups that use the same peer selectors share the classes.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Set
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.selectors import ContainerPort, Seen, Selection, SelectorIndex
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Seen, Selection, SelectorIndex
 
 HOST: Final = Identity(Reserved.HOST)
 NO_PORTS: Final = frozenset[ContainerPort]()
+MANY_MEMBERS: Final = 256
+"""Size from which a selection's members are not copied to be classified."""
 
 
 class PeerClass(NamedTuple):
@@ -27,6 +30,28 @@ class PeerClass(NamedTuple):
     is_host: bool = False
     is_pod: bool = False
     remoteness: int = 0
+
+
+@dataclass(frozen=True)
+class Remainder(Collection[Identity]):
+    """A selection's members except a few of them. It is valid until the index changes."""
+
+    whole: Set[Identity]
+    taken: Set[Identity]
+
+    @cached_property
+    def listed(self) -> tuple[Identity, ...]:
+        """A copy that stays valid."""
+        return tuple(self.whole - self.taken)
+
+    def __contains__(self, identity: object) -> bool:
+        return identity in self.whole and identity not in self.taken
+
+    def __iter__(self) -> Iterator[Identity]:
+        return iter(self.listed)
+
+    def __len__(self) -> int:
+        return len(self.whole) - len(self.taken)
 
 
 class Criteria(NamedTuple):
@@ -54,11 +79,30 @@ class Criteria(NamedTuple):
         ports = narrow.ports if self.by_ports else NO_PORTS
         return PeerClass(selections, ports, narrow.is_host, narrow.is_pod, narrow.remoteness)
 
-    def find_members(self, index: SelectorIndex) -> Mapping[PeerClass, Collection[Identity]]:
-        """Return the classes that have members, and these."""
+    def find_members(
+        self, index: SelectorIndex, without: Set[Identity] = frozenset()
+    ) -> Mapping[PeerClass, Collection[Identity]]:
+        """Return the members of each class that has some, apart from the identities ``without``.
+
+        Thousands of groups may each allow all pods. The pods that no narrower selector selects are
+        therefore listed only on demand.
+        """
+        wide = {each for each in self.selections if len(each.members) >= MANY_MEMBERS and ANY_POD in each.members}
+        if not wide or self.by_ports:
+            return self._classify_all({each: each.members for each in self.selections}, index, without)
+        narrow = (each.members & index.others if each in wide else each.members for each in self.selections)
+        taken = set(without).union(*narrow)
+        found = self._classify_all({each: each.members & taken for each in self.selections}, index, without)
+        whole = next(iter(wide)).members  # the wide selections differ only in index.others
+        peers = PeerClass(frozenset(wide), NO_PORTS, is_pod=True)
+        return {**found, peers: rest} if (rest := Remainder(whole, whole & taken)) else found
+
+    def _classify_all(
+        self, selected: Mapping[Selection, Set[Identity]], index: SelectorIndex, without: Set[Identity]
+    ) -> dict[PeerClass, set[Identity]]:
         found: dict[PeerClass, set[Identity]] = {}
-        for selections, members in split_members(self.selections).items():
-            for some, is_pod, remoteness in _split_kinds(members, index):
+        for selections, members in split_members(selected).items():
+            for some, is_pod, remoteness in _split_kinds(members - without if without else members, index):
                 if self.by_ports:
                     for identity in some:
                         seen = index.seen(identity)
@@ -67,7 +111,7 @@ class Criteria(NamedTuple):
                 elif some:
                     found[PeerClass(selections, NO_PORTS, False, is_pod, remoteness)] = some
         host = self.classify(HOST, index.seen(HOST))
-        if host is not None:
+        if host is not None and HOST not in without:
             found[host] = {HOST}
         return found
 
@@ -76,6 +120,8 @@ def _split_kinds(members: set[Identity], index: SelectorIndex) -> Iterator[tuple
     """Yield those of some peers that are our pods, of each remoteness, and others but the host."""
     others = members & index.others
     yield members - others, True, 0
+    if not others:
+        return
     for remoteness, remote in index.remote.items():
         if some := others & remote:
             others -= some
@@ -83,14 +129,14 @@ def _split_kinds(members: set[Identity], index: SelectorIndex) -> Iterator[tuple
     yield others - {HOST}, False, 0
 
 
-def split_members(selections: Iterable[Selection]) -> dict[frozenset[Selection], set[Identity]]:
+def split_members(selected: Mapping[Selection, Set[Identity]]) -> dict[frozenset[Selection], set[Identity]]:
     """Return whom exactly these of the selectors select, for each combination with somebody.
 
     The small ones go first: each step costs what the smaller side has.
     """
     classes: dict[frozenset[Selection], set[Identity]] = {}
-    for selection in sorted(selections, key=lambda each: len(each.members)):
-        rest = set(selection.members)
+    for selection in sorted(selected, key=lambda each: len(selected[each])):
+        rest = set(selected[selection])
         for combination, members in list(classes.items()):
             common = members & rest
             if not common:

@@ -330,14 +330,17 @@ class SelectorIndex:
             self.others.add(peer.identity)
         if peer.cluster:
             self.remote[peer.remoteness].add(peer.identity)
-        labels, file = _filed_under(peer.labels), self._file_of(peer)
-        for label in labels:
+        file = self._file_of(peer)
+        for label in _filed_under(peer.labels):
             file[label].add(peer.identity)
-        candidates = self._unanchored.union(*(self._by_anchor[label] for label in labels if label in self._by_anchor))
-        selecting = {selection for selection in candidates if selects(selection.selector, peer)}
-        self._selecting[peer.identity] = selecting
+        selecting = self._selecting[peer.identity] = self.match(peer)
         for selection in selecting:
             selection.members.add(peer.identity)
+
+    def match(self, peer: Peer) -> set[Selection]:
+        """Return the selectors in use that select a peer, which need not be in the index."""
+        anchored = filter(None, map(self._by_anchor.get, _filed_under(peer.labels)))
+        return {selection for selection in self._unanchored.union(*anchored) if selects(selection.selector, peer)}
 
     def readdress(self, identity: Identity, *, outermost: bool) -> Set[Selection]:
         """Look anew at the addresses of an identity's pods, which came or went; only selectors of

@@ -212,8 +212,8 @@ class Judge:
         if found is None:
             specs = [
                 (key, spec)
-                for key, policy in sorted(self._policies.items())
-                for spec in policy.specs
+                for key in sorted(self.engine.policies_of(subject.peer))
+                for spec in self._policies[key].specs
                 if selects(spec.subject, subject.peer)
             ]
             admits_host = self._admits_host(subject, specs)

@@ -13,15 +13,15 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cilia.contracts.ids import Identity, NamedPort, NodeName
+from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import Endpoint, EndpointKey
 from cilia.policy.engine.events import EndpointsChanged
 from cilia.policy.engine.selectors import ContainerPort
-from cilia.policy.stored.endpoint_slots import EndpointSlots
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Endpoint).decode
+_unpack: Final = msgspec.msgpack.Decoder(dict[EndpointId, bytes]).decode
 
 
 class EndpointEvent(msgspec.Struct, frozen=True, gc=False):
@@ -39,8 +39,8 @@ class _Held:
     hashes: "array[int]" = field(default_factory=lambda: array("q"))
     """Sorted 64-bit hashes of the addresses, repeated if endpoints share an address."""
     ports: Counter[tuple[NamedPort, ...]] = field(default_factory=Counter)
-    unreported: dict[str, int] = field(default_factory=dict)
-    """Addresses that appeared (1) or disappeared (-1) since the last report."""
+    unreported: bytearray = field(default_factory=bytearray)
+    """JSON items, each followed by a comma: an address that appeared (1) or disappeared (-1)."""
 
     def count(self, row: Endpoint, step: int) -> None:
         """Add (1) or subtract (-1) an endpoint's addresses and ports."""
@@ -60,12 +60,16 @@ class _Held:
         is_shared = place < len(hashes) and hashes[place] == number
         if step > 0:
             hashes.insert(place, number)
-        if not is_shared and not self.unreported.pop(address, 0):
-            self.unreported[address] = step
+        if not is_shared:
+            self.unreported += msgspec.json.encode((address, step)) + b","
 
     def report(self, identity: Identity) -> EndpointsChanged:
         """Return the changes since the last report."""
-        steps, self.unreported = self.unreported, {}
+        steps: dict[str, int] = {}
+        for address, step in msgspec.json.decode(b"[%b]" % self.unreported[:-1]):
+            if not steps.pop(address, 0):  # otherwise the two changes cancel out
+                steps[address] = step
+        self.unreported = bytearray()
         removed = frozenset(address for address, step in steps.items() if step < 0)
         ports = frozenset(
             ContainerPort(name, TRANSPORTS[protocol.upper()], port)
@@ -80,35 +84,37 @@ class IdentityEndpoints:
     """Endpoints by key, and what they add up to by identity."""
 
     def __init__(self) -> None:
-        self._rows: defaultdict[NodeName, EndpointSlots[bytes]] = defaultdict(EndpointSlots)
+        self._packed: dict[NodeName, bytes] = {}
+        """All rows of a node in one object."""
+        self._open_node, self._open = NodeName(""), dict[EndpointId, bytes]()
+        """The rows of the node that changed last, because etcd lists endpoints node by node."""
         self._held: defaultdict[Identity, _Held] = defaultdict(_Held)
         self._changed: dict[Identity, _Held] = {}
 
     def search(self, text: str) -> Iterator[Endpoint]:
         """Yield at least the endpoints with this node, namespace or address, without DNS names."""
         encoded = _encode(text)
-        for node, rows in self._rows.items():
-            if node == text or encoded in b"".join(rows.values):
-                yield from (replace(_decode(row), node=node) for row in rows.values if node == text or encoded in row)
+        for node, packed in {**self._packed, self._open_node: _encode(self._open)}.items():
+            if node == text or encoded in packed:
+                rows = (row for row in _unpack(packed).values() if node == text or encoded in row)
+                yield from (replace(_decode(row), node=node) for row in rows)
 
     def clear(self) -> None:
         """Forget everything, piece by piece so that other threads can run."""
-        for index in (self._rows, self._changed, self._held):
+        for index in (self._packed, self._open, self._changed, self._held):
             while index:
                 index.popitem()
 
     def put(self, event: EndpointEvent) -> None:
         """Apply an endpoint's change. The next :meth:`take` reports it."""
         key, row = event.key, event.row
-        rows = self._rows[key.node]
-        # The copy has the exact size, whereas the encoder allocates spare bytes.
-        encoded = None if row is None else bytes(memoryview(_encode(replace(row, node="", dns_names=()))))
-        if before := rows.exchange(key.id, encoded):
+        if key.node != self._open_node:
+            self._switch_to(key.node)
+        if before := self._open.pop(key.id, None):
             self._count(_decode(before), -1)
         if row is not None:
+            self._open[key.id] = _encode(replace(row, node="", dns_names=()))
             self._count(row, 1)
-        elif not rows.values:
-            del self._rows[key.node]
 
     def take(self, events: Iterable[EndpointEvent] = ()) -> Iterator[EndpointsChanged]:
         """Apply endpoints' changes, and yield all unreported changes by identity."""
@@ -119,6 +125,12 @@ class IdentityEndpoints:
             if not held.endpoints:
                 del self._held[identity]
             yield held.report(identity)
+
+    def _switch_to(self, node: NodeName) -> None:
+        if self._open:  # the copy has the exact size, whereas the encoder allocates spare bytes
+            self._packed[self._open_node] = bytes(memoryview(_encode(self._open)))
+        packed = self._packed.pop(node, None)
+        self._open_node, self._open = node, _unpack(packed) if packed else {}
 
     def _count(self, row: Endpoint, step: int) -> None:
         held = self._changed[row.identity] = self._held[row.identity]

@@ -10,11 +10,11 @@ entries than were resolved. A change after which everything fits again is accept
 peak.
 """
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
+from itertools import repeat
 from typing import Final
 
 from cilia.abi.enums import PolicyLimit
@@ -24,7 +24,8 @@ from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import NodeForecast
 from cilia.contracts.tables import policy_cookie
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Failure
+from cilia.fanout import Fanout
 from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
 from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodeNames, names_by_node
 from services.policy.resolution.identity_nodes import IdentityNodes
@@ -67,14 +68,15 @@ def needs_of(
     Args:
         size: Gives the entries of a subject once the change is made.
     """
-    nodes = {node for subject in sizes.after for node in identity_nodes.counts.get(subject, ())}
-    needs = {}
+    nodes = set[NodeName]()
+    for subject in sizes.after:
+        nodes.update(identity_nodes.counts.get(subject, ()))
+    needs, size_of = {}, cache(size)
     for node in nodes:
         here = identity_nodes.on(node)
-        afterwards = sum(map(size, here))
-        changed = here & sizes.after.keys()
-        peak = afterwards + sum(sizes.before[each] for each in changed)
-        needs[node] = EntriesNeeded(peak - sum(sizes.after[each] for each in changed), afterwards, peak)
+        afterwards = sum(map(size_of, here))
+        peak = afterwards + sum(map(sizes.before.get, here, repeat(0)))
+        needs[node] = EntriesNeeded(peak - sum(map(sizes.after.get, here, repeat(0))), afterwards, peak)
     return needs
 
 
@@ -92,15 +94,12 @@ class MapCapacities:
 
     async def of(self, nodes: set[NodeName]) -> dict[NodeName, int]:
         """Return the capacity of nodes; for one that doesn't answer, what it is by default."""
-        await asyncio.gather(*(self._ask(node) for node in nodes - self.known.keys()))
+        await Fanout(self.bus, "map-list", Empty(), MapList).stream(nodes - self.known.keys(), ASK_SECONDS, self._note)
         return {node: self.known.get(node, int(PolicyLimit.ENTRIES)) for node in nodes}
 
-    async def _ask(self, node: NodeName) -> None:
-        subject = self.bus.subjects.node(node, "map-list")
-        try:
-            answer = await self.bus.request(subject, Empty(), MapList, timeout=ASK_SECONDS)
-        except (Unavailable, Refused) as error:
-            log.debug("failed to get the map capacities of node %s: %s", node, error)
+    def _note(self, node: NodeName, answer: MapList | Failure) -> None:
+        if not isinstance(answer, MapList):
+            log.debug("failed to get the map capacities of node %s: %s", node, answer)
             return
         for found in answer.maps:
             if found.name == POLICY_MAP:

@@ -16,10 +16,10 @@ from typing import Final
 from cilia.bus import Bus
 from cilia.contracts.agent import AwaitPrefixes
 from cilia.contracts.identity_service import AllocatePrefixes
-from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.node_addresses import AwaitNodeAddresses, Criterion, CriterionKind
-from cilia.errors import Refused, Unavailable
+from cilia.fanout import Fanout
 from cilia.policy.stored.policies import has_unlisted_criteria, node_criteria_of
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.trial import DesiredPolicies
@@ -27,6 +27,7 @@ from services.policy.resolution.trial import DesiredPolicies
 log = logging.getLogger(__name__)
 
 WAIT_SECONDS: Final = 2.0
+MAX_LOGGED_NODES: Final = 20
 
 
 @dataclass(slots=True)
@@ -79,7 +80,7 @@ class PrefixReservation:
         made = await self.bus.request(subject, AllocatePrefixes((), tuple(sorted(criteria))), Revised)
         if made.revision > self._nodes_confirmed:
             request = AwaitNodeAddresses(made.revision, WAIT_SECONDS)
-            await asyncio.gather(*(self._ask(node, "nodes-wait", request) for node in self.nodes.nodes))
+            await self._ask_all("nodes-wait", request)
             self._nodes_confirmed = made.revision
 
     async def _spread(self, prefixes: tuple[str, ...], revision: Revision) -> None:
@@ -89,11 +90,12 @@ class PrefixReservation:
         except TimeoutError:
             log.warning("revision %d is not resolved after %g s", revision, WAIT_SECONDS)
         request = AwaitPrefixes(prefixes, WAIT_SECONDS)
-        await asyncio.gather(*(self._ask(node, "prefixes-wait", request) for node in self.nodes.nodes))
+        await self._ask_all("prefixes-wait", request)
 
-    async def _ask(self, node: NodeName, call: str, request: AwaitPrefixes | AwaitNodeAddresses) -> None:
-        subject = self.bus.subjects.node(node, call)
-        try:
-            await self.bus.request(subject, request, Empty, timeout=request.timeout_seconds + 1)
-        except (Refused, Unavailable) as error:
+    async def _ask_all(self, call: str, request: AwaitPrefixes | AwaitNodeAddresses) -> None:
+        outcomes = await Fanout(self.bus, call, request, Empty).ask(self.nodes.nodes, request.timeout_seconds + 1)
+        failed = [(node, error) for node, error in outcomes.items() if not isinstance(error, Empty)]
+        for node, error in failed[:MAX_LOGGED_NODES]:
             log.warning("failed to confirm that node %s has applied the new CIDR prefixes: %s", node, error)
+        if len(failed) > MAX_LOGGED_NODES:
+            log.warning("failed to confirm the new CIDR prefixes on %d nodes in all", len(failed))

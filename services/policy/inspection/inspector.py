@@ -57,6 +57,8 @@ AT_ONCE: Final = 64
 """Policies, or identities, that are looked at in one turn."""
 PROOF_SECONDS: Final = 0.8
 """Time in which a node that seems late is asked: its acknowledgement may have been lost."""
+READ_AHEAD_SECONDS: Final = 2.0
+"""Delay after a change, so that reading ahead does not compete with enforcing it."""
 MAX_STRAGGLERS: Final = 3
 MAX_HINTS: Final = 10
 _NAMES_API_SERVER: Final = re.compile(r'Entities":\s*\[[^\]]*"kube-apiserver"')
@@ -81,10 +83,21 @@ class Inspector:
             "isolation": (FindIsolation, self.isolation),
         }
 
+    async def read_ahead(self) -> None:
+        """Parse changed policies until cancelled; thousands at once would time a query out."""
+        informer, ledger = self._informer, self._informer.ledger
+        await informer.ready.wait()
+        while True:
+            state = ledger.start_revision, ledger.newest
+            await self._read(InspectPolicies(tuple(informer.stored)))
+            while state == (ledger.start_revision, ledger.newest):
+                await informer.progressed.wait()
+            await asyncio.sleep(READ_AHEAD_SECONDS)
+
     async def states(self, request: InspectPolicies) -> PolicyStates:
         """Tell the states of some policies."""
-        policies, late = await self._read(request), await self._stragglers()
-        spreads = await self._spreads(policies, frozenset(late)) if request.counts_nodes else {}
+        policies, late = await self._read(request), set(await self._stragglers())
+        spreads = await self._spreads(policies, late) if request.counts_nodes else {}
         states, current = await self._states(policies, late), self._informer.resolver.current
         layer7 = await stored_layer7_warnings(self._informer, spreads)
         async for key, found in self._in_turns([*spreads], lambda key: stored_policy_warnings(current(), key)):
@@ -96,14 +109,14 @@ class Inspector:
         policies = await self._read(InspectPolicies(tuple(self._informer.stored)))
         if ENFORCEMENT_KEY in policies and Condition.UNREADABLE not in policies[ENFORCEMENT_KEY].conditions:
             del policies[ENFORCEMENT_KEY]
-        late, cluster = await self._stragglers(), self._enforcement()
-        states = await self._states(policies, late=())
+        late, conditions = await asyncio.gather(self._stragglers(), self._count_conditions([*policies.values()]))
+        cluster = self._enforcement()
         return PolicySummary(
             cluster.mode.value,
             cluster.audit,
             self._informer.ledger.newest,
-            len(states),
-            dict(Counter(condition for state in states.values() for condition in state.conditions)),
+            len(policies),
+            dict(conditions),
             late,
             tuple(self._informer.nodes.nodes),
         )
@@ -111,7 +124,7 @@ class Inspector:
     async def idle(self, request: InspectPolicies) -> IdlePolicies:
         """Tell which of some policies select no endpoint, and of the first what they may mean."""
         policies = await self._read(request)
-        states = await self._states(policies, late=())
+        states = await self._states(policies, late=set())
         hints = {key: "" for key, state in states.items() if Condition.IDLE in state.conditions}
 
         def guess(key: str) -> str:
@@ -146,26 +159,41 @@ class Inspector:
 
         return Isolations(await find(egress=False), await find(egress=True))
 
-    async def _states(self, policies: Mapping[str, Traits], late: Sequence[NodeName]) -> dict[str, PolicyState]:
+    async def _states(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, PolicyState]:
         cluster, states, pace = self._enforcement(), {}, Pace()
         selected = self._in_turns([*policies], lambda key: self._select(policies[key].subjects or ()))
         async for key, (identities, endpoints) in selected:
             traits = policies[key]
             has_subjects = traits.subjects is not None
-            lacking = (node for node in late if self._lacks(node, key, identities if has_subjects else None))
-            stragglers = tuple(islice(lacking, MAX_STRAGGLERS))
+            stragglers = await self._find_lacking(late, key, identities if has_subjects else None, pace)
             conditions = find_conditions(traits, cluster, endpoints=endpoints, is_late=bool(stragglers))
             states[key] = PolicyState(conditions, endpoints if has_subjects else None, stragglers, traits.unenforced)
             await pace.keep()
         return states
+
+    async def _count_conditions(self, policies: Sequence[Traits]) -> Counter[Condition]:
+        informer, cluster = self._informer, self._enforcement()
+
+        def find(traits: Traits) -> tuple[Condition, ...]:
+            select, living = informer.resolver.current().select, informer.nodes.counts
+            has_endpoint = any(each in living for selector in traits.subjects or () for each in select(selector))
+            return find_conditions(traits, cluster, endpoints=has_endpoint, is_late=False)
+
+        return Counter([each async for _, found in self._in_turns(policies, find) for each in found])
 
     async def _spreads(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, Spread]:
         counts, spreads, pace = self._informer.nodes.counts, {}, Pace()
         is_proven = cache(self._informer.ledger.is_proven)  # many policies are of one revision
         selected = self._in_turns([*policies], lambda key: self._select(policies[key].subjects or ()))
         async for key, (identities, _) in selected:
-            nodes, revision = {node for each in identities for node in counts.get(each, ())}, self._revision_of(key)
-            spreads[key] = Spread(len(nodes), sum(not is_proven(node, revision) for node in nodes & late))
+            nodes, revision, lacking = set[NodeName](), self._revision_of(key), 0
+            for each in identities:
+                nodes.update(counts.get(each, ()))
+                await pace.keep()
+            for node in nodes & late:
+                lacking += not is_proven(node, revision)
+                await pace.keep()
+            spreads[key] = Spread(len(nodes), lacking)
             await pace.keep()
         return spreads
 
@@ -182,11 +210,20 @@ class Inspector:
         services = self._informer.resolver.current().services
         return [peer for each in services.find([named]) for peer in peers_of(services.parts_of(each), deny=True)]
 
-    def _lacks(self, node: NodeName, key: str, subjects: Set[Identity] | None) -> bool:
-        """Tell whether a node that is late lacks a policy, or the mode under which it stands."""
-        if subjects is not None and subjects.isdisjoint(self._informer.nodes.on(node)):
-            return False
-        return not self._informer.ledger.is_proven(node, self._revision_of(key))
+    async def _find_lacking(
+        self, late: Set[NodeName], key: str, subjects: Set[Identity] | None, pace: Pace
+    ) -> tuple[NodeName, ...]:
+        """Return the first late nodes that lack a policy, or the enforcement mode."""
+        informer, revision, lacking = self._informer, self._revision_of(key), list[NodeName]()
+        nodes = set(late if subjects is None else ())
+        for subject in subjects if late and subjects else ():
+            nodes |= informer.nodes.counts.get(subject, {}).keys() & late
+            await pace.keep()
+        for node in sorted(nodes):
+            if len(lacking) < MAX_STRAGGLERS and not informer.ledger.is_proven(node, revision):
+                lacking.append(node)
+            await pace.keep()
+        return tuple(lacking)
 
     def _revision_of(self, key: str) -> Revision:
         stored = self._informer.stored
@@ -210,7 +247,7 @@ class Inspector:
         for key, document in request.proposed.items():
             kind, namespace, name = (*key.split("/", 2), "", "")[:3]
             rows[key] = PolicyObject(kind, namespace, name, document)
-        found = {key: known[key] for key, row in rows.items() if key in known and known[key].row is row}
+        found = {key: known[key] for key, row in rows.items() if key in known and known[key].row == row}
         found |= await asyncio.to_thread(lambda: {key: read_traits(rows[key]) for key in rows if key not in found})
         self._traits |= found
         if len(self._traits) > 2 * len(stored):

@@ -11,6 +11,7 @@ from cilia.bus import Bus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.realisation import Acknowledgement
 from cilia.notify import Broadcast
+from cilia.pace import Pace
 from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)
@@ -20,7 +21,7 @@ async def hear_acknowledgements(
     bus: Bus, ledger: RealisationLedger, learn_capacity: Callable[[NodeName, int], None], progressed: Broadcast
 ) -> None:
     """Take note of what agents have in force and how much their maps hold, until cancelled."""
-    decoder = msgspec.json.Decoder(Acknowledgement)
+    decoder, pace = msgspec.json.Decoder(Acknowledgement), Pace()
 
     async def deliver(message: Msg) -> None:
         try:
@@ -34,6 +35,7 @@ async def hear_acknowledgements(
             return
         learn_capacity(acknowledgement.node, acknowledgement.capacity)
         progressed.notify()
+        await pace.keep()  # queued messages are delivered without a pause
 
     subscription = await bus.subscribe(bus.subjects.ack(), deliver)
     try:

@@ -7,9 +7,10 @@ know which nodes were lagging, so each node has to confirm its state once.
 """
 
 from bisect import bisect_right
-from collections import Counter, OrderedDict
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections import OrderedDict
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
+from itertools import repeat
 from typing import Final, Protocol
 
 from cilia.contracts.ids import Identity, NodeName, Revision
@@ -35,6 +36,10 @@ class Places(Protocol):
     @property
     def counts(self) -> Mapping[Identity, Mapping[NodeName, int]]:
         """Numbers of endpoints by subject identity and node."""
+        ...
+
+    def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
+        """Return how many endpoints of a node have one of some identities."""
         ...
 
     def on(self, node: NodeName) -> Set[Identity]:
@@ -70,6 +75,7 @@ class RealisationLedger:
         self._nodes: dict[NodeName, Sequences] = {}
         self._times: OrderedDict[Revision, dict[NodeName, int]] = OrderedDict()
         """Unix times in ns at which nodes had the last of their subjects in force, by change."""
+        self._timed_subjects: dict[Revision, frozenset[Identity]] = {}
         self._started = Revision(0)
         self._newest = Revision(0)
 
@@ -107,6 +113,7 @@ class RealisationLedger:
         self._changes.clear()
         self._unsettled.clear()
         self._times.clear()
+        self._timed_subjects.clear()
         self._identities.clear()
         self._newest = newest
         self._started = revision
@@ -126,9 +133,9 @@ class RealisationLedger:
             unsettled = self._unsettled.setdefault(subject, [])
             unsettled.append(revision)
             del unsettled[1 : 1 - MAX_LATE]
-        self._times[revision] = {}
+        self._times[revision], self._timed_subjects[revision] = {}, frozenset(changed.subjects)
         if len(self._times) > TIMED_CHANGES:
-            self._times.popitem(last=False)
+            del self._timed_subjects[self._times.popitem(last=False)[0]]
         while len(self._changes) > REMEMBERED_CHANGES:
             self._changes.popitem(last=False)
 
@@ -155,14 +162,15 @@ class RealisationLedger:
         """
         node = self._nodes.setdefault(ack.node, Sequences())
         node.latest_ns = max(node.latest_ns, ack.realised_ns)
-        for subject, sequence in ack.subjects.items():
-            before = node.advance(subject, sequence)
-            for revision in reversed(self._times):
-                if revision <= before:
-                    break
-                if revision <= sequence and subject in self._changes[revision].subjects:
-                    times = self._times[revision]
-                    times[ack.node] = max(times.get(ack.node, 0), ack.realised_ns)
+        now = ack.subjects
+        before = node.advance(now, self._places.on(ack.node))
+        oldest = min(map(before.get, now, repeat(0)), default=0)
+        for revision, subjects in reversed(self._timed_subjects.items()):
+            if revision <= oldest:
+                break
+            if any(before.get(each, 0) < revision <= now[each] for each in filter(subjects.__contains__, now)):
+                times = self._times[revision]
+                times[ack.node] = max(times.get(ack.node, 0), ack.realised_ns)
 
     def forget_node(self, node: NodeName) -> None:
         """Forget the acknowledgements of a node that has no endpoint any more."""
@@ -181,8 +189,8 @@ class RealisationLedger:
 
     def has_realised(self, node: NodeName, revision: Revision) -> bool:
         """Tell whether a node lacks no change up to ``revision``."""
-        here = self._in_force(node, self._unsettled.keys())
-        return all(sequence >= _newest_until(revision, self._unsettled[subject]) for subject, sequence in here)
+        behind = self._behind(node, self._unsettled.keys(), revision).items()
+        return all(sequence >= _newest_until(revision, self._unsettled[subject]) for subject, sequence in behind)
 
     def is_proven(self, node: NodeName, revision: Revision) -> bool:
         """Tell whether a node is known to have all up to ``revision``, also of before the start."""
@@ -196,7 +204,7 @@ class RealisationLedger:
         revision, changed = self._identities.get(identity, UNCHANGED)
         subjects, late = frozenset(changed.subjects), set[NodeName]()
         for node in (yield from self._nodes_of(subjects)):
-            if any(sequence < revision for _, sequence in self._in_force(node, subjects)):
+            if self._behind(node, subjects, revision):
                 late.add(node)
             yield
         return (yield from self._progress(revision, changed, late))
@@ -204,38 +212,30 @@ class RealisationLedger:
     def knows_identity(self, node: NodeName, identity: Identity) -> bool:
         """Tell whether a node's policy is that of after the last change of an identity."""
         revision, changed = self._identities.get(identity, UNCHANGED)
-        here = self._in_force(node, self._places.on(node))
-        return all(sequence >= revision for subject, sequence in here if subject in changed.subjects)
+        return not any(subject in changed.subjects for subject in self._behind(node, self._places.on(node), revision))
 
     def _progress(self, revision: Revision, changed: Changed, late: Set[NodeName]) -> Steps[Realised]:
-        endpoints = Counter[NodeName]()
-        for subject in changed.subjects:
-            endpoints.update(self._places.counts.get(subject, {}))
+        subjects, since, nodes = frozenset(changed.subjects), changed.accepted_ns, []
+        for node in sorted((yield from self._nodes_of(subjects)) - late):
+            milliseconds = max(0, self._realised_ns(node, revision) - since) / 1e6 if since else 0.0
+            nodes.append(NodeRealised(node, self._places.count_on(node, subjects), milliseconds))
             yield
-        since = changed.accepted_ns
-        nodes = tuple(
-            NodeRealised(
-                node, endpoints[node], max(0, self._realised_ns(node, revision) - since) / 1e6 if since else 0.0
-            )
-            for node in sorted(endpoints.keys() - late)
-        )
         storing = max(0, changed.stored_ns - since) / 1e6 if since else 0.0
-        return Realised(revision, not late, nodes, tuple(sorted(late)), storing)
+        return Realised(revision, not late, tuple(nodes), tuple(sorted(late)), storing)
 
     def _find_late(self, revision: Revision) -> Steps[set[NodeName]]:
         """Return the nodes that lack a change up to ``revision``, and forget what is settled."""
         due = {subject: _newest_until(revision, changes) for subject, changes in self._unsettled.items()}
-        least, late = {subject: changes[-1] for subject, changes in self._unsettled.items()}, set[NodeName]()
+        late, lagging = set[NodeName](), set[Identity]()
         for node in (yield from self._nodes_of(due)):
-            for subject, sequence in self._in_force(node, due.keys()):
-                if sequence < due[subject]:
-                    late.add(node)
-                if sequence < least[subject]:
-                    least[subject] = sequence
+            known = self._nodes.get(node, NOTHING).by_subject()
+            if lacking := [each for each in self._places.on(node) if each in due and known.get(each, 0) < due[each]]:
+                late.add(node)
+                lagging.update(lacking)
             yield
-        for subject, sequence in least.items():
+        for subject in due.keys() - lagging:
             changes = self._unsettled.get(subject, [])
-            del changes[: bisect_right(changes, sequence)]
+            del changes[: bisect_right(changes, due[subject])]
             if not changes:
                 self._unsettled.pop(subject, None)
         return late
@@ -247,11 +247,11 @@ class RealisationLedger:
             yield
         return nodes
 
-    def _in_force(self, node: NodeName, subjects: Set[Identity]) -> Iterator[tuple[Identity, Revision]]:
-        """Yield those of some subjects that live on a node, with the sequence in force there."""
-        here = self._places.on(node) & subjects
-        known = self._nodes.get(node, NOTHING).by_subject() if here else {}
-        return ((subject, known.get(subject, Revision(0))) for subject in here)
+    def _behind(self, node: NodeName, subjects: Set[Identity], revision: Revision) -> dict[Identity, int]:
+        """Return those of some subjects whose sequence on a node is below a revision, with it."""
+        known = self._nodes.get(node, NOTHING).by_subject()
+        older = (each for each in self._places.on(node) if known.get(each, 0) < revision)
+        return {each: known.get(each, 0) for each in older if each in subjects}
 
     def _realised_ns(self, node: NodeName, revision: Revision) -> int:
         """Return when the last of a node's subjects came into force; 0 if that is forgotten."""

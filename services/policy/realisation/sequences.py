@@ -5,10 +5,14 @@
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
-from typing import cast
+from collections.abc import Iterable, Iterator, Mapping, Set
+from heapq import nlargest
+from typing import Final, cast
 
 from cilia.contracts.ids import Identity, Revision
+
+SPARE_SUBJECTS: Final = 32
+"""Subjects kept without a known endpoint, because an acknowledgement can precede the endpoint."""
 
 
 class Subjects:
@@ -22,7 +26,7 @@ class Subjects:
         return place < len(self._sorted) and self._sorted[place] == subject
 
     def __iter__(self) -> Iterator[Identity]:
-        return map(Identity, self._sorted)
+        return cast("Iterator[Identity]", iter(self._sorted))
 
 
 class Sequences:
@@ -37,19 +41,22 @@ class Sequences:
         self._sequences = array("Q")
         self.latest_ns = 0
 
-    def advance(self, subject: Identity, sequence: Revision) -> Revision:
-        """Take note of a sequence, if it is newer; return the one before, 0 if there was none.
+    def advance(self, sequences: Mapping[Identity, Revision], present: Set[Identity]) -> dict[Identity, Revision]:
+        """Store the sequences that are newer, and return all previous sequences.
+
+        Args:
+            present: Subjects with endpoints on the node. Others are eventually forgotten.
 
         Raises:
-            OverflowError: One of them is no number that there can be.
+            OverflowError: A number is out of range. Nothing was stored.
         """
-        place = bisect_left(self._subjects, subject)
-        if place == len(self._subjects) or self._subjects[place] != subject:
-            self._subjects.insert(place, subject)
-            self._sequences.insert(place, 0)
-        before = self._sequences[place]
-        self._sequences[place] = max(before, sequence)
-        return Revision(before)
+        before = kept = self.by_subject()
+        if len(before) > len(present) + 2 * SPARE_SUBJECTS:
+            spare = nlargest(SPARE_SUBJECTS, before.keys() - present, key=before.__getitem__)
+            kept = {subject: before[subject] for subject in before.keys() & {*present, *spare, *sequences}}
+        now = kept | {subject: sequence for subject, sequence in sequences.items() if sequence > kept.get(subject, 0)}
+        self._subjects, self._sequences = array("I", list(now)), array("Q", list(now.values()))
+        return before
 
     def by_subject(self) -> dict[Identity, Revision]:
         """Return all sequences; a subject of which nothing was ever in force is not there."""

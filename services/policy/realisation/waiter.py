@@ -8,6 +8,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -19,10 +20,11 @@ from cilia.contracts.agent import AwaitPolicy
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised, WaitKnown, WaitRealised
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Failure
+from cilia.fanout import Fanout
 from cilia.kvstore import Restored
 from cilia.notify import Broadcast
-from cilia.pace import in_steps
+from cilia.pace import Pace, in_steps
 from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)
@@ -31,6 +33,8 @@ MAX_SECONDS: Final = 60.0
 ASK_AFTER_SECONDS: Final = 0.5
 """A node that did not acknowledge for so long is asked."""
 ASK_TIMEOUT_SECONDS: Final = 2.0
+MANY_NODES: Final = 64
+"""More late nodes than this are asked only once their acknowledgements stop arriving."""
 RESTORED_PAUSE_SECONDS: Final = 0.1
 """Pause between two looks while this replica finds out that etcd was restored."""
 
@@ -61,7 +65,7 @@ class RevisionWaiter:
                     late = list(progress.stragglers)
                     have_to_prove = not self.ledger.unproven.isdisjoint(late)
                     if have_to_prove or not await self._some_progress(late, has_realised, ASK_AFTER_SECONDS):
-                        await asyncio.gather(*(self._ask(node, revision) for node in late))
+                        await self._ask(late, revision)
         except TimeoutError:
             progress = replace(await self.progress(revision), complete=False)
         return progress
@@ -106,38 +110,38 @@ class RevisionWaiter:
     async def _some_progress(
         self, late: list[NodeName], is_done: Callable[[NodeName], bool], patience_seconds: float | None = None
     ) -> bool:
-        """Wait until all these nodes are done, and take those that are off the list; tell whether
-        they are, or nobody has said anything for so long.
+        """Wait for nodes, and take those that are done off the list. Return True if all are done.
 
-        Of a thousand nodes each acknowledges by itself, so only one is looked at whenever there is
-        news.
+        Other news does not extend the patience, because a large cluster always has some.
         """
+        pace = Pace()
         while True:
-            while late and is_done(late[-1]):
-                late.pop()
-            if not late:
-                return True
-            if not await self._some_news(patience_seconds):
-                return False
+            count = len(late)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(patience_seconds):
+                    while late:
+                        await self.progressed.wait_until(lambda: is_done(late[-1]))
+                        late.pop()
+                        await pace.keep()
+            for place in reversed(range(len(late))):
+                if is_done(late[place]):
+                    del late[place]
+                await pace.keep()
+            if not MANY_NODES < len(late) < count:
+                return not late
 
-    async def _some_news(self, seconds: float | None) -> bool:
-        try:
-            async with asyncio.timeout(seconds):
-                await self.progressed.wait()
-        except TimeoutError:
-            return False
-        return True
+    async def _ask(self, nodes: list[NodeName], revision: Revision) -> None:
+        """Ask nodes whether they enforce all policy up to a revision."""
+        revision, pause_seconds = max(revision, self.ledger.start_revision), 0.05
 
-    async def _ask(self, node: NodeName, revision: Revision) -> None:
-        """Ask a node whether all policy up to a revision is in force there."""
-        revision = max(revision, self.ledger.start_revision)
+        def report(node: NodeName, outcome: Empty | Failure) -> None:
+            nonlocal pause_seconds
+            if isinstance(outcome, Empty):
+                self.ledger.prove(node, revision, time.time_ns())
+            else:
+                log.debug("failed to confirm that node %s enforces revision %d: %s", node, revision, outcome)
+                pause_seconds = ASK_AFTER_SECONDS
+
         request = AwaitPolicy(revision, ASK_TIMEOUT_SECONDS - ASK_AFTER_SECONDS)
-        try:
-            subject = self.bus.subjects.node(node, "policy-wait")
-            await self.bus.request(subject, request, Empty, timeout=ASK_TIMEOUT_SECONDS)
-        except (Unavailable, Refused) as error:
-            log.debug("failed to confirm that node %s enforces revision %d: %s", node, revision, error)
-            await asyncio.sleep(ASK_AFTER_SECONDS)
-            return
-        self.ledger.prove(node, revision, time.time_ns())
-        await asyncio.sleep(0.05)
+        await Fanout(self.bus, "policy-wait", request, Empty).stream(nodes, ASK_TIMEOUT_SECONDS, report)
+        await asyncio.sleep(pause_seconds)

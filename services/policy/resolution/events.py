@@ -16,9 +16,9 @@ from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.policy.engine.clusters import of_cluster
 from cilia.policy.engine.events import ServiceChanged
-from cilia.policy.stored.endpoint_slots import ID_RANGE
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.policy.stored.policies import unreadable_row
+from services.policy.resolution.endpoint_slots import MAX_ID
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _POLICY: Final = msgspec.json.Decoder(PolicyObject)
@@ -65,10 +65,10 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
     """Read a change of a key (None: deleted); None where policy doesn't depend on it."""
     if key.startswith(prefix := keys.endpoints):
         node, _, text = key.removeprefix(prefix).rpartition("/")
-        if (number := int(text)) not in ID_RANGE:
+        number, row = int(text), None if value is None else _ENDPOINT.decode(value)
+        if not 0 <= number <= MAX_ID:
             raise ValueError(f"{text} is not a valid endpoint ID")
-        endpoint = EndpointKey(NodeName(node), EndpointId(number))
-        return EndpointEvent(endpoint, None if value is None else _ENDPOINT.decode(value))
+        return EndpointEvent(EndpointKey(NodeName(node), EndpointId(number)), row)
     if key.startswith(keys.policies):
         return PolicyEvent(key.removeprefix(keys.policies), None if value is None else _POLICY.decode(value))
     if key.startswith(keys.identities):

@@ -5,8 +5,8 @@ from collections import defaultdict
 from collections.abc import Mapping, Set
 
 from cilia.contracts.ids import Identity, NodeName
-from cilia.policy.stored.endpoint_slots import EndpointSlots
 from cilia.policy.stored.identity_endpoints import EndpointEvent
+from services.policy.resolution.endpoint_slots import EndpointSlots
 
 
 class IdentityNodes:

@@ -235,7 +235,7 @@ class PolicyInformer:
             async with self.turns.lock:
                 resolved = await self.turns.work(partial(self._resolve, [events for _, events in batch]))
                 for (revision, events), changes in zip(batch, resolved, strict=True):
-                    self._commit(revision, events, changes, stored_ns)
+                    await self._commit(revision, events, changes, stored_ns)
                     await pace.keep()
             self.progressed.notify()
         self.policies.commit(step.revision, {})
@@ -249,8 +249,10 @@ class PolicyInformer:
     def _resolve(self, batch: Sequence[Sequence[Event]]) -> list[ResolvedChanges]:
         return [self.resolver.take(events) for events in batch]
 
-    def _commit(self, revision: Revision, events: Sequence[Event], resolved: ResolvedChanges, stored_ns: int) -> None:
-        policies = self._note(events)
+    async def _commit(
+        self, revision: Revision, events: Sequence[Event], resolved: ResolvedChanges, stored_ns: int
+    ) -> None:
+        pace, policies = Pace(), self._note(events)
         if policies:
             self.journal.record(revision, policies, self.stored, resolved.subjects)
         for key, row in policies.items():
@@ -260,6 +262,12 @@ class PolicyInformer:
                 self.stored[key] = StoredPolicy(row, revision)
         cause = next((event.cause for event in events if isinstance(event, CauseEvent)), None)
         traceparent = cause.traceparent if cause is not None else ""
+        if policies:
+            accepted_ns = cause.accepted_ns if cause is not None else stored_ns
+            self.ledger.change(revision, resolved.subjects, accepted_ns, stored_ns, traceparent)
+        elif resolved.subjects:
+            self.ledger.change_identities(revision, identities_of(events), resolved.subjects, stored_ns)
+        await pace.keep()
         outside = any(map(_is_outside, events))
         self.resolved.commit(
             revision,
@@ -272,11 +280,6 @@ class PolicyInformer:
         )
         upserts = {key: row for key, row in policies.items() if row is not None}
         self.policies.commit(revision, upserts, policies.keys() - upserts.keys(), traceparent=traceparent)
-        if policies:
-            accepted_ns = cause.accepted_ns if cause is not None else stored_ns
-            self.ledger.change(revision, resolved.subjects, accepted_ns, stored_ns, traceparent)
-        elif resolved.subjects:
-            self.ledger.change_identities(revision, identities_of(events), resolved.subjects, stored_ns)
 
     def _note(self, events: Iterable[Event]) -> dict[str, PolicyObject | None]:
         """Take note of places; return what became of policies."""

@@ -105,12 +105,13 @@ class EngineResolver:
         self._options = options
         self._parsed = parsed
         self.counters = ResolverCounters()
-        self._endpoints = IdentityEndpoints()
+        self._engine, self._endpoints = Engine(options), IdentityEndpoints()
         self.clear()
 
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
-        self._engine = Engine(self._options)
+        old, self._engine = self._engine, Engine(self._options)
+        old.discard()
         self._trials: list[Trial] = []
         self._endpoints.clear()
         self._addresses: dict[str, AddressLabels] = {}

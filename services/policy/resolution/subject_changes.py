@@ -49,15 +49,19 @@ class ResolvedChanges:
 NO_CHANGES: Final = ResolvedChanges()
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class SubjectChanges(Packed[tuple[SubjectKey, PolicyEntry | None]]):
     """Changes of one subject."""
 
     subject: Identity
     difference: Difference
+    _size: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._size = sum(len(each.before) + len(each.now) for each in self.difference.changes)
 
     def __len__(self) -> int:
-        return sum(len(each.before) + len(each.now) for each in self.difference.changes)
+        return self._size
 
     def __iter__(self) -> Iterator[tuple[SubjectKey, PolicyEntry | None]]:
         for key, entry in self.difference.rows.items():

@@ -6,9 +6,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses, split_members
-from cilia.policy.engine.rules import EVERYTHING
-from cilia.policy.engine.selectors import Selection
+from cilia.contracts.labels import workload
+from cilia.policy.engine.peer_classes import MANY_MEMBERS, Criteria, PeerClass, PeerClasses, split_members
+from cilia.policy.engine.reserved import reserved_labels
+from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Operator, Requirement, Selector
+from cilia.policy.engine.selectors import ANY_POD, Selection, SelectorIndex, view_peer
 from tests.property.examples import examples
 
 ONE, OTHER = Selection(EVERYTHING, set()), Selection(EVERYTHING, set())
@@ -21,8 +23,23 @@ def test_peers_are_split_by_who_selects_them(members: list[set[Identity]]) -> No
     expected = defaultdict[frozenset[Selection], set[Identity]](set)
     for identity in set[Identity]().union(*members):
         expected[frozenset(each for each in selections if identity in each.members)].add(identity)
-    assert split_members(selections) == expected
+    assert split_members({each: each.members for each in selections}) == expected
     assert [each.members for each in selections] == members
+
+
+def test_members_match_their_own_classification_when_selectors_select_every_pod() -> None:
+    index, without = SelectorIndex(), {Identity(300), Identity(301)}
+    pods = {Identity(300 + each): workload("shop", {"app": str(each % 3)}) for each in range(MANY_MEMBERS)}
+    peers = {**reserved_labels(True), **pods, ANY_POD: frozenset()}
+    for identity, labels in peers.items():
+        index.put(view_peer(identity, labels))
+    selectors = EVERYTHING, Selector((NAMESPACED,)), Selector((Requirement("k8s", "app", Operator.IN, ("1",)),))
+    criteria, expected = Criteria(frozenset(map(index.use, selectors)), False), defaultdict(list)
+    for identity in sorted(peers.keys() - without):
+        expected[criteria.classify(identity, index.seen(identity))].append(identity)
+    found = criteria.find_members(index, without)
+    assert {each: sorted(members) for each, members in found.items()} == expected
+    assert all(len(members) == len(expected[each]) for each, members in found.items())
 
 
 def test_a_class_is_there_from_its_first_member_to_its_last() -> None:

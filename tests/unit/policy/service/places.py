@@ -12,5 +12,8 @@ class Places:
 
     counts: dict[Identity, dict[NodeName, int]]
 
+    def count_on(self, node: NodeName, identities: Set[Identity]) -> int:
+        return sum(self.counts.get(identity, {}).get(node, 0) for identity in identities)
+
     def on(self, node: NodeName) -> Set[Identity]:
         return {identity for identity, nodes in self.counts.items() if node in nodes}

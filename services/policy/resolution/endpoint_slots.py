@@ -11,11 +11,11 @@ from cilia.contracts.ids import EndpointId
 
 V = TypeVar("V")
 
-ID_RANGE: Final = range(1 << 64)
+MAX_ID: Final = (1 << 64) - 1
 
 
 class EndpointSlots(Generic[V]):
-    """Values in the order of their endpoint IDs, which must be in ID_RANGE."""
+    """Values in the order of their endpoint IDs, which must be 0 to MAX_ID."""
 
     def __init__(self) -> None:
         self._ids = array("Q")
