@@ -64,7 +64,7 @@ def test_a_server_is_told_of_each_change_of_its_credentials(tmp_path: Path) -> N
     script = f"cat {credentials}/nats.conf >>{told}; {hang}; ! [ -e {fails} ]"
     watching = subprocess.Popen([ROOT / "deploy/on-change", credentials, "sh", "-c", script], start_new_session=True)
     try:
-        block_until(lambda: "sleep" in run("ps", "--ppid", str(watching.pid), "-o", "comm=").stdout)
+        block_until(Path(f"/proc/{watching.pid}/fd/9").exists)  # opened after the first look
         change(credentials, "1")
         block_until(lambda: told.exists() and told.read_text().startswith("11"))
         fails.unlink()
