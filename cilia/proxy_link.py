@@ -11,8 +11,10 @@ Only netlink is used, because /proc/sys is read-only in a container.
 
 import errno
 import os
+import select
 import socket
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final, Protocol
 
 from cilia.abi import defaults
@@ -26,6 +28,10 @@ _INNER_DEVICE: Final = "eth0"
 _GATEWAYS: Final = {4: "169.254.0.{}", 6: "fe80::{}"}
 """Next hops that only select a destination MAC address. They appear in no packet."""
 _LOCAL_TABLE: Final = 53
+_HOST_GROUPS: Final = 0x1 | 0x8
+"""rtnetlink's multicast groups for links and tc."""
+_INNER_GROUPS: Final = 0x1 | 0x4 | 0x40 | 0x400 | 0x80 | 0x40000 | 0x800000
+"""The groups for links, neighbours, routes, rules and the IPv4 sysctls of devices."""
 
 
 class LinkSettings(Protocol):
@@ -59,6 +65,26 @@ class ProxyVeth:
         self._mac = mac
         self._gateway_macs = {0: defaults.GATEWAY_MAC, **(marks or {})}
         self._block: int | None = None
+        self._notices: list[socket.socket] = []
+
+    def take_changes(self) -> bool:
+        """Return True if the link may have changed since the previous call. Raises OSError."""
+        has_changed = not self._notices
+        if has_changed:
+            with inside(self._netns):
+                inner = _subscribe(_INNER_GROUPS)
+            self._notices = [inner, _subscribe(_HOST_GROUPS)]
+        for each in self._notices:
+            while select.select([each], [], [], 0)[0]:
+                has_changed = True
+                with suppress(OSError):  # ENOBUFS: notifications were lost
+                    each.recv(1)
+        return has_changed
+
+    def close(self) -> None:
+        """Close the sockets of :meth:`take_changes`."""
+        while self._notices:
+            self._notices.pop().close()
 
     def ensure(self, settings: LinkSettings) -> int:
         """Create or adopt the link, undo changes to it, and return the host end's index.
@@ -135,6 +161,12 @@ class ProxyVeth:
                 (error,) = netlink.call_many([step])
                 if error not in (0, harmless):
                     raise OSError(error, f"failed to configure the link {self._device}: {os.strerror(error)}")
+
+
+def _subscribe(groups: int) -> socket.socket:
+    opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+    opened.bind((0, groups))
+    return opened
 
 
 def _index(device: str) -> int:

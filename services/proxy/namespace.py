@@ -36,6 +36,7 @@ class Namespace:
         self.descriptor = descriptor
         self.path = f"/proc/self/fd/{descriptor}"
         self._veth = ProxyVeth(self.path, device=PROXY_DEVICE, mac=_INNER_MAC, marks={TO_POD_MARK: _TO_POD_MAC})
+        self._applied: tuple[ProxySettings, HttpProxy] | None = None
 
     def ensure(self, settings: ProxySettings) -> None:
         """Connect the namespace to the data plane, or undo changes that other software made.
@@ -45,14 +46,20 @@ class Namespace:
             OSError: The kernel refused a step.
         """
         with Map.open_pinned(Path(settings.pin_directory), maps.HTTP_PROXY) as table:
-            ifindex = self._veth.ensure(settings)
-            self._veth.enable_resets()
-            with inside(self.path):
-                for name, value in _SYSCTLS.items():
-                    _ensure_sysctl(f"sys/net/ipv4/{name}", value)
-            entry = HttpProxy(ifindex, _read_peer_netns_id(ifindex), _INNER_MAC)
+            if self._veth.take_changes() or not self._applied or self._applied[0] != settings:
+                self._applied = None  # so that a failure is retried
+                self._applied = settings, self._connect(settings)
+            _, entry = self._applied
             if table.lookup(0) != entry:
                 table.update(0, entry)
+
+    def _connect(self, settings: ProxySettings) -> HttpProxy:
+        ifindex = self._veth.ensure(settings)
+        self._veth.enable_resets()
+        with inside(self.path):
+            for name, value in _SYSCTLS.items():
+                _ensure_sysctl(f"sys/net/ipv4/{name}", value)
+        return HttpProxy(ifindex, _read_peer_netns_id(ifindex), _INNER_MAC)
 
     def remove(self, pins: Path | None) -> None:
         """Tell the programs that there is no proxy, and delete the link."""
@@ -60,6 +67,7 @@ class Namespace:
             with suppress(DatapathError), Map.open_pinned(pins, maps.HTTP_PROXY) as table:
                 table.update(0, HttpProxy(0, 0, bytes(6)))
         self._veth.delete()
+        self._veth.close()
 
 
 def _ensure_sysctl(name: str, value: str) -> None:

@@ -20,6 +20,7 @@ class ProxyLink:
     def __init__(self, netns: str) -> None:
         self._veth = ProxyVeth(netns, device=PROXY_DEVICE, mac=_INNER_MAC)
         self._pins: Path | None = None
+        self._applied: tuple[ProxySettings, DnsProxy] | None = None
 
     def ensure(self, settings: ProxySettings) -> None:
         """Create the link, or undo changes that other software made to it.
@@ -30,9 +31,16 @@ class ProxyLink:
         """
         self._pins = Path(settings.pin_directory)
         with Map.open_pinned(self._pins, maps.DNS_PROXY) as table:
-            entry = DnsProxy(self._veth.ensure(settings), _INNER_MAC)
+            if self._veth.take_changes() or not self._applied or self._applied[0] != settings:
+                self._applied = None  # so that a failure is retried
+                self._applied = settings, DnsProxy(self._veth.ensure(settings), _INNER_MAC)
+            _, entry = self._applied
             if table.lookup(0) != entry:
                 table.update(0, entry)
+
+    def close(self) -> None:
+        """Close descriptors, and leave the link in place."""
+        self._veth.close()
 
     def remove(self) -> None:
         """Tell the programs that there is no proxy, and delete the link."""

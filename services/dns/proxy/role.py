@@ -65,6 +65,8 @@ class ProxyRole(Role):
     def close(self) -> None:
         """Close the sockets and the other descriptors."""
         os.close(self._lock)
+        if self._link:
+            self._link.close()
         for listener in self._listeners.values():
             listener.close()
         if self._netns_fd is not None:
