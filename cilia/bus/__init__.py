@@ -5,6 +5,7 @@ than a repeated request. A :class:`Bus` reconnects indefinitely, with short, jit
 cilia.calls implements the server side of requests.
 """
 
+import cilia.bus.websocket  # noqa: F401
 from cilia.bus.client import Bus, BusCounters
 from cilia.bus.config import BusConfig
 from cilia.bus.connection import connect_bus, open_bus
