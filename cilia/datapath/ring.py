@@ -70,6 +70,12 @@ class RingBuffer(Descriptor):
         """Open the ring buffer pinned under its name; raises NotPinned, MapMismatch."""
         return cls(get_pinned(directory / layout.name), record_size=record_size, limit=limit, name=layout.name)
 
+    @property
+    def pending_bytes(self) -> int:
+        """Size of the records that wait, with their headers."""
+        lib.cilia_ring_drain(self._ring, self._target, self.record_size, 0, self._outcome)
+        return int(self._outcome.backlog)
+
     def drain(self) -> Drained:
         """Take the records that are there, oldest first, at most ``limit``."""
         outcome = self._outcome

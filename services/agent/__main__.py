@@ -16,6 +16,7 @@ from cilia.lifecycle import run_service, stop_on_signals, supervise
 from cilia.metrics import Metrics
 from cilia.settings import RunningSettings
 from cilia.telemetry import open_telemetry
+from services.agent.allocator import use_one_arena
 from services.agent.announcements import AnnouncementsSubsystem
 from services.agent.announcer.subsystem import AnnouncerSubsystem
 from services.agent.api.docker import DockerSubsystem
@@ -166,6 +167,8 @@ async def open_subsystems(
     health = HealthSubsystem(config, partial(note_peer, events.log), health_endpoint)
 
     policy.acknowledgements.listeners.append(partial(note_policy, events.log))
+    kernel.host.listeners.append(health_endpoint.check_soon)
+    store.endpoints.listeners.append(lambda _, pod: health_endpoint.check_soon() if pod.host_ports else None)
     drift.reporter.listeners.append(partial(note_drift, events.log))
     node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed, health.feed]
     node.registered += [ipcache.registered, routes.registered, host.registered, health_endpoint.registered]
@@ -302,13 +305,18 @@ def _group_looks(
         "policy": LookGroup(policy.looks(), config.drift_seconds),
         "address": LookGroup(addresses, config.drift_seconds),
         "link": LookGroup(pods.link_watch.looks(), config.drift_seconds, pods.link_watch.pause),
-        "program": LookGroup(kernel.looks(lambda: pods.endpoints.devices() | health.devices()), config.drift_seconds),
+        "program": LookGroup(
+            kernel.looks(lambda: pods.endpoints.devices() | health.devices()),
+            config.drift_seconds,
+            kernel.program_watch.pause,
+        ),
         "route": LookGroup(routes.looks(), config.routes_refresh_seconds, routes.pause),
     }
 
 
 def main() -> None:
     """Entry point of ``cilia-agent``."""
+    use_one_arena()
     run_service("agent", Config, run)
 
 

@@ -584,9 +584,10 @@ class Config(Struct, frozen=True, kw_only=True):
     """
     conntrack_sweep_seconds: float = 30.0
     """Interval of the garbage collection that removes expired conntrack and NAT entries."""
-    drift_seconds: float = 5.0
+    drift_seconds: float = 30.0
     """Interval at which the agent checks whether another process has changed its maps, programs or
-    devices, and repairs them.
+    devices, and repairs them. Changes that the kernel reports are repaired at once. Very large maps
+    are checked up to ten times less often.
     """
     trace_seconds: float = 5.0
     """Minimum interval between trace events of an established flow. The opening and closing of a

@@ -13,6 +13,7 @@ from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.netlink.tc import TcBlocks
 from cilia.settings import Live
+from services.agent.allocator import trim_heap
 from services.agent.change import settle_changes
 from services.agent.config import Config
 from services.agent.drift.loop import Look
@@ -23,6 +24,7 @@ from services.agent.loader.devices import NodeDevices, ensure_devices
 from services.agent.loader.drift import ProgramDrift
 from services.agent.loader.encryption import DatapathEncryption, read_plan
 from services.agent.loader.host_watch import HostWatch
+from services.agent.loader.program_watch import ProgramWatch
 from services.agent.loader.programs import Programs
 from services.agent.metrics.packets import PacketCounters
 from services.agent.netlink.notices import Notices, Subject
@@ -55,6 +57,7 @@ class Kernel(Subsystem):
         readers: Worker,
     ) -> None:
         self.host = HostWatch(config, devices, blocks=blocks, programs=programs, links=links)
+        self.program_watch = ProgramWatch(Path(config.pin_directory))
         self.blocks = blocks
         self.objects = objects
         self.links = links
@@ -68,8 +71,16 @@ class Kernel(Subsystem):
         return self.host.devices
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that follow the host's devices."""
-        return {"host device notices": self.host.watch, "host devices": self.host.run}
+        """Return the loops that follow the host and the programs, and that release memory."""
+        return {
+            "host device notices": self.host.watch,
+            "host devices": self.host.run,
+            "sysctl notices": self.host.watch_sysctls,
+            "IPsec notices": self.host.watch_ipsec,
+            "tc notices": self.program_watch.watch_filters,
+            "pin notices": self.program_watch.watch_pins,
+            "heap trimming": trim_heap,
+        }
 
     def errors(self) -> Iterable[str]:
         """Return what is wrong with the host's devices and sysctls."""

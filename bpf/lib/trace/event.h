@@ -19,9 +19,9 @@
 #include "maps/metrics.h"
 #include "maps/next_hop.h"
 
-/* The reader is woken each time the pending bytes cross a multiple of WAKE_BYTES, a power of two.
- * It polls for smaller amounts. A wake-up costs the sending CPU about 6 us, which is twenty times
- * the cost of dropping a packet and emitting its event. */
+/* The reader is woken by the first event in an empty ring, and then polls until events stop. It is
+ * also woken each time the pending bytes cross a multiple of WAKE_BYTES, a power of two. A wake-up
+ * costs the sending CPU about 6 us, twenty times the cost of dropping and reporting a packet. */
 #define WAKE_BYTES (1 << 16)
 
 /* Event metadata: the fields of an event that do not come from the packet's headers. */
@@ -45,14 +45,14 @@ struct event_info {
 static const struct event_info NO_EVENT_INFO SEC(".rodata") = {};
 
 /* Return the flags for submitting the next event. The event wakes the reader if the pending bytes
- * have just crossed a multiple of WAKE_BYTES. Two CPUs that emit at the same time may both see the
- * crossing, or both miss it. After a miss, the reader's next poll or the next multiple delivers the
- * events. */
+ * are 0 or have just crossed a multiple of WAKE_BYTES. Two CPUs that emit at the same time may both
+ * see the crossing, or both miss it. After a miss, the reader's next poll or the next multiple
+ * delivers the events. */
 static __always_inline __u64 wake_flags(void *ring, __u32 event_bytes)
 {
 	__u64 pending = bpf_ringbuf_query(ring, BPF_RB_AVAIL_DATA);
 
-	if (pending >= WAKE_BYTES && pending % WAKE_BYTES < event_bytes + BPF_RINGBUF_HDR_SZ)
+	if (pending % WAKE_BYTES < event_bytes + BPF_RINGBUF_HDR_SZ)
 		return BPF_RB_FORCE_WAKEUP;
 	return BPF_RB_NO_WAKEUP;
 }

@@ -216,6 +216,11 @@ class MemoryRing:
         """Return a descriptor that is never readable, one for all: the reader comes by itself."""
         return _silent_descriptor()
 
+    @property
+    def pending_bytes(self) -> int:
+        """Size of the records that wait."""
+        return len(self.records) * self.record_size
+
     def drain(self) -> Drained:
         """Take records, at most the limit."""
         taken = [self.records.popleft() for _ in range(min(self._limit, len(self.records)))]

@@ -18,11 +18,11 @@ from cilia.disk import set_aside
 from services.agent.cni.errors import CniError
 from services.agent.cni.request import Command, Request, read_request
 from services.agent.cni.socket import read_message
+from services.agent.directory_watch import DirectoryWatch
 from services.agent.endpoint.store import Endpoints
 
 log = logging.getLogger(__name__)
 
-PAUSE_SECONDS: Final = 2.0
 ABANDONED_SECONDS: Final = 60.0
 """Age of a file that a plugin was writing when it was killed."""
 
@@ -51,10 +51,11 @@ class Deletions:
 
     async def run(self, delete: Callable[[Request], Awaitable[None]]) -> None:
         """Carry out what comes, until cancelled."""
-        while True:
-            await self.carry_out(delete)
-            self._remove_abandoned()
-            await asyncio.sleep(PAUSE_SECONDS)
+        with DirectoryWatch(self._directory) as watch:
+            while True:
+                await self.carry_out(delete)
+                self._remove_abandoned()
+                await watch.wait(ABANDONED_SECONDS)
 
     def _remove_abandoned(self) -> None:
         for path in self._directory.glob("*.del.*"):

@@ -45,8 +45,8 @@ GATHER_SECONDS: Final = 1.0
 """Pods that go together share a sweep."""
 CROWDED_PAUSE_SECONDS: Final = 2.0
 """Longest pause between sweeps while an endpoint holds its share."""
-LOOK_SECONDS: Final = 1.0
-"""Time between two looks whether an endpoint comes near its share."""
+LOOK_SECONDS: Final = 10.0
+"""Interval at which quotas are checked while there are no flow events."""
 TCP, UDP, DNS_PORT = 6, 17, 53
 
 
@@ -239,6 +239,11 @@ class Conntrack:
         self._gone.add(address)
         self._wakeup.set()
 
+    def check_pressure(self) -> None:
+        """Sweep soon if an endpoint has come near its quota."""
+        if self._quota.take_pressure() and not self._quota.crowded:
+            self._wakeup.set()
+
     async def run(self) -> None:
         """Sweep at once, since quotas hold from then on; now and then; soon after a pod has gone or
         an endpoint has come near its share; and often while it holds that. Until cancelled.
@@ -249,11 +254,11 @@ class Conntrack:
             except MapError as error:
                 log.warning("failed to sweep the conntrack table, will retry: %s", error)
             if await self._pause():
-                await asyncio.sleep(GATHER_SECONDS)
+                await asyncio.sleep(GATHER_SECONDS if self._gone else GATHER_SECONDS / 2)
                 await self._wakeup.wait(0.0)  # pods that went meanwhile are in this sweep
 
     async def _pause(self) -> bool:
-        """Wait until a sweep is due; tell whether a pod has gone."""
+        """Wait until a sweep is due; return true if it was requested."""
         loop, is_crowded = asyncio.get_running_loop(), bool(self._quota.crowded)
         due = loop.time() + (min(self.sweep_seconds, CROWDED_PAUSE_SECONDS) if is_crowded else self.sweep_seconds)
         while (left := due - loop.time()) > 0:

@@ -20,6 +20,11 @@ V = TypeVar("V")
 R = TypeVar("R")
 
 ATTEMPTS: Final = 5
+RETRY_SECONDS: Final = 5.0
+"""Longest interval after a check that failed or found drift."""
+ROUND_CPU_SECONDS: Final = 0.03
+"""CPU time of a round above which the interval grows in proportion: 0.1 % of a core by default."""
+MAX_STRETCH: Final = 10
 REST: Final = 10
 """Least rest after a look, in lengths of that look: 100,000 entries take half a second to read."""
 
@@ -29,8 +34,13 @@ Sleep = Callable[[float], Awaitable[object]]
 """Pauses for so many seconds."""
 
 
+def check_interval(drift_seconds: float, *, has_problem: bool) -> float:
+    """Return the time until the next check, which is short after a problem."""
+    return min(drift_seconds, RETRY_SECONDS) if has_problem else drift_seconds
+
+
 class DriftLoop:
-    """Looks every few seconds. ``run`` goes to the supervisor.
+    """Runs checks periodically. ``run`` goes to the supervisor.
 
     Args:
         looks: Looks by the noun for what they read.
@@ -44,25 +54,30 @@ class DriftLoop:
         *,
         seconds: float,
         clock: Callable[[], float] = time.monotonic,
+        cpu_clock: Callable[[], float] = time.process_time,
         sleep: Sleep = asyncio.sleep,
     ) -> None:
         self._looks = looks
         self._reporter = reporter
         self._seconds = seconds
         self._clock = clock
+        self._cpu_clock = cpu_clock
         self._sleep = sleep
         self._failed: set[str] = set()
         self.errors: dict[str, str] = {}
         """Looks that failed twice in a row, with the reason."""
 
     async def run(self) -> None:
-        """Look every few seconds, until cancelled."""
+        """Run a round of checks after each pause, until cancelled."""
         seconds = self._seconds
         while True:
             await self._sleep(seconds)
-            began = self._clock()
+            began, cpu_began, found = self._clock(), self._cpu_clock(), self._reporter.counters.foreign
             await self.look()
-            seconds = max(self._seconds, (self._clock() - began) * REST)
+            stretch = min(max((self._cpu_clock() - cpu_began) / ROUND_CPU_SECONDS, 1), MAX_STRETCH)
+            has_problem = bool(self._failed) or self._reporter.counters.foreign != found
+            interval = check_interval(self._seconds, has_problem=True) if has_problem else self._seconds * stretch
+            seconds = max(interval, (self._clock() - began) * REST)
 
     async def look(self) -> None:
         """Look once at everything; a look that the kernel refuses doesn't keep the others."""

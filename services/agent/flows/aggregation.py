@@ -28,6 +28,7 @@ from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.dns.message import Rcode
 from cilia.dns.quota import NameQuota
 from cilia.metrics import counter
+from cilia.notify import Wakeup
 from cilia.proxy.quota import RequestQuota, summarise, without_example
 from services.agent.flows.sides import sides_of
 
@@ -103,6 +104,8 @@ class DistinctFlows:
         """Keys of recent queries by endpoint ID and name, to which their answers are applied."""
         self._fresh = 0
         self._lost = 0
+        self.changed = Wakeup()
+        """Set when an event or a request is added."""
         self.counters = DistinctCounters()
 
     def __len__(self) -> int:
@@ -115,6 +118,7 @@ class DistinctFlows:
 
     def add(self, event: Event, flow: Flow) -> None:
         """Count an event, which is also given as a flow with names."""
+        self.changed.set()
         if flow.dns and flow.is_reply:
             self._note_answer(flow.destination_id, flow.dns)
         elif flow.egress and flow.egress.is_audited:
@@ -130,6 +134,7 @@ class DistinctFlows:
 
     def add_request(self, event: Event, flow: Flow, count: int) -> None:
         """Count an HTTP request or a TLS connection that stands for ``count`` similar ones."""
+        self.changed.set()
         if event.audited and flow.policy:  # a rule has allowed it, and only logs a header
             event = event._replace(audited=False)
         key = key_of(event, flow, self._host_identity)

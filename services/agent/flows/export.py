@@ -55,9 +55,13 @@ class FlowExport:
 
     async def run(self) -> None:
         """Send until cancelled."""
+        await self._flows.changed.wait()
         while True:
             await asyncio.sleep(FRESH_SECONDS * self._random.uniform(0.8, 1.2))
+            is_refresh = self._clock() - self._refreshed >= REFRESH_SECONDS
             batch = self.next_batch()
+            if batch is None and is_refresh:  # the recorder has everything
+                await self._flows.changed.wait()
             while batch is not None and not await self.send(batch):
                 await self._backoff.pause()
             self._backoff.reset()

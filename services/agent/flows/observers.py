@@ -57,6 +57,7 @@ class Observers:
         """The run that numbers the flows of ``recent``."""
         self.unshown_with_layer7 = unshown
         """Like ``unshown``, but including DNS and HTTP flows, for the observers that want them."""
+        self.on_new_stream: Callable[[], None] = lambda: None
         self.wants_records = Wakeup()
         """Set when a stream begins that wants records."""
         self.local: dict[str, Callable[[bytes], None]] = {}
@@ -100,6 +101,7 @@ class Observers:
                 self._refused.add(name)
                 return
             stream = self._streams[name] = self._begin(name, wanted, now)
+            self.on_new_stream()
             if wanted.records_seconds:
                 self.wants_records.set()
         stream.renew(wanted, now)

@@ -11,6 +11,7 @@ HTTP flows arrive with their names, in a queue of their own.
 import asyncio
 import itertools
 import logging
+import select
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
@@ -32,7 +33,7 @@ from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import Drained
 from cilia.errors import TooLarge, Unavailable
 from cilia.metrics import counter
-from cilia.notify import Broadcast
+from cilia.notify import Broadcast, Wakeup
 from cilia.observation import encode_batch
 from cilia.pace import in_steps
 from services.agent.flows.dns_messages import read_messages
@@ -55,6 +56,10 @@ PUBLISH_SECONDS: Final = 0.2
 """Pause between two looks at the ring while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5
 """Pause while events are only counted."""
+ASLEEP_SECONDS: Final = 30.0
+"""Longest wait for a first event, in case its wake-up was lost."""
+PILE_BYTES: Final = 1 << 15
+"""Backlog of a ring that is drained without waiting for the next poll."""
 _TIME: Final = Struct("=Q")
 _NOTHING: Final = Drained(memoryview(b""), 0, 0, 0, 0)
 
@@ -74,8 +79,13 @@ class Ring(Protocol):
     record_size: int
     size_bytes: int
 
+    @property
+    def pending_bytes(self) -> int:
+        """Size of the records that wait."""
+        ...
+
     def fileno(self) -> int:
-        """Return a descriptor that becomes readable when much has piled up."""
+        """Return a descriptor that signals the first event, and each large backlog."""
         ...
 
     def drain(self) -> Drained:
@@ -133,6 +143,11 @@ class EventReader:
     ) -> None:
         self._ring = ring
         self._dns = dns
+        self._rings = (ring, dns.ring) if dns else (ring,)
+        self._wakeup = Wakeup()
+        self._next_drain: asyncio.Handle | None = None
+        self.on_events: Callable[[], None] = lambda: None
+        """Called for each batch of events, even if flows have no consumer."""
         self._bus = bus
         self._node = node
         self._namer = Namer(node, names, clock)
@@ -143,6 +158,7 @@ class EventReader:
         self._reported = (unreported.lost(), unreported.limited()) if publishes_all else (0, 0)
         self.sinks: list[Sink] = []
         self.observers = Observers(bus, node, self._unshown, clock)
+        self.observers.on_new_stream = self._wakeup.set
         self._queue: deque[tuple[bytes, bytes]] = deque()
         """Packed events, each batch with the DNS events that were drained with it."""
         self._clock = clock
@@ -162,31 +178,50 @@ class EventReader:
     async def run(self) -> None:
         """Take events, and hand flows on, until cancelled.
 
-        The programs wake us only when much has piled up (a wake-up costs more than a packet);
-        otherwise we come.
+        The loop polls while there are events or observers, because a wake-up costs more than a
+        packet. Otherwise it sleeps until the programs report an event.
         """
         loop = asyncio.get_running_loop()
-        rings = (self._ring, self._dns.ring) if self._dns else (self._ring,)
-        for ring in rings:
-            loop.add_reader(ring.fileno(), self.drain)
-        try:
-            while True:
-                await asyncio.sleep(PUBLISH_SECONDS if self.is_wanted else IDLE_SECONDS)
-                for _ in range(self._ring.size_bytes // (DRAIN * self._ring.record_size)):
-                    if self.drain() < DRAIN:
-                        break
-                    await asyncio.sleep(0)
-                await self.hand_on()
-                self._handed_on.notify()
-        finally:
-            for ring in rings:
-                loop.remove_reader(ring.fileno())
+        with select.epoll() as signals:  # edge-triggered, so that events can wait for the next poll
+            for descriptor in {ring.fileno() for ring in self._rings}:
+                signals.register(descriptor, select.EPOLLIN | select.EPOLLET)
+            loop.add_reader(signals.fileno(), self._on_signal, signals)
+            try:
+                while True:
+                    events = self.counters.events
+                    await asyncio.sleep(PUBLISH_SECONDS if self.is_wanted else IDLE_SECONDS)
+                    await self._poll()
+                    if events == self.counters.events and not self.observers.streams():
+                        await self._wakeup.wait(ASLEEP_SECONDS)
+            finally:
+                loop.remove_reader(signals.fileno())
+                if self._next_drain:
+                    self._next_drain.cancel()
+
+    def _on_signal(self, signals: select.epoll) -> None:
+        signals.poll(0, len(self._rings))
+        self._wakeup.set()
+        if not self._next_drain:
+            self._drain_backlog()
+
+    def _drain_backlog(self) -> None:
+        has_drained = any(ring.pending_bytes >= PILE_BYTES for ring in self._rings) and self.drain()
+        self._next_drain = asyncio.get_running_loop().call_soon(self._drain_backlog) if has_drained else None
+
+    async def _poll(self) -> None:
+        for _ in range(self._ring.size_bytes // (DRAIN * self._ring.record_size)):
+            if self.drain() < DRAIN:
+                break
+            await asyncio.sleep(0)
+        await self.hand_on()
+        self._handed_on.notify()
 
     async def catch_up(self) -> None:
         """Wait until what has happened so far is handed on; in a flood, only for a moment."""
         if self.wait_for_http:
             await self.wait_for_http()
-        self.drain()
+        if self.drain():
+            self._wakeup.set()
         with suppress(TimeoutError):
             async with asyncio.timeout(2 * PUBLISH_SECONDS):
                 await self._handed_on.wait_until(lambda: not (self._queue or self._http))
@@ -200,6 +235,8 @@ class EventReader:
         """Take at most DRAIN events from each ring; return the larger of the two numbers."""
         drained, dns = self._ring.drain(), self._dns.ring.drain() if self._dns else _NOTHING
         self.counters.events += drained.taken + dns.taken
+        if drained.taken:
+            self.on_events()
         count, waiting = max(drained.taken, dns.taken), len(self._queue) * DRAIN
         if count and self.is_wanted:
             if waiting >= DNS_QUEUE_EVENTS:
@@ -212,6 +249,7 @@ class EventReader:
 
     def add_http(self, flows: Sequence[tuple[Event, Flow]]) -> None:
         """Queue named HTTP flows. They get their sequence numbers when they are handed on."""
+        self._wakeup.set()
         for event, flow in flows:
             limit = HTTP_QUEUE_FLOWS // 2 if flow.verdict is FlowVerdict.FORWARDED else HTTP_QUEUE_FLOWS
             if len(self._http) < limit:

@@ -81,6 +81,7 @@ class FlowSubsystem(Subsystem):
             publishes_all=config.flows,
             dns=self._dns_source(),
         )
+        self._reader.on_events = conntrack.gc.check_pressure
         self.sinks = self._reader.sinks
         self.request_sinks: list[RequestSink] = [self._distinct.add_request] if self._records else []
         self.observers = self._reader.observers

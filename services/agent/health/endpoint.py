@@ -15,6 +15,7 @@ from cilia.netns import NoNetworkNamespace
 from cilia.notify import Wakeup
 from cilia.reach.sockets import Client, Host, open_socket
 from services.agent.config import Config
+from services.agent.drift.loop import check_interval
 from services.agent.errors import AgentError
 from services.agent.health.listeners import Echo, open_listener
 from services.agent.health.paths import endpoint_address
@@ -67,6 +68,11 @@ class HealthEndpoint:
         self._gateways = tuple(filter(None, gateways))
         self._changed.set()
 
+    def check_soon(self) -> None:
+        """Check the link and the port without waiting for the next periodic check."""
+        if self._gateways:
+            self._changed.set()
+
     def open_socket(self, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
         """Open a non-blocking socket inside the endpoint; the caller closes it."""
         try:
@@ -75,7 +81,7 @@ class HealthEndpoint:
             raise OSError(str(error)) from error
 
     async def run(self) -> None:
-        """Create the endpoint, and repair or create it again every few seconds, until cancelled."""
+        """Create the endpoint, and repair or create it again when necessary, until cancelled."""
         await self._changed.wait()
         has_failed = False
         try:
@@ -85,7 +91,7 @@ class HealthEndpoint:
                 if problem and error != self.error:
                     log.warning("%s; will retry", error)
                 self.error, has_failed = error if problem and has_failed else "", bool(problem)
-                await self._changed.wait(self._config.drift_seconds)
+                await self._changed.wait(check_interval(self._config.drift_seconds, has_problem=has_failed))
         finally:
             self._leave_service()
             self._link.close()

@@ -1,7 +1,7 @@
 """Loop that keeps the data plane in step with the host's devices, addresses, MTU and sysctls.
 
-The kernel reports changes of devices and addresses. Sysctls and IPsec policies are polled, which
-costs a few system calls and does not depend on the number of pods or nodes.
+The kernel reports changes of devices, addresses, forwarding and IPsec policies. The last two are
+also checked every ``drift_seconds``, because the kernel does not report every change.
 """
 
 import asyncio
@@ -13,13 +13,15 @@ from cilia.datapath.errors import DatapathError
 from cilia.netlink.tc import TcBlocks
 from cilia.notify import Broadcast, Wakeup
 from services.agent.config import Config
+from services.agent.drift.loop import check_interval
 from services.agent.errors import AgentError
 from services.agent.loader.devices import NodeDevices, ensure_devices, keep_host_ready, set_gateways
 from services.agent.loader.encryption import DatapathEncryption
 from services.agent.loader.programs import Programs
 from services.agent.loader.uplinks import POD_DEVICE
-from services.agent.netlink.notices import Notices, Subject, link_name
+from services.agent.netlink.notices import RTM_NEWNETCONF, Notices, Subject, link_name, turns_off_forwarding
 from services.agent.netlink.worker import Worker
+from services.agent.netlink.xfrm import NETLINK_XFRM, XFRMGRP_POLICY
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +45,8 @@ class HostWatch:
         self.gateways: Sequence[str] = ()
         self.listeners: list[Callable[[], None]] = []
         self._config, self._blocks, self._programs, self._links = config, blocks, programs, links
-        self._changed = Wakeup()
+        self._wakeup = Wakeup()
+        self._has_changed = False
         self._failure = ""
         self._encryption = devices.encryption
         self._begun = self._finished = 0
@@ -61,7 +64,7 @@ class HostWatch:
         if is_current and self.devices.encryption == encryption and wireguard <= set(self.devices.wireguard):
             return
         begun = self._begun
-        self._changed.set()
+        self._note_change()
         await self._updated.wait_until(lambda: self._finished > begun)
         if self._failure:
             raise OSError(self._failure)
@@ -75,13 +78,32 @@ class HostWatch:
         with Notices(
             Subject.LINKS | Subject.ADDRESSES, ignores=lambda notice: bool(POD_DEVICE.fullmatch(link_name(notice)))
         ) as notices:
-            self._changed.set()  # for changes since the agent's start
-            await notices.watch(self._changed.set)
+            self._note_change()  # for changes since the agent's start
+            await notices.watch(self._note_change)
+
+    async def watch_sysctls(self) -> None:
+        """Note when forwarding is turned off, until cancelled."""
+        with Notices(Subject.NETCONF, RTM_NEWNETCONF, lambda notice: not turns_off_forwarding(notice)) as notices:
+            await notices.watch(self._wakeup.set)
+
+    async def watch_ipsec(self) -> None:
+        """Note changes of IPsec policies, until cancelled."""
+        try:
+            with Notices(XFRMGRP_POLICY, protocol=NETLINK_XFRM) as notices:
+                await notices.watch(self._wakeup.set)
+        except OSError as error:
+            log.info("failed to watch IPsec policies, will check them every drift_seconds: %s", error)
+        await asyncio.Event().wait()
+
+    def _note_change(self) -> None:
+        self._has_changed = True
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Apply each change of the host, and retry after a failure, until cancelled."""
         while True:
-            is_due = await self._changed.wait(self._config.drift_seconds) or any(self.errors())
+            await self._wakeup.wait(check_interval(self._config.drift_seconds, has_problem=any(self.errors())))
+            is_due, self._has_changed = self._has_changed or any(self.errors()), False
             try:
                 if is_due or await self._links.run(keep_host_ready, self._config, self.devices):
                     await self._update()

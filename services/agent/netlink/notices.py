@@ -13,15 +13,20 @@ from cilia.notify import wait_readable
 
 TYPE: Final = struct.Struct("=4xH")
 """Type of a message, behind its length."""
+RTM_NEWNETCONF: Final = 80
+NETCONFA_FORWARDING: Final = 2
 
 
 class Subject(IntFlag):
     """Subject of notices: groups of rtnetlink."""
 
     LINKS = 0x1
+    TC = 0x8
     ADDRESSES = 0x10 | 0x100
     ROUTES = 0x40 | 0x400
     RULES = 0x80 | 0x40000
+    NETCONF = 0x800000 | 0x1000000
+    """Some sysctls of devices, among them ``forwarding``."""
 
 
 class Notices:
@@ -31,14 +36,22 @@ class Notices:
     (ENOBUFS), and the kernel's tables themselves tell more. Blocks nowhere.
 
     Args:
+        subject: Multicast groups of ``protocol``; for rtnetlink, a :class:`Subject`.
         kind: Type of the messages that count, such as RTM_DELLINK; 0: all do.
         ignores: Returns true for a message that does not count.
     """
 
-    def __init__(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> None:
+    def __init__(
+        self,
+        subject: int,
+        kind: int = 0,
+        ignores: Callable[[bytes], bool] = lambda _: False,
+        *,
+        protocol: int = socket.NETLINK_ROUTE,
+    ) -> None:
         self._kind = kind
         self._ignores = ignores
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
         self._socket.bind((0, subject))
 
     def __enter__(self) -> Self:
@@ -72,6 +85,11 @@ class Notices:
             await wait_readable(self._socket)
             if self.drain():
                 notice()
+
+
+def turns_off_forwarding(notice: bytes) -> bool:
+    """Return true if an RTM_NEWNETCONF says that the host or a device does not forward."""
+    return attributes(notice[HEADER.size + 4 :]).get(NETCONFA_FORWARDING) == bytes(4)
 
 
 def link_name(notice: bytes) -> str:

@@ -7,6 +7,7 @@ from typing import Final
 from cilia.netlink.rtnetlink import RtNetlink, attributes
 
 NETLINK_XFRM: Final = 6
+XFRMGRP_POLICY: Final = 0x8
 XFRM_MSG_GETSPDINFO: Final = 0x25
 XFRMA_SPD_INFO: Final = 1
 

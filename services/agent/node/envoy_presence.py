@@ -7,8 +7,8 @@ from typing import Final
 from cilia.contracts.tables import Node
 from services.agent.node.registration import Registration
 
-CHECK_SECONDS: Final = 5.0
-RETRY_CHECKS: Final = 60
+CHECK_SECONDS: Final = 15.0
+RETRY_CHECKS: Final = 20
 """Checks between two reports while the node's row disagrees. An older ipam drops the field."""
 
 

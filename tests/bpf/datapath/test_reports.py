@@ -30,17 +30,21 @@ RECORD_BYTES = 88
 WAKE_BYTES = 1 << 16
 
 
-def test_a_reader_is_not_woken_for_a_few_reports_but_finds_them(here: Node) -> None:
+def test_a_reader_is_woken_only_for_the_first_of_a_few_reports(here: Node) -> None:
     with select.epoll() as epoll:
-        epoll.register(here.ring.fileno(), select.EPOLLIN)
-        here.run("from_pod", tcp(A, B), "lxc1", repeat=10)
+        epoll.register(here.ring.fileno(), select.EPOLLIN | select.EPOLLET)
+        here.run("from_pod", tcp(A, B), "lxc1")
+        assert epoll.poll(10)
+        here.run("from_pod", tcp(A, B), "lxc1", repeat=9)
         assert epoll.poll(0.05) == []
     assert len(here.events()) == 10
 
 
 def test_a_reader_is_woken_once_many_reports_wait(here: Node) -> None:
     with select.epoll() as epoll:
-        epoll.register(here.ring.fileno(), select.EPOLLIN)
+        epoll.register(here.ring.fileno(), select.EPOLLIN | select.EPOLLET)
+        here.run("from_pod", tcp(A, B), "lxc1")
+        assert epoll.poll(10)
         here.run("from_pod", tcp(A, B), "lxc1", repeat=WAKE_BYTES // RECORD_BYTES + 2)
         assert epoll.poll(1)
 

@@ -55,8 +55,8 @@ async def told(node: Node, part: str) -> AsyncIterator[list[ForeignChange]]:
             await first.wait()
 
 
-async def two_pods(node: Node) -> tuple[dict[str, Any], dict[str, Any]]:
-    await node.start(drift_seconds=0.5)
+async def two_pods(node: Node, drift_seconds: float = 0.5) -> tuple[dict[str, Any], dict[str, Any]]:
+    await node.start(drift_seconds=drift_seconds)
     web, db = await node.add_pod("web"), await node.add_pod("db")
     for pod in (web, db):
         node.owners.resolve(pod["identity"], ALLOW_ALL)
@@ -169,7 +169,7 @@ async def test_the_words_of_subjects_are_repaired(node: Node, offset: int, value
 
 
 async def test_a_pods_link_without_its_programs_gets_them_back(node: Node) -> None:
-    web, db = await two_pods(node)
+    web, db = await two_pods(node, drift_seconds=3600)
     node.owners.resolve(db["identity"], {})
     await until(lambda: unreachable(web, db))
     async with told(node, "programs") as heard:
@@ -182,7 +182,7 @@ async def test_a_pods_link_without_its_programs_gets_them_back(node: Node) -> No
 
 
 async def test_a_filter_that_was_removed_comes_back_and_a_strangers_goes(node: Node) -> None:
-    web, db = await two_pods(node)
+    web, db = await two_pods(node, drift_seconds=3600)
     async with told(node, "programs") as heard:
         stranger = f"tc filter add block {BLOCK} prio 7 protocol all bpf classid 1:1 bytecode"
         subprocess.run([*stranger.split(), RETURN_ALL], check=True, capture_output=True)
@@ -196,7 +196,7 @@ async def test_a_filter_that_was_removed_comes_back_and_a_strangers_goes(node: N
 
 
 async def test_a_link_of_the_overlay_that_was_removed_comes_back(node: Node) -> None:
-    await two_pods(node)
+    await two_pods(node, drift_seconds=3600)
     pins = sorted(node.pins.glob("link_*"))
     if not pins:
         pytest.skip("no TCX in this kernel")
@@ -207,7 +207,7 @@ async def test_a_link_of_the_overlay_that_was_removed_comes_back(node: Node) -> 
 
 
 async def test_pins_that_somebody_removed_come_back_and_the_next_agent_finds_all(node: Node) -> None:
-    web, db = await two_pods(node)
+    web, db = await two_pods(node, drift_seconds=3600)
     pins = {path.name: open_map_info(path).id for path in node.pins.glob("cilia_*")}
     async with told(node, "programs") as heard:
         shutil.rmtree(node.pins)

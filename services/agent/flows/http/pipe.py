@@ -1,6 +1,5 @@
 """The agent's end of the named pipe that carries Envoy's access log."""
 
-import asyncio
 import errno
 import fcntl
 import os
@@ -9,7 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cilia.notify import Wakeup
 from cilia.proxy.access_log import MAX_LINE
 
 PIPE_BYTES: Final = 1 << 20
@@ -55,14 +53,9 @@ class LogPipe:
         self._partial = data[end:] if len(data) - end <= MAX_LINE else b"?"
         return data[:end]
 
-    async def wait(self, timeout_seconds: float) -> None:
-        """Wait until there is something to read, or the timeout has passed."""
-        loop, readable = asyncio.get_running_loop(), Wakeup()
-        loop.add_reader(self._fd, readable.set)
-        try:
-            await readable.wait(timeout_seconds)
-        finally:
-            loop.remove_reader(self._fd)
+    def fileno(self) -> int:
+        """Return the descriptor, to wait until it is readable."""
+        return self._fd
 
     def close(self) -> None:
         """Close the pipe. Unread lines stay in it for the next agent."""

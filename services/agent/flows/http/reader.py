@@ -9,13 +9,14 @@ from typing import Final
 from cilia.notify import Wakeup
 from cilia.proxy.access_log import FLUSH_MILLISECONDS
 from cilia.proxy.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE
+from services.agent.directory_watch import DirectoryWatch
 from services.agent.flows.http.discards import follow_discards
 from services.agent.flows.http.pipe import LogPipe
 from services.agent.flows.http.requests import RequestFlows
 from services.agent.flows.http.secret_headers import SecretHeaders
 
 CHECK_SECONDS: Final = 1.0
-"""Interval at which the loop checks whether the directory and the pipe exist."""
+"""Pause before the pipe is opened again, after a failure or its removal."""
 BURST_SECONDS: Final = 4.0
 """Pauses that the loop may owe before it takes one. From half of this on, allowed requests are only
 counted, because a pause could fill the pipe and lose denials.
@@ -39,15 +40,19 @@ class LogReader:
 
     async def run(self) -> None:
         """Read until cancelled."""
-        while True:
-            self.problem = ""
-            try:
-                if self._directory.exists():
-                    with closing(LogPipe(self._directory / ACCESS_LOG)) as pipe:
-                        await self._read(pipe)
-            except OSError as error:
-                self.problem = f"failed to read Envoy's access log, so there are no HTTP flows; will retry: {error}"
-            await asyncio.sleep(CHECK_SECONDS)
+        with DirectoryWatch(self._directory) as watch:
+            while True:
+                self.problem = ""
+                try:
+                    if self._directory.exists():
+                        with closing(LogPipe(self._directory / ACCESS_LOG)) as pipe:
+                            await self._read(pipe, watch)
+                except OSError as error:
+                    self.problem = f"failed to read Envoy's access log, so there are no HTTP flows; will retry: {error}"
+                if self.problem or self._directory.exists():
+                    await asyncio.sleep(CHECK_SECONDS)
+                else:
+                    await watch.wait()
 
     async def count_discards(self) -> None:
         """Count the lines that never reached the agent, until cancelled."""
@@ -58,10 +63,10 @@ class LogReader:
         if (self._directory / STATE_FILE).exists():
             await asyncio.sleep(1.5 * FLUSH_MILLISECONDS / 1000)
 
-    async def _read(self, pipe: LogPipe) -> None:
+    async def _read(self, pipe: LogPipe, watch: DirectoryWatch) -> None:
         rested = 0.0
         while not pipe.is_removed:
-            await pipe.wait(CHECK_SECONDS)
+            await watch.wait(or_readable=pipe.fileno())
             if lines := pipe.read():
                 self._has_read.set()
                 began, is_busy = time.thread_time(), rested - time.monotonic() > BURST_SECONDS / 2

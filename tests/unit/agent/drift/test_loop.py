@@ -131,8 +131,13 @@ async def test_a_look_that_the_kernel_refuses_is_said_and_the_others_go_on(caplo
     assert "failed to check the programs for drift" in caplog.text
 
 
-@pytest.mark.parametrize(("length", "rest"), [(0.0, 5.0), (0.5, 5.0), (2.0, 20.0)])
-async def test_after_a_long_look_the_loop_rests_longer(length: float, rest: float) -> None:
+@pytest.mark.parametrize(
+    ("length", "cpu_share", "found", "rest"),
+    [(0.5, 0, (), 30), (4, 0, (), 40), (0.06, 1, (), 60), (2, 1, (), 300), (0.06, 1, ("a",), 5)],
+)
+async def test_the_interval_grows_after_a_costly_check_and_shrinks_after_drift(
+    length: float, cpu_share: float, found: tuple[str, ...], rest: float
+) -> None:
     pauses, now = list[float](), [0.0]
     done = asyncio.Event()
 
@@ -144,12 +149,19 @@ async def test_after_a_long_look_the_loop_rests_longer(length: float, rest: floa
 
     async def look() -> list[Drift]:
         now[0] += length
-        return []
+        return [Drift("x", found)]
 
-    loop = DriftLoop({"x": look}, reporter_on(ScriptedBus()), seconds=5.0, clock=lambda: now[0], sleep=sleep)
+    loop = DriftLoop(
+        {"x": look},
+        reporter_on(ScriptedBus()),
+        seconds=30,
+        clock=lambda: now[0],
+        cpu_clock=lambda: now[0] * cpu_share,
+        sleep=sleep,
+    )
     async with running(loop.run), asyncio.timeout(30):
         await done.wait()
-    assert pauses == [5.0, rest]
+    assert pauses == [30, rest]
 
 
 async def test_a_read_is_repeated_until_nothing_was_written_meanwhile() -> None:

@@ -16,6 +16,7 @@ from cilia.observation import decode_batch
 from services.agent.flows.reader import (
     DRAIN,
     IDLE_SECONDS,
+    PILE_BYTES,
     PUBLISH_SECONDS,
     QUEUE_EVENTS,
     EventReader,
@@ -38,6 +39,10 @@ class FakeRing:
     def __init__(self) -> None:
         self._read, self._write = os.pipe()
         self.events: deque[Event] = deque()
+
+    @property
+    def pending_bytes(self) -> int:
+        return len(self.events) * EVENT.size
 
     def fileno(self) -> int:
         return self._read
@@ -236,10 +241,23 @@ async def test_the_loop_looks_by_itself_and_comes_at_once_when_much_has_piled_up
     setting.ring.events.extend(events(1))
     await asyncio.sleep(1.5 * PUBLISH_SECONDS)
     assert len(setting.batches()) == 1
-    setting.ring.events.extend(events(2))
+    setting.ring.events.extend(events(4 * DRAIN))
     setting.ring.wake()
-    for _ in range(5):
+    for _ in range(8):
         await asyncio.sleep(0)
+    assert setting.ring.pending_bytes < PILE_BYTES
+    running.cancel()
+
+
+@in_fake_time
+async def test_the_idle_loop_does_not_poll_until_the_ring_signals(setting: Setting) -> None:
+    running = asyncio.create_task(setting.reader(observed=False).run())
+    await asyncio.sleep(2)
+    setting.ring.events.extend(events(1))
+    await asyncio.sleep(5)
+    assert setting.ring.events
+    setting.ring.wake()
+    await asyncio.sleep(2 * IDLE_SECONDS)
     assert not setting.ring.events
     running.cancel()
 

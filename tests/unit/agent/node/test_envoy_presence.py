@@ -23,13 +23,13 @@ async def test_a_change_is_reported_at_once_and_rarely_again_while_the_row_disag
     setting.start(setting.registration.run, lambda: presence.run(setting.registration))
     await asyncio.sleep(61)
     program.chmod(0o755)
-    await asyncio.sleep(10)
+    await asyncio.sleep(20)
     assert reports == [(False, False), (True, True)]
     await asyncio.sleep(400)
     assert len(reports) == 3
     presence.learn_row(Node(N1, "", has_envoy=True))
     await asyncio.sleep(400)
     program.unlink()
-    await asyncio.sleep(10)
+    await asyncio.sleep(20)
     assert reports[3:] == [(False, True)]
     await setting.stop()

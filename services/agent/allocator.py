@@ -1,0 +1,29 @@
+"""Makes glibc's allocator return freed memory to the kernel.
+
+Loading BPF programs, reading large maps and decoding snapshots need megabytes for a moment. By
+default, glibc keeps much of that memory, in a separate arena for each thread.
+"""
+
+import ctypes
+from typing import Final
+
+from cilia.backoff import Backoff
+
+M_ARENA_MAX: Final = -8
+FIRST_TRIM_SECONDS, MAX_TRIM_SECONDS = 1.0, 120.0
+_libc = ctypes.CDLL(None)
+
+
+def use_one_arena() -> None:
+    """Let all threads share an arena. They rarely contend for it, because of the GIL."""
+    if hasattr(_libc, "mallopt"):
+        _libc.mallopt(M_ARENA_MAX, 1)
+
+
+async def trim_heap() -> None:
+    """Release free pages, often after the start and rarely later, until cancelled."""
+    backoff = Backoff(FIRST_TRIM_SECONDS, MAX_TRIM_SECONDS)
+    while True:
+        if hasattr(_libc, "malloc_trim"):
+            _libc.malloc_trim(ctypes.c_size_t(0))
+        await backoff.pause()

@@ -1,0 +1,39 @@
+"""Starts a drift check of the programs when a tc filter, a qdisc or a pin changes."""
+
+import asyncio
+from pathlib import Path
+from typing import Final
+
+from cilia.notify import Wakeup
+from services.agent.directory_watch import DirectoryWatch
+from services.agent.netlink.notices import TYPE, Notices, Subject
+
+GATHER_SECONDS: Final = 1.0
+"""Delay of the check, so that a series of changes causes only one."""
+RTM_DELQDISC, RTM_NEWTFILTER, RTM_DELTFILTER = 37, 44, 45
+
+
+class ProgramWatch:
+    """Times the checks. Both ``watch`` methods go to the supervisor."""
+
+    def __init__(self, pins: Path) -> None:
+        self._pins = pins
+        self._changed = Wakeup()
+
+    async def pause(self, seconds: float) -> None:
+        """Wait for ``seconds``, or until shortly after a change."""
+        if await self._changed.wait(seconds):
+            await asyncio.sleep(min(seconds, GATHER_SECONDS))
+
+    async def watch_filters(self) -> None:
+        """Note changes of filters, and deleted qdiscs, until cancelled."""
+        kinds = RTM_DELQDISC, RTM_NEWTFILTER, RTM_DELTFILTER
+        with Notices(Subject.TC, ignores=lambda notice: TYPE.unpack_from(notice)[0] not in kinds) as notices:
+            await notices.watch(self._changed.set)
+
+    async def watch_pins(self) -> None:
+        """Note changes of the pins, until cancelled."""
+        with DirectoryWatch(self._pins) as watch:
+            while True:
+                await watch.wait()
+                self._changed.set()
