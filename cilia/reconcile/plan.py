@@ -99,7 +99,8 @@ class Plan(Generic[K, V]):
         self._numbers = count()
         self._full_backoff = new_backoff()
         self._full_until = 0.0
-        self._touched: set[K] = set()
+        self._touched: set[K] | None = None
+        """Objects written during the current drift check; None between checks."""
         self.has_more = False
         """The latest batch left out objects for its size alone."""
         self.full = ""
@@ -192,8 +193,14 @@ class Plan(Generic[K, V]):
             self._removals.pop(key, None)
         for key in idle:
             self._refused.pop(key, None)
+            if key in self.applied and self.applied[key] == (same := self._desired[key]):
+                del self.applied[key]  # to share the memory of key and value with desired state
+                self.applied[key] = same
+        if not self._pending:
+            self._pending.clear()  # frees the hash table
         self._writing.update(batch)  # in place: "|= batch.keys()" copies the whole set
-        self._touched.update(batch)
+        if self._touched is not None:
+            self._touched.update(batch)
         if not (batch or self._pending):
             self.full = ""
         return batch
@@ -247,12 +254,13 @@ class Plan(Generic[K, V]):
             yield self._compare(found, keys)
         for keys in _slices(found):
             yield self._compare(found, [key for key in keys if key not in self.applied])
+        self._touched = None
 
     def _compare(self, found: Mapping[K, V], keys: Iterable[K]) -> Differences[K, V]:
         differences = {
             key: (found.get(key), self.applied.get(key))
             for key in keys
-            if key not in self._touched and not self._is_same(found.get(key), self.applied.get(key))
+            if key not in (self._touched or ()) and not self._is_same(found.get(key), self.applied.get(key))
         }
         for key, (present, _) in differences.items():
             if present is None:
