@@ -85,7 +85,7 @@ def build_extension(root: Path = ROOT, *, force: bool = False) -> list[Path]:
     native = root / NATIVE
     sources = sorted(native.glob("*.c"))
     target = root / "cilia/datapath/_libbpf.abi3.so"
-    headers = [*native.glob("*.h"), *native.glob("*.cdef"), *root.glob("bpf/maps/table.h")]
+    headers = [*native.glob("*.h"), *native.glob("*.cdef"), *root.glob("bpf/maps/*.h")]
     if not force and not is_stale(target, [*sources, *headers]):
         return []
     ffi = FFI()
@@ -95,7 +95,7 @@ def build_extension(root: Path = ROOT, *, force: bool = False) -> list[Path]:
         EXTENSION,
         '#include "native.h"',
         sources=[str(source) for source in sources],
-        include_dirs=[str(native)],
+        include_dirs=[str(native), str(root / "bpf")],
         libraries=["bpf"],
         extra_compile_args=list(CC_FLAGS),
         define_macros=[("_GNU_SOURCE", None)],

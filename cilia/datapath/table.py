@@ -130,11 +130,11 @@ class RawTable(RawMap):
     def lookup_bytes(self, key: bytes) -> bytes | None:
         """Return the entry of ``key``, or None."""
         value = bytearray(self.element_bytes)
-        return None if lib.cilia_table_lookup(self._open(), key, ffi.from_buffer(value)) else bytes(value)
+        return None if lib.cilia_table_lookup(self.native(), key, ffi.from_buffer(value)) else bytes(value)
 
     def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
         """Set ``key`` to ``value``; raises MapFull, which says ``done``, and MapError."""
-        result = lib.cilia_table_update(self._open(), key, value)
+        result = lib.cilia_table_update(self.native(), key, value)
         if result == -errno.ENOSPC:
             raise MapFull(self.name, self.info.max_entries, -result, key=key, done=done)
         if result:
@@ -142,7 +142,7 @@ class RawTable(RawMap):
 
     def delete_bytes(self, key: bytes) -> bool:
         """Remove ``key``; tell whether it was there."""
-        return not lib.cilia_table_delete(self._open(), key, ffi.NULL)
+        return not lib.cilia_table_delete(self.native(), key, ffi.NULL)
 
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
         """Set ``count`` keys to their values, in order; raises as ``update_bytes`` does."""
@@ -163,10 +163,10 @@ class RawTable(RawMap):
         room, at, sets = step + TableLimit.CELLS - 1, ffi.new("uint32_t *"), self._sets
         while at[0] < sets:
             keys, values = bytearray(room * self.key_bytes), bytearray(room * self.element_bytes)
-            read = lib.cilia_table_read(self._open(), at, ffi.from_buffer(keys), ffi.from_buffer(values), room)
+            read = lib.cilia_table_read(self.native(), at, ffi.from_buffer(keys), ffi.from_buffer(values), room)
             yield memoryview(keys)[: read * self.key_bytes], memoryview(values)[: read * self.element_bytes]
 
-    def _open(self) -> Any:
+    def native(self) -> Any:
         """Return the table for a native call, which would crash on memory that was given back."""
         if self._index is None:
             raise MapError(self.name, "use", errno.EBADF)
@@ -188,7 +188,7 @@ class Table(RawTable, Map[K, V]):
 
     def delete_unchanged(self, key: K, value: V) -> bool:
         """Remove ``key`` if it has this value. An entry that replaces it meanwhile stays."""
-        return not lib.cilia_table_delete(self._open(), self.layout.key.pack(key), self.layout.value.pack(value))
+        return not lib.cilia_table_delete(self.native(), self.layout.key.pack(key), self.layout.value.pack(value))
 
 
 def open_raw(pin: Path) -> RawMap:

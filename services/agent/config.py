@@ -586,8 +586,8 @@ class Config(Struct, frozen=True, kw_only=True):
     """Interval of the garbage collection that removes expired conntrack and NAT entries."""
     drift_seconds: float = 30.0
     """Interval at which the agent checks whether another process has changed its maps, programs or
-    devices, and repairs them. Changes that the kernel reports are repaired at once. Very large maps
-    are checked up to ten times less often.
+    devices, and repairs them. Changes that the kernel reports are repaired at once. Large maps are
+    checked less often.
     """
     trace_seconds: float = 5.0
     """Minimum interval between trace events of an established flow. The opening and closing of a

@@ -159,3 +159,9 @@ int cilia_probe_ringbuf(void)
 	close(fd);
 	return 0;
 }
+
+/* For files that cannot include <bpf/bpf.h>. */
+int cilia_lookup(int fd, const void *key, void *value)
+{
+	return bpf_map_lookup_elem(fd, key, value);
+}

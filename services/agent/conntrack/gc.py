@@ -6,6 +6,7 @@ it never occupies the event loop or a CPU for long. The timeouts are Cilium's (p
 
 import asyncio
 import logging
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
@@ -18,15 +19,16 @@ from cilia.abi import maps
 from cilia.abi.codec import Buffer, K
 from cilia.abi.enums import CtRole, CtState, TcpFlag
 from cilia.abi.structs import Backend, Ct4Key, Ct6Key, CtEntry
-from cilia.contracts.identities import Reserved, is_pod
+from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod
 from cilia.contracts.ids import Identity
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.errors import MapError
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
+from cilia.datapath.triage import FlowTriage, MinLifetimes
 from cilia.metrics import counter
 from cilia.notify import Wakeup
-from services.agent.address import MAPPED, unpacked
+from services.agent.address import MAPPED, packed, unpacked
 from services.agent.config import TimeoutConfig
 from services.agent.conntrack.external import ExternalFlows
 from services.agent.conntrack.loads import Loads, backend_of
@@ -37,6 +39,8 @@ log = logging.getLogger(__name__)
 
 STEP: Final = 128
 """Flows that are looked at in one go, which takes half a millisecond."""
+TURN_SECONDS: Final = 0.002
+"""Time for which a sweep takes steps without a pause."""
 REST_SECONDS: Final = 0.001
 """Pause after it. To let others have one turn of the loop isn't enough: a change of policy needs a
 dozen.
@@ -109,6 +113,14 @@ def lifetime_seconds(
     if not is_open:
         return timeouts.syn_seconds
     return timeouts.tcp_seconds if space is not Space.AMPLE else max(timeouts.tcp_seconds, timeouts.tcp_ample_seconds)
+
+
+def min_lifetimes(timeouts: TimeoutConfig, *, is_any_crowded: bool) -> MinLifetimes:
+    """Return lower bounds of :func:`lifetime_seconds`."""
+    other = min(timeouts.other_seconds, timeouts.syn_seconds, timeouts.tcp_seconds)
+    if is_any_crowded:
+        other = min(other, timeouts.crowded_seconds)
+    return MinLifetimes(timeouts.tcp_seconds, timeouts.closing_seconds, other)
 
 
 def is_expired(
@@ -300,8 +312,10 @@ class Conntrack:
             is_gone = bool(sweep.gone and not sweep.gone.isdisjoint(map(table.address, key.address)))
             return is_gone or is_expired(key.protocol, entry, now, self.timeouts, space, is_brief=is_query(key))
 
-        for keys, values in table.map.batches(STEP):
+        triage, rested = self._triage(sweep), time.monotonic()
+        for batch in table.map.batches(STEP):
             now = self._clock_ticks()
+            keys, values = batch if tally.allowances else triage.doubtful(table.map, batch, now)
             dead = {}
             for key, entry in zip(table.keys(keys), CtEntry.unpack_each(values), strict=True):
                 share = share_of(entry, table.family)
@@ -322,8 +336,20 @@ class Conntrack:
                         sweep.peers.add(table.address(key.address[side]))
                     if entry.role and entry.role & CtRole.LOADED and not is_closed(entry.state):
                         sweep.loads[backend_of(key, entry)] += 1
-            found += len(keys) // table.map.layout.key.size
+            found += len(batch[0]) // table.map.layout.key.size
             if dead:
                 self.counters.removed += table.remove(dead)
-            await asyncio.sleep(REST_SECONDS)
+            if dead or time.monotonic() - rested > TURN_SECONDS:
+                await asyncio.sleep(REST_SECONDS)
+                rested = time.monotonic()
+        sweep.peers.update(map(unpacked, triage.peers()))
         return found
+
+    def _triage(self, sweep: Sweep) -> FlowTriage:
+        return FlowTriage(
+            min_lifetimes(self.timeouts, is_any_crowded=bool(self._quota.crowded)),
+            sweep=sweep.tally.number,
+            gone=[*map(packed, sweep.gone)],
+            first_prefix_identity=PREFIX_SCOPE,
+            found=sweep.tally.found,
+        )

@@ -21,12 +21,13 @@ from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.errors import MapError
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
+from cilia.datapath.triage import doubtful_mappings
 from cilia.metrics import counter
 from services.agent.conntrack.twins import key_between
 
 log = logging.getLogger(__name__)
 
-STEP: Final = 128
+STEP: Final = 256
 OTHER_IDENTIFIER: Final = 0xFFFF
 NODE_ECHO_SECONDS: Final = 60
 """Time for which an identifier that the node uses is kept for it."""
@@ -91,11 +92,12 @@ class NatGc:
     async def sweep(self) -> None:
         """Look at every entry once, in small steps."""
         found, charged, unused = 0, 0, set[NatKey]()
-        for keys, values in self._map.batches(STEP):
+        for batch in self._map.batches(STEP):
+            (keys, values), staying = doubtful_mappings(self._map, batch, ct4=self._flows4, ct6=self._flows6)
             now = self._clock_ticks()
             entries = list(zip(NatKey.unpack_each(keys), NatEntry.unpack_each(values), strict=True))
-            found += len(entries)
-            charged += sum(1 for key, entry in entries if entry.endpoint and not key.is_reply)
+            found += len(batch[0]) // maps.NAT.key.size
+            charged += staying + sum(1 for key, entry in entries if entry.endpoint and not key.is_reply)
             dead = {
                 gone: entry
                 for key, entry in entries

@@ -9,6 +9,7 @@ PROGRAM = """
 import sys
 import services.agent.__main__
 found = {name for name in sys.modules for each in FORBIDDEN if name == each or name.startswith(each + ".")}
+sys.modules["nats.aio.transport"].aiohttp.ClientSession  # WebSocket URLs can still load it
 sys.exit(", ".join(sorted(found)))
 """
 FORBIDDEN = (
@@ -16,6 +17,7 @@ FORBIDDEN = (
     "cilia.kvstore",
     "cilia.policy",
     "laboratory",
+    "aiohttp",
     "cffi",  # at run time the compiled binding needs _cffi_backend alone
     "google.protobuf",
     "grpc",

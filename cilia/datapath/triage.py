@@ -1,0 +1,82 @@
+"""Filters batches of conntrack and NAT entries in C, before a garbage collector decodes them.
+
+Most entries of a large table simply stay. The filters count those, and return only the others. They
+overwrite the batch that they are given. A table that is not in the kernel is not filtered.
+"""
+
+from collections import Counter
+from collections.abc import Collection
+from struct import iter_unpack
+from typing import Final, NamedTuple
+
+from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
+from cilia.datapath.descriptor import ffi, lib
+from cilia.datapath.raw_map import RawMap
+from cilia.datapath.table import RawTable
+
+ADDRESS_BYTES: Final = 16
+Batch = tuple[memoryview, memoryview]
+
+
+class MinLifetimes(NamedTuple):
+    """Idle seconds that a flow certainly survives."""
+
+    established_tcp: int
+    closed_tcp: int
+    other: int
+
+
+class FlowTriage:
+    """The filter of one conntrack sweep.
+
+    Args:
+        sweep: Number of the sweep. Entries that were created during it are not counted.
+        gone: Addresses whose flows must not stay.
+        found: Receives the number of entries that stay, by the index of their quota.
+    """
+
+    def __init__(
+        self,
+        lifetimes: MinLifetimes,
+        *,
+        sweep: int,
+        gone: Collection[bytes],
+        first_prefix_identity: int,
+        found: Counter[int],
+    ) -> None:
+        ticks = (min(int(each * TICKS_PER_SECOND), TICKS_WRAP // 2) for each in lifetimes)
+        self._gone = ffi.new("char[]", b"".join(gone))
+        self._state = ffi.new("struct cilia_triage *", (*ticks, 0, sweep, first_prefix_identity, self._gone, len(gone)))
+        self._found = found
+        self._peers: set[tuple[bytes]] = set()
+
+    def peers(self) -> list[bytes]:
+        """Return the addresses of the remote pods in the flows that stay."""
+        return [address for (address,) in self._peers]
+
+    def doubtful(self, table: RawMap, batch: Batch, now_ticks: int) -> Batch:
+        """Return the entries of a batch that may have to go, or that need special counting."""
+        if not isinstance(table, RawTable):
+            return batch
+        state, count = self._state, len(batch[0]) // table.key_bytes
+        shares, peers = ffi.new("uint32_t[]", count), ffi.new("char[]", 2 * count * ADDRESS_BYTES)
+        state.now, state.shares, state.peers = now_ticks % TICKS_WRAP, shares, peers
+        left = lib.cilia_triage_flows(table.native(), state, *map(ffi.from_buffer, batch), count)
+        self._found.update(ffi.unpack(shares, state.share_count))
+        self._peers.update(iter_unpack(f"{ADDRESS_BYTES}s", ffi.buffer(peers, state.peer_count * ADDRESS_BYTES)))
+        return _front(table, batch, left)
+
+
+def doubtful_mappings(nat: RawMap, batch: Batch, *, ct4: RawMap, ct6: RawMap) -> tuple[Batch, int]:
+    """Return the NAT entries that may be unused, and how many of the others use a pod's quota."""
+    if not (isinstance(ct4, RawTable) and isinstance(ct6, RawTable)):
+        return batch, 0
+    count, charged = len(batch[0]) // nat.key_bytes, ffi.new("uint32_t *")
+    left = lib.cilia_triage_mappings(
+        nat.fileno(), ct4.native(), ct6.native(), *map(ffi.from_buffer, batch), count, charged
+    )
+    return _front(nat, batch, left), charged[0]
+
+
+def _front(table: RawMap, batch: Batch, count: int) -> Batch:
+    return batch[0][: count * table.key_bytes], batch[1][: count * table.element_bytes]
