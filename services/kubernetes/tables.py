@@ -9,6 +9,7 @@ from cilia.contracts.tables import Table
 from cilia.pace import Pace
 from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
+from services.kubernetes.api.namespaced import Namespaced
 from services.kubernetes.api.store import Store
 
 K = TypeVar("K")
@@ -30,7 +31,7 @@ class TableStore(Store[V], Generic[K, V]):
         self._subscriber = TableSubscriber(bus, table, ALL)
         self._key_of = key_of
         self._keys: dict[K, str] = {}
-        self._rows: dict[str, tuple[tuple[K, V], ...]] = {}
+        self._rows = Namespaced[tuple[tuple[K, V], ...]]()
 
     async def run(self) -> None:
         """Follow until cancelled."""

@@ -8,6 +8,7 @@ from typing import Final
 from cilia.backoff import Backoff
 from cilia.errors import Refused, Unavailable
 from services.kubernetes.api.errors import Conflict
+from services.kubernetes.api.namespaced import Namespaced
 
 log = logging.getLogger(__name__)
 
@@ -31,7 +32,7 @@ class WorkQueue:
         self._longest = longest_pause_seconds
         self._loop = asyncio.get_running_loop()
         self._queue: asyncio.Queue[str] = asyncio.Queue()
-        self._waiting: set[str] = set()
+        self._waiting = Namespaced[None]()
         self._taken: set[str] = set()
         self._retries: dict[str, tuple[Backoff, asyncio.TimerHandle]] = {}
         self._quiet_until = 0.0
@@ -39,7 +40,7 @@ class WorkQueue:
     def add(self, key: str) -> None:
         """Have an object looked at, after the look that is under way."""
         if key not in self._waiting:
-            self._waiting.add(key)
+            self._waiting[key] = None
             if key not in self._taken:
                 self._queue.put_nowait(key)
 
@@ -56,7 +57,7 @@ class WorkQueue:
     async def _work(self) -> None:
         while True:
             key = await self._queue.get()
-            self._waiting.remove(key)
+            del self._waiting[key]
             self._taken.add(key)
             self._note(key, is_done=await self._attempt(key))
             self._taken.remove(key)

@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Generic, TypeVar
 
+from services.kubernetes.api.namespaced import Namespaced
+
 T = TypeVar("T")
 
 
@@ -11,13 +13,20 @@ class Store(Generic[T]):
     """Objects by key; its reflector is the only writer."""
 
     def __init__(self) -> None:
-        self._objects: dict[str, T] = {}
+        self._objects = Namespaced[T]()
         self._subscribers: list[Callable[[str], None]] = []
 
     @property
     def objects(self) -> Mapping[str, T]:
-        """Live view, by ``namespace/name``, or by name where the kind has no namespaces."""
+        """Live view, by ``namespace/name``, or by name where the kind has no namespaces.
+
+        An iteration over its keys may pause, even if objects change meanwhile.
+        """
         return self._objects
+
+    def keys_in(self, namespace: str) -> list[str]:
+        """Return the keys that have this text before their first slash."""
+        return self._objects.keys_in(namespace)
 
     @contextmanager
     def subscribe(self, changed: Callable[[str], None], *, from_now: bool = False) -> Iterator[None]:

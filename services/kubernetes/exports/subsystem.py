@@ -99,7 +99,7 @@ class Exports:
             pace = Pace()  # a million keys at once would cost the lease
             for store, changed in causes:
                 stack.enter_context(store.subscribe(changed, from_now=True))
-                for key in list(store.objects):
+                for key in store.objects:
                     changed(key)
                     await pace.keep()
             async with asyncio.TaskGroup() as group:
@@ -114,9 +114,8 @@ class Exports:
         if after is not None:
             known[name] = after
         if before and after and before.ipv4 != after.ipv4:
-            for key, pod in self._pods.objects.items():
-                if pod.node == name:
-                    endpoints.add(key)
+            for key in self._endpoints.keys_in(name):
+                endpoints.add(key.partition("/")[2])
 
     def _endpoint(self, key: str) -> Body | None:
         pod = self._pods.objects.get(key)

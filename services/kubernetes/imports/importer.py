@@ -104,7 +104,7 @@ class Importer:
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         await self._inventory.reach(1)
         while True:
-            keys = [*filter(self._sources.is_known, await self._rounds.take())]
+            keys = await self._next_round()
             try:
                 await self._client.settle()
                 for batch in self._batches(await self._plan(keys)):
@@ -121,6 +121,16 @@ class Importer:
                 for key in keys:
                     (self._rounds.retry if key in self._suspects else self._rounds.add)(key)
                 await backoff.pause()
+
+    async def _next_round(self) -> list[str]:
+        first, known = await self._rounds.take(), []
+        async with self._sources.turn:
+            pace = Pace()
+            for key in dict.fromkeys(first + self._rounds.take_now()):
+                if self._sources.is_known(key):
+                    known.append(key)
+                await pace.keep()
+        return known
 
     async def _plan(self, keys: Sequence[str]) -> list[Step]:
         steps, pace = [], Pace()

@@ -118,7 +118,10 @@ class Inventory:
     async def _take(self, events: Iterable[Event]) -> None:
         pace, found = Pace(), []
         for event in events:
-            found.append((event, self._read(event)))
+            if self.revision:
+                found.append((event, self._read(event)))
+            else:  # importers wait for the first revision, so the initial list may pause
+                self._changed(self._fold(event, self._read(event)))
             await pace.keep()
         for key in [self._fold(*each) for each in found]:  # at once: nobody sees half a revision
             self._changed(key)

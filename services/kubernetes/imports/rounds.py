@@ -48,6 +48,11 @@ class Rounds:
         self._pauses.pop(key, None)
         self._due.pop(key, None)
 
+    def take_now(self) -> list[str]:
+        """Take the keys that are ready, without waiting."""
+        keys, self._ready = [*self._ready], {}
+        return keys
+
     async def take(self) -> list[str]:
         """Wait for keys, and take them."""
         while True:
@@ -59,6 +64,5 @@ class Rounds:
                     del self._due[key]
                     self._ready[key] = None
             if self._ready:
-                keys, self._ready = [*self._ready], {}
-                return keys
+                return self.take_now()
             await self._wakeup.wait(self._by_time[0][0] - self._clock() if self._by_time else None)

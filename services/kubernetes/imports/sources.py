@@ -4,8 +4,10 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from functools import partial
+from itertools import chain
 from typing import Final
 
+from cilia.pace import Pace
 from services.kubernetes.api import resources
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.imports.objects import Imported, Rank, read_specified
@@ -50,6 +52,8 @@ class Sources:
         found.append(watches.watch(resources.SERVICES, partial(read_service, defaults=service_defaults)))
         found.append(watches.watch(resources.ENDPOINT_SLICES, read_slice))
         self.reflectors: dict[str, Reflector[Imported]] = {each.resource.kind: each for each in found}
+        self.turn = asyncio.Lock()
+        """Held while the keys of a kind are reported, and while an importer collects a round."""
         self._listed: set[str] = set()
 
     def get(self, key: str) -> Imported | None:
@@ -89,22 +93,24 @@ class Sources:
         Args:
             stored: Keys of which there may be no object any more; a live view.
         """
+        pace = Pace()
 
         def tell(kind: str, name: str) -> None:
             changed(_key_of(kind, name))
 
         async def await_list(kind: str) -> None:
             await self.reflectors[kind].complete.wait()
-            self._listed.add(kind)
-            for each in (kind, resources.SERVICES.kind) if kind == resources.BALANCER_POOLS.kind else (kind,):
-                for name in self.reflectors[each].objects:
-                    tell(each, name)
-            for key in stored:
-                if kind_of(key) == kind:
+            kinds = (kind, resources.SERVICES.kind) if kind == resources.BALANCER_POOLS.kind else (kind,)
+            async with self.turn:
+                self._listed.add(kind)
+                listed = (_key_of(each, name) for each in kinds for name in self.reflectors[each].objects)
+                for key in chain(listed, (key for key in list(stored) if kind_of(key) == kind)):
                     changed(key)
+                    await pace.keep()
+                await pace.keep()
 
         with ExitStack() as stack:
             stack.callback(self._listed.clear)
             for kind, each in self.reflectors.items():
-                stack.enter_context(each.subscribe(partial(tell, kind)))
+                stack.enter_context(each.subscribe(partial(tell, kind), from_now=True))
             await asyncio.gather(*map(await_list, self.reflectors), asyncio.Event().wait())

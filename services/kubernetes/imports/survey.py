@@ -73,6 +73,7 @@ class Survey:
 
     async def run(self) -> None:
         """Ask until cancelled."""
+        await self._inventory.reach(1)
         while True:
             keys = await self._rounds.take()
             for first in range(0, len(keys), AT_ONCE):

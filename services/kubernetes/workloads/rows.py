@@ -22,7 +22,7 @@ class Rows:
 
     def pods_of(self, namespace: str) -> Iterable[str]:
         """Return the keys of the pods that a change of a namespace concerns."""
-        return (f"{namespace}/{name}" for name in self._members.get(namespace, ()))
+        return (f"{namespace}/{name}" for name in list(self._members.get(namespace, ())))
 
     def derive(self, pod: str) -> dict[WorkloadKey, Workload | None]:
         """Bring a pod's row up to date; return what changed, None for a row that went."""

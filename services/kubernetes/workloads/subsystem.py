@@ -1,8 +1,9 @@
 """Publishes the workloads and machines tables, on the leader."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 from cilia.bus import Bus
@@ -23,8 +24,8 @@ from services.kubernetes.workloads.rows import Rows
 K = TypeVar("K")
 V = TypeVar("V")
 
-BATCH: Final = 2000
-"""Pods between two pauses."""
+BATCH: Final = 500
+"""Pods or nodes between two pauses."""
 
 
 class Workloads:
@@ -51,19 +52,24 @@ class Workloads:
         for each in (self.pods, self._namespaces, self._nodes):
             await each.complete.wait()
         with (
-            self.pods.subscribe(self._noting(pods)),
-            self._namespaces.subscribe(self._noting(namespaces)),
+            self.pods.subscribe(self._noting(pods), from_now=True),
+            self._namespaces.subscribe(self._noting(namespaces), from_now=True),
             self._nodes.subscribe(self._noting(nodes)),
         ):
+            backlog: Iterator[str] = iter(self.pods.objects)
             while True:
                 async with self._turn:
-                    while namespaces:
-                        pods.update(self._rows.pods_of(namespaces.pop()))
-                    _commit(self._of_nodes, self._derive_machines(nodes))
-                    _commit(self._of_pods, self._derive_pods(pods))
-                if not pods:
+                    # A changed pod does not wait for the backlog, because its agent may need it.
+                    due = [*islice(_drain(pods), BATCH), *(older := list(islice(backlog, BATCH)))]
+                    _commit(self._of_nodes, self._derive_machines(islice(_drain(nodes), BATCH)))
+                    _commit(self._of_pods, self._derive_pods(due))
+                if not older:
+                    backlog = (pod for each in _drain(namespaces) for pod in self._rows.pods_of(each))
+                if older or pods or namespaces or nodes:
+                    await asyncio.sleep(0)
+                else:
                     self._whole.set()
-                await (asyncio.sleep(0) if pods else self._wakeup.wait())
+                    await self._wakeup.wait()
 
     async def publish(self, term: Term) -> None:
         """Publish both tables in the epoch of a term, until cancelled."""
@@ -82,16 +88,16 @@ class Workloads:
     def _noting(self, keys: set[str]) -> Callable[[str], None]:
         return partial(_note, keys, self._wakeup)
 
-    def _derive_pods(self, pods: set[str]) -> dict[WorkloadKey, Workload | None]:
+    def _derive_pods(self, pods: Iterable[str]) -> dict[WorkloadKey, Workload | None]:
         rows: dict[WorkloadKey, Workload | None] = {}
-        for _ in range(min(len(pods), BATCH)):
-            rows |= self._rows.derive(pods.pop())
+        for pod in pods:
+            rows |= self._rows.derive(pod)
         return rows
 
-    def _derive_machines(self, nodes: set[str]) -> dict[NodeName, Machine | None]:
+    def _derive_machines(self, nodes: Iterable[str]) -> dict[NodeName, Machine | None]:
         rows: dict[NodeName, Machine | None] = {}
-        while nodes:
-            found, name = self._nodes.objects.get(key := nodes.pop()), node_name(key)
+        for key in nodes:
+            found, name = self._nodes.objects.get(key), node_name(key)
             before = self._machines.pop(name, {}).get(name)
             row = (
                 None
@@ -103,6 +109,11 @@ class Workloads:
             if row != before:
                 rows[name] = row
         return rows
+
+
+def _drain(keys: set[str]) -> Iterator[str]:
+    while keys:
+        yield keys.pop()
 
 
 def _note(keys: set[str], wakeup: Wakeup, key: str) -> None:
