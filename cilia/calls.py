@@ -110,7 +110,7 @@ async def _serve(
     turns = Turns(concurrency)
     subscriptions = []
     clock = asyncio.get_running_loop().time
-    detector = pauses or Pauses(bus, clock)
+    detector = pauses or Pauses.of(bus, clock)
     async with asyncio.TaskGroup() as group:
 
         def start(call: str, decode: _Decode, answer: Answer) -> Callable[[Msg], Awaitable[None]]:

@@ -8,13 +8,22 @@ server reveals a stall, and arrives after all the queued requests.
 import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
+from weakref import WeakValueDictionary
 
 from cilia.bus import Bus
 from cilia.errors import Unavailable
+from cilia.tempo import Tempo
 
 TICK_SECONDS: Final = 0.5
 PAUSE_SECONDS: Final = 1.0
 """Time without an answer of the server beyond which something was paused."""
+ALONE_PING_SECONDS: Final = 2.0
+"""Interval of pings in a process without a standby, which could receive the opposite request. Its
+own stalls are still detected at every tick.
+"""
+PING_TIMEOUT_SECONDS: Final = 15.0
+
+_detectors: "WeakValueDictionary[Bus, Pauses]" = WeakValueDictionary()
 
 
 class Pauses:
@@ -22,16 +31,28 @@ class Pauses:
 
     Args:
         clock: Seconds, which go on in a pause.
+        tempo: Receives the stalls, and decides how often the server is pinged.
     """
 
-    def __init__(self, bus: Bus, clock: Callable[[], float]) -> None:
+    def __init__(self, bus: Bus, clock: Callable[[], float], tempo: Tempo | None = None) -> None:
         self._bus = bus
         self._clock = clock
-        self._answered = clock()
+        self.tempo = tempo or Tempo(clock)
+        self._answered = self._ticked = clock()
+        self._running = asyncio.Lock()
+        _detectors[bus] = self
+
+    @classmethod
+    def of(cls, bus: Bus, clock: Callable[[], float]) -> "Pauses":
+        """Return the connection's detector. A process without an election gets a new one."""
+        if (detector := _detectors.get(bus)) is None:
+            detector = cls(bus, clock)
+            detector.tempo.is_alone = True
+        return detector
 
     @property
     def silence(self) -> float:
-        """Seconds since the server was last asked something that it answered in time."""
+        """Seconds since the last answered ping was sent."""
         return self._clock() - self._answered
 
     @property
@@ -41,19 +62,28 @@ class Pauses:
 
     def longest_wait(self) -> float:
         """Return for how long a message that is delivered now may have waited on its way."""
-        silence = self.silence
-        return silence if silence > PAUSE_SECONDS else 0.0
+        return self.silence if self._clock() - self._ticked > PAUSE_SECONDS else 0.0
 
     async def run(self) -> None:
-        """Ask the server now and then, and as soon as it is back, until cancelled."""
-        while True:
-            await self._bus.wait_connected()
-            asked = self._clock()
-            try:
-                await self._bus.flush(timeout=PAUSE_SECONDS)
-                if self._clock() - asked <= PAUSE_SECONDS:
-                    self._answered = asked
-            except Unavailable:  # asked again soon
-                pass
-            if self._bus.connected:
-                await asyncio.sleep(TICK_SECONDS)
+        """Detect stalls until cancelled. Of several callers, one at a time does the work."""
+        async with self._running:
+            while True:
+                await self._bus.wait_connected()
+                try:
+                    await self._tick()
+                except Unavailable:
+                    await asyncio.sleep(TICK_SECONDS if self._bus.connected else 0)
+
+    async def _tick(self) -> None:
+        """Ping the server if that is due, and sleep for the rest of the tick.
+
+        A slow reply counts too, because all later messages reached the server after the ping.
+        """
+        began = self._clock()
+        if not self.tempo.is_alone or self.longest_wait() or self.silence >= ALONE_PING_SECONDS:
+            await self._bus.flush(timeout=PING_TIMEOUT_SECONDS)
+            self._answered = began
+        self._ticked = began
+        await asyncio.sleep(max(0.0, began + TICK_SECONDS - self._clock()))
+        if self._clock() - began > PAUSE_SECONDS:
+            self.tempo.note_stall()

@@ -40,6 +40,7 @@ _OPTIONS: Final = (
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 1_000),  # despite its name the least time that an attempt to connect is given
     ("grpc.max_reconnect_backoff_ms", 500),
+    ("grpc.use_local_subchannel_pool", 1),  # components in one process do not share a connection
     ("grpc.max_send_message_length", -1),
 )
 LOOK_SECONDS: Final = 1.0

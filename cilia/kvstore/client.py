@@ -6,7 +6,7 @@ commit, watch resumption (:mod:`cilia.kvstore.watch`) and timeouts.
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any, Final
 
@@ -43,6 +43,8 @@ class Etcd:
         self.limits = limits
         self.history = 0
         """Number of etcd's history (:mod:`cilia.kvstore.history`)."""
+        self.is_relaxed: Callable[[], bool] = lambda: False
+        """Returns True while idle watches need only rare probes (:mod:`cilia.tempo`)."""
 
     @property
     def _base(self) -> int:
@@ -168,7 +170,7 @@ class Etcd:
         base = self._base
         if start <= base and base:
             raise Compacted(start, base + 1)
-        async with aclosing(watch(self._channel, prefix, start - base)) as batches:
+        async with aclosing(watch(self._channel, prefix, start - base, self.is_relaxed)) as batches:
             async for batch in batches:
                 yield batch.told(base) if base else batch
 

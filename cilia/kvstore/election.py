@@ -2,7 +2,11 @@
 
 The replica that creates the leased leader key leads until it fails its health checks or the lease
 expires. If etcd is unreachable, it times the lease by its own clock. The other replicas watch the
-key and write nothing. Two leaders can overlap briefly; each leader loop documents why that is safe.
+key. Two leaders can overlap; each leader loop documents why that is safe.
+
+A single or starved replica takes a long lease (:mod:`cilia.tempo`). A healthy standby that finds
+such a lease moves the key to a short one. A live leader adopts that lease, and a dead leader loses
+the key when it expires. A long lease therefore does not delay a fail-over or a restart.
 """
 
 import asyncio
@@ -10,19 +14,23 @@ import logging
 import random
 import time
 from collections.abc import Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 
 from cilia.backoff import Backoff
+from cilia.cancellation import end
 from cilia.errors import Unavailable
 from cilia.kvstore.client import Etcd
 from cilia.kvstore.errors import Compacted, LeaseNotFound
-from cilia.kvstore.operations import Txn, absent, get, put
+from cilia.kvstore.operations import Record, Txn, absent, get, put, unchanged
+from cilia.notify import Broadcast, Wakeup
+from cilia.tempo import Tempo
 
 log = logging.getLogger(__name__)
 
 LOOK_SECONDS: Final = 0.25
 """Time between two looks at whether this replica is fit."""
+LONG_LEASE_SECONDS: Final = 15
 SPREAD_SECONDS: Final = 0.05
 """Time over which candidates spread, so that most find the winner's key and write nothing."""
 FIRST_PAUSE_SECONDS: Final = 0.2
@@ -34,11 +42,18 @@ def fit() -> str:
     return ""
 
 
+def _was_moved(holder: Record) -> bool:
+    """Return True if a standby has put the leader key on a short lease."""
+    return holder.mod_revision != holder.create_revision
+
+
 class Election:
     """One candidacy for ``key``; ``leading`` tells how it stands.
 
     Args:
         unfit: Returns why this replica can't do a leader's work, or an empty text.
+        prefers_long_lease: No standby is expected.
+        tempo: Says whether this replica is starved, and learns whether it has a standby.
     """
 
     def __init__(
@@ -49,6 +64,8 @@ class Election:
         *,
         ttl_seconds: int = 2,
         unfit: Callable[[], str] = fit,
+        prefers_long_lease: bool = False,
+        tempo: Tempo | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._etcd = etcd
@@ -57,7 +74,12 @@ class Election:
         self._ttl_seconds = ttl_seconds
         self._unfit = unfit
         self._clock = clock
-        self._until = -1.0
+        self._prefers_long_lease = prefers_long_lease
+        self._tempo = tempo or Tempo(clock)
+        self._until = self._renew_at = -1.0
+        self._lease = 0
+        self.changed = Broadcast()
+        """Notified when ``leading`` or ``term`` may have changed."""
         self.term = 0
         """Revision at which this replica last won: that of the key, for as long as it leads."""
 
@@ -76,7 +98,7 @@ class Election:
                 await asyncio.sleep(random.uniform(0, SPREAD_SECONDS))
                 found = await self._etcd.txn(Txn((), (get(self._key),)))
                 if found.records:
-                    await self._wait_for_end(found.revision)
+                    await self._stand_by(found.records[0], found.revision)
                 else:
                     await self._stand()
                 backoff.reset()
@@ -87,60 +109,98 @@ class Election:
                 log.warning("failed to take part in the election for %s, will retry: %s", self._key, error)
             await backoff.pause()
 
-    async def _wait_for_end(self, revision: int) -> None:
-        """Wait until the key that was there at ``revision`` goes, or the watch that tells of it
-        breaks.
-        """
-        async with aclosing(self._etcd.watch(self._key, revision + 1)) as batches:
-            async for batch in batches:
-                if batch.events or batch.resumed:
-                    return
+    async def _stand_by(self, holder: Record, revision: int) -> None:
+        """Wait until the key that was read at ``revision`` changes, or its watch breaks."""
+        is_long = not _was_moved(holder) and await self._etcd.time_to_live(holder.lease) > self._ttl_seconds
+        if is_long and self._may_shorten(holder):
+            lease = await self._etcd.grant(self._ttl_seconds)
+            move = put(self._key, holder.value, lease)
+            await self._etcd.txn(Txn((unchanged(self._key, holder.mod_revision),), (move,)))
+            return
+        await self._wait_for_change(revision, lambda: is_long and self._may_shorten(holder))
+
+    def _may_shorten(self, holder: Record) -> bool:
+        """Return False in a starved standby, which would not lead any better than the holder."""
+        is_leftover = self._prefers_long_lease or holder.value == self._name.encode()
+        return is_leftover or not self._tempo.is_starved
 
     async def _stand(self) -> None:
         """Try to win, and lead until the lease is lost or this replica isn't fit."""
-        asked = self._clock()
-        lease = await self._etcd.grant(self._ttl_seconds)
+        is_long = (self._prefers_long_lease or self._tempo.is_starved) and self._ttl_seconds < LONG_LEASE_SECONDS / 2
+        asked, seconds = self._clock(), LONG_LEASE_SECONDS if is_long else self._ttl_seconds
+        self._lease = await self._etcd.grant(seconds)
         try:
-            won = await self._etcd.txn(Txn((absent(self._key),), (put(self._key, self._name.encode(), lease),)))
+            won = await self._etcd.txn(Txn((absent(self._key),), (put(self._key, self._name.encode(), self._lease),)))
             if won.succeeded:
                 log.info("%s leads %s", self._name, self._key)
-                self.term, self._until = won.revision, asked + self._ttl_seconds
-                await self._hold(lease)
+                self._tempo.is_alone = is_long
+                self._extend(won.revision, asked, seconds)
+                await self._hold()
+        finally:
+            self._until, self._tempo.is_alone = -1.0, False
+            self.changed.notify()
+            await self._resign(self._lease)
+
+    def _extend(self, term: int, asked: float, seconds: int) -> None:
+        self.term, self._until, self._renew_at = term, asked + seconds, asked + seconds / 3
+        self.changed.notify()
+
+    async def _hold(self) -> None:
+        touched = Wakeup()
+        watching = asyncio.create_task(self._watch_key(touched), name="leader key")
+        try:
+            while not (reason := self._unfit()):
+                if self._clock() >= self._until:
+                    reason = "etcd has not answered"
+                    break
+                if self._clock() >= self._renew_at:
+                    await self._renew()
+                seconds = self._renew_at - self._clock() if self._tempo.is_alone else 0.0
+                if await touched.wait(max(seconds, LOOK_SECONDS)):
+                    self._renew_at = -1.0
+            log.warning("%s steps down from %s: %s", self._name, self._key, reason)
         finally:
             self._until = -1.0
-            await self._resign(lease)
+            await end(watching)
 
-    async def _hold(self, lease: int) -> None:
-        renew_at = 0.0
-        while not (reason := self._unfit()):
-            asked = self._clock()
-            if asked >= self._until:
-                reason = "etcd has not answered"
-                break
-            if asked >= renew_at and await self._renew(lease):
-                self._until = asked + self._ttl_seconds
-                renew_at = asked + self._ttl_seconds / 3
+    async def _watch_key(self, touched: Wakeup) -> None:
+        """Report changes of the key while the lease is long, because renewals are rare then."""
+        while self._tempo.is_alone:
+            with suppress(Compacted, Unavailable):
+                found = await self._etcd.txn(Txn((), (get(self._key),)))
+                if any(record.mod_revision == self.term for record in found.records):
+                    await self._wait_for_change(found.revision)
+            touched.set()
             await asyncio.sleep(LOOK_SECONDS)
-        log.warning("%s steps down from %s: %s", self._name, self._key, reason)
 
-    async def _renew(self, lease: int) -> bool:
-        """Extend the lease; tell whether etcd answered.
+    async def _wait_for_change(self, revision: int, or_until: Callable[[], bool] = lambda: False) -> None:
+        """Wait until the key changes after ``revision``, its watch breaks, or a condition holds."""
+        async with aclosing(self._etcd.watch(self._key, revision + 1)) as batches:
+            async for batch in batches:
+                if batch.events or batch.resumed or or_until():
+                    return
+
+    async def _renew(self) -> None:
+        """Extend the key's lease, unless etcd is unavailable. A standby may have replaced it.
 
         Raises:
-            LeaseNotFound: It is gone, or the key isn't ours: etcd was restored, or somebody removed
-                it.
+            LeaseNotFound: It is gone, or the key isn't ours: etcd was restored, or the key was
+                deleted.
         """
+        asked = self._clock()
         try:
-            async with asyncio.timeout(max(0.0, self._until - self._clock())):
-                await self._etcd.keep_alive(lease)
+            async with asyncio.timeout(max(0.0, self._until - asked)):
                 holder = await self._etcd.get(self._key)
+                if holder and holder.value == self._name.encode() and _was_moved(holder):
+                    self._lease, self._tempo.is_alone = holder.lease, False
+                    self._until = min(self._until, asked + self._ttl_seconds)
+                if holder is None or holder.lease != self._lease:
+                    raise LeaseNotFound(self._lease)
+                seconds = await self._etcd.keep_alive(self._lease)
         except (Unavailable, TimeoutError) as error:
             log.info("failed to renew the lease of %s, will retry: %s", self._key, str(error) or "no answer")
-            return False
-        if holder is None or holder.lease != lease:
-            raise LeaseNotFound(lease)
-        self.term = holder.mod_revision  # greater, once a restore has begun a new history
-        return True
+            return
+        self._extend(holder.mod_revision, asked, seconds)  # a restore or a move begins a new term
 
     async def _resign(self, lease: int) -> None:
         try:

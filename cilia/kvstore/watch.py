@@ -9,7 +9,7 @@ is alive, so one is requested on an idle stream, which is abandoned if it does n
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Final
@@ -30,6 +30,8 @@ FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 0.5
 """Silence of a stream after which it is asked whether it lives."""
+RELAXED_SILENCE_SECONDS: Final = 5.0
+"""Silence before the first question in a relaxed replica (:mod:`cilia.tempo`)."""
 QUESTIONS: Final = 3
 """Questions without an answer after which it is taken to hang."""
 _NOW: Final = 0  # start revision of a watch that begins with the next change
@@ -40,7 +42,7 @@ _ASKED_FOR: Final = -1  # watch id of answers to WatchProgressRequest
 class Batch:
     """All events after the batch before, up to and with those of ``revision``.
 
-    Without events it says that etcd answers; there is one at least every second or so.
+    Without events it says that etcd answers; an idle stream yields one for each probe.
     """
 
     revision: int
@@ -54,7 +56,9 @@ class Batch:
         return Batch(self.revision + base, events, self.resumed)
 
 
-async def watch(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Batch, None]:
+async def watch(
+    channel: Channel, prefix: str, start: int, is_relaxed: Callable[[], bool] = lambda: False
+) -> AsyncGenerator[Batch, None]:
     """Yield what happens below ``prefix`` from revision ``start`` on, for ever.
 
     Raises:
@@ -65,7 +69,10 @@ async def watch(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Bat
     while True:
         token = channel.token
         try:
-            async with _open(channel, prefix, start) as stream, aclosing(_batches(channel, stream, start)) as batches:
+            async with (
+                _open(channel, prefix, start) as stream,
+                aclosing(_batches(channel, stream, start, is_relaxed=is_relaxed)) as batches,
+            ):
                 if resumed:
                     yield Batch(start - 1, (), resumed=True)
                 resumed = True
@@ -166,11 +173,13 @@ async def _create(channel: Channel, prefix: str, start: int) -> AsyncIterator[tu
         stream.cancel()
 
 
-async def _batches(channel: Channel, stream: Any, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
+async def _batches(
+    channel: Channel, stream: Any, start: int, patience: int = 1, *, is_relaxed: Callable[[], bool] = lambda: False
+) -> AsyncGenerator[Batch, None]:
     fragments: list[Any] = []
     size = 0
     while True:
-        response = await _read(stream, patience)
+        response = await _read(stream, patience, is_relaxed=is_relaxed())
         _check(response, start)
         if response.watch_id == _ASKED_FOR:
             yield Batch(start - 1, ())
@@ -189,7 +198,7 @@ async def _batches(channel: Channel, stream: Any, start: int, patience: int = 1)
             start = revision + 1
 
 
-async def _read(stream: Any, patience: int = 1) -> Any:
+async def _read(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> Any:
     """Return the next response of a stream that lives.
 
     Raises:
@@ -197,8 +206,9 @@ async def _read(stream: Any, patience: int = 1) -> Any:
     """
     reading = asyncio.ensure_future(stream.read())
     try:
-        for _ in range(QUESTIONS):
-            await asyncio.wait((reading,), timeout=SILENCE_SECONDS)
+        for asked in range(QUESTIONS):
+            seconds = RELAXED_SILENCE_SECONDS if is_relaxed and not asked else SILENCE_SECONDS
+            await asyncio.wait((reading,), timeout=seconds)
             if reading.done():
                 return await reading
             async with asyncio.timeout(SILENCE_SECONDS * patience):

@@ -28,7 +28,7 @@ class OwnerConfig(Struct, frozen=True, kw_only=True):
     """Name of this process, which must be unique among the component's replicas."""
     expected_replicas: int = 1
     """Number of replicas that this component should have. ``cilia status`` reports it if fewer
-    respond.
+    respond. With 1, the leader probes etcd and NATS less often until a second replica appears.
     """
     concurrency: int = 256
     """Maximum number of requests in progress, including those that wait for etcd or for agents.

@@ -11,11 +11,11 @@ from cilia.cancellation import CLEANUP_SECONDS, end
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
 from cilia.kvstore import Compare, value_is
+from cilia.notify import Broadcast
 from cilia.table.publisher import TablePublisher
 
 log = logging.getLogger(__name__)
 
-POLL_SECONDS: Final = 0.25
 FIRST_PAUSE_SECONDS: Final = 0.5
 MAX_PAUSE_SECONDS: Final = 2.0
 
@@ -26,7 +26,12 @@ def leader_fence(keys: Keys, service: str, replica: str) -> Compare:
 
 
 class Elected(Protocol):
-    """A candidate; its leadership may end by its clock, without an event."""
+    """A candidate in an election."""
+
+    @property
+    def changed(self) -> Broadcast:
+        """Notified when ``leading`` or ``term`` may have changed."""
+        ...
 
     @property
     def leading(self) -> bool:
@@ -53,20 +58,19 @@ async def publish_while_elected(election: Elected, publishers: Sequence[TablePub
                     publisher.lead()
                 else:
                     publisher.follow()
-        await asyncio.sleep(POLL_SECONDS)
+        await election.changed.wait()
 
 
 async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]]) -> None:
     """Have ``run`` run in each term of this replica, again after Unavailable; until cancelled."""
     backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     while True:
-        if not election.leading:
-            await asyncio.sleep(POLL_SECONDS)
-            continue
+        await election.changed.wait_until(lambda: election.leading)
         term, running = election.term, asyncio.ensure_future(run())
+        running.add_done_callback(lambda _: election.changed.notify())
         try:
             while election.leading and election.term == term and not running.done():
-                await asyncio.wait((running,), timeout=POLL_SECONDS)
+                await election.changed.wait()
             if running.done():
                 await running
             backoff.reset()

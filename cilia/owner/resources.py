@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from cilia.bus import Bus, connect_bus
 from cilia.contracts.keys import Keys
+from cilia.contracts.principals import Role
 from cilia.hosting import open_stop_event
 from cilia.kvstore import Election, Etcd, connect_kvstore
 from cilia.kvstore.election import fit
@@ -55,12 +56,16 @@ async def open_resources(
         await upgrade_format(etcd, keys, service)
         mirror = Mirror(etcd, keys, service, clock=clock)
         vitals = Vitals(mirror, Pauses(bus, clock))
+        etcd.is_relaxed = vitals.bus.tempo.is_relaxed
         election = Election(
             etcd,
             keys.leader(service),
             config.replica,
             ttl_seconds=config.election_seconds,
-            unfit=lambda: vitals.ailment() or unfit(),
+            unfit=lambda: vitals.unfit() or unfit(),
+            # etcd cannot fence writes to the API server, so kubernetes keeps its lease short.
+            prefers_long_lease=config.expected_replicas == 1 and service != Role.KUBERNETES,
+            tempo=vitals.bus.tempo,
             clock=clock,
         )
         yield Resources(service, config, stop, bus, etcd, mirror, vitals, election)

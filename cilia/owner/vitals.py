@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Final
 
+from cilia.kvstore.election import LONG_LEASE_SECONDS
+from cilia.kvstore.watch import RELAXED_SILENCE_SECONDS
 from cilia.owner.mirror import Mirror
 from cilia.pauses import Pauses
 
@@ -19,12 +21,23 @@ class Vitals:
 
     def ailment(self) -> str:
         """Return why the replica can't do its work, or an empty text."""
-        etcd, bus = self.mirror.silence, self.bus.silence
+        is_starved = self.bus.tempo.is_starved
+        return self._check(LONG_LEASE_SECONDS if is_starved else RELAXED_SILENCE_SECONDS + SILENCE_SECONDS)
+
+    def unfit(self) -> str:
+        """Return why the replica must not lead, or an empty text."""
+        return self._check(LONG_LEASE_SECONDS)
+
+    def _check(self, relaxed_seconds: float) -> str:
+        """Apply the relaxed limit to each server until its frequent probes have resumed."""
+        etcd, bus, is_relaxed = self.mirror.silence, self.bus.silence, self.bus.tempo.is_relaxed
+        etcd_limit = relaxed_seconds if is_relaxed(RELAXED_SILENCE_SECONDS + SILENCE_SECONDS) else SILENCE_SECONDS
+        bus_limit = relaxed_seconds if is_relaxed(SILENCE_SECONDS) else SILENCE_SECONDS
         if self.bus.refused:
             return f"the bus denied its subscription to {', '.join(sorted(self.bus.refused))}"
-        if etcd > SILENCE_SECONDS:
+        if etcd > etcd_limit:
             return "etcd has not responded yet" if etcd == float("inf") else f"etcd has been silent for {etcd:.1f} s"
-        return f"the bus has not answered for {bus:.1f} s" if bus > SILENCE_SECONDS else ""
+        return f"the bus has not answered for {bus:.1f} s" if bus > bus_limit else ""
 
     async def run(self) -> None:
         """Ask the bus now and then, until cancelled; the mirror asks etcd."""

@@ -3,12 +3,16 @@
 A periodic beacon covers the last few intervals, so that a subscriber can miss some and still detect
 every change. A beacon after a batch covers only the time since the previous beacon. The list's size
 is limited, because every agent receives it and most subscribe to none of those shards.
+
+Once a whole window of beacons has repeated the same sequence, beacons become rare.
 """
 
 from collections import deque
 from typing import Final
 
 BEACON_SECONDS: Final = 1.0
+IDLE_BEACON_SECONDS: Final = 10.0
+"""Interval of an idle table's beacons. All tables of a process send them at the same moment."""
 BEACON_GAP_SECONDS: Final = 0.1
 """Least distance of beacons that follow batches."""
 BEACON_WINDOW: Final = 10
@@ -25,6 +29,7 @@ class BeaconSchedule:
     def __init__(self) -> None:
         self._marks: deque[int] = deque(maxlen=BEACON_WINDOW)  # sequences at the regular beacons
         self._regular_at = 0.0
+        self._frequent_left = BEACON_WINDOW
         self._last = 0
         self._spared = float(HEADS_AT_ONCE)
         self._spared_at = 0.0
@@ -37,13 +42,23 @@ class BeaconSchedule:
         """Return the time until the next regular beacon is due."""
         return max(0.0, self._regular_at - now)
 
+    def note_activity(self) -> bool:
+        """Make beacons frequent again. Return True if they were rare; then one is due now."""
+        was_idle, self._frequent_left = self._frequent_left < 0, BEACON_WINDOW
+        if was_idle:
+            self._regular_at = 0.0
+        return was_idle
+
     def is_regular(self, now: float, *, asked_for: bool) -> bool:
         """Tell whether the beacon that is sent now is a regular one."""
         return not asked_for or now >= self._regular_at
 
     def begin_interval(self, now: float, sequence: int, log_start: int) -> int:
         """Begin a regular beacon's interval at ``sequence``; return what it reaches back to."""
+        self._frequent_left -= 1
         self._regular_at = now + BEACON_SECONDS
+        if self._frequent_left < 0:
+            self._regular_at += -self._regular_at % IDLE_BEACON_SECONDS
         since = self.window(log_start)
         self._marks.append(sequence)
         return since

@@ -78,7 +78,8 @@ class TablePublisher(Generic[K, V]):
         self._sending = False
         self._sent = 0  # every delta up to it has been published
         self._snapshots = SnapshotServer(bus, self.changelog, self._advanced, self.counters, turn=turn or nullcontext())
-        bus.on_reconnect(self._beacon_due.set)
+        self._snapshots.on_request = self._note_activity  # a beacon may spare other subscribers their requests
+        bus.on_reconnect(self._announce)
 
     def reset(self, rows: Mapping[K, V] | Reload[K, V], sequence: int, epoch: int) -> None:
         """Take over the whole table as of ``sequence``; see :meth:`Changelog.reset`."""
@@ -87,7 +88,7 @@ class TablePublisher(Generic[K, V]):
         if (self.changelog.epoch, self.changelog.heads.start) != before:
             self._beacons.vouch_from(self.changelog.sequence)
         self._notify()
-        self._beacon_due.set()
+        self._announce()
 
     def commit(
         self,
@@ -105,10 +106,21 @@ class TablePublisher(Generic[K, V]):
         With ``announce``, subscribers hear at once that they have it, also those of shards that did
         not change.
         """
+        is_new = sequence > self.changelog.sequence
         self.changelog.commit(sequence, upserts, removes, packed=packed, traceparent=traceparent, together=together)
         self._notify()
+        if is_new:
+            self._note_activity()
         if announce and not self.changelog.has_pending:
             self._beacon_due.set()
+
+    def _note_activity(self) -> None:
+        if self._beacons.note_activity() and not self.changelog.has_pending:  # else one follows the batch
+            self._beacon_due.set()
+
+    def _announce(self) -> None:
+        self._beacons.note_activity()
+        self._beacon_due.set()
 
     def _notify(self) -> None:
         if self.changelog.has_pending:
@@ -120,7 +132,7 @@ class TablePublisher(Generic[K, V]):
         if not self.changelog.leading:
             self._beacons.vouch_from(self.changelog.lead(self._window()))
             self._notify()
-            self._beacon_due.set()
+            self._announce()
 
     def follow(self) -> None:
         """Leave publishing to another replica."""
@@ -153,6 +165,7 @@ class TablePublisher(Generic[K, V]):
             except Unavailable as error:  # the beacon tells subscribers what they missed
                 self.counters.failures += 1
                 self._beacons.vouch_from(self.changelog.sequence)
+                self._announce()
                 log.warning(
                     "failed to publish deltas of table %s, subscribers will resync: %s", self._table.name, error
                 )
@@ -183,7 +196,7 @@ class TablePublisher(Generic[K, V]):
             self._beacon_due.set()
 
     async def beacon(self) -> None:
-        """Publish a beacon each second and after batches while leading, until cancelled."""
+        """Publish beacons periodically and after batches while leading, until cancelled."""
         while True:
             asked_for = await self._beacon_due.wait(self._beacons.seconds_left(self._clock()))
             now, changelog = self._clock(), self.changelog

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Generic, TypeVar
 
@@ -59,6 +60,7 @@ class SnapshotServer(Generic[K, V]):
         self._turn = turn
         self._snapshots = Snapshots(changelog)
         self._requests: Inbox[tuple[float, Msg]] = Inbox(PENDING)
+        self.on_request: Callable[[], None] = lambda: None
 
     async def serve(self) -> None:
         """Answer requests, as one of the table's replicas, once it has a state; until cancelled."""
@@ -68,6 +70,7 @@ class SnapshotServer(Generic[K, V]):
 
         async def deliver(message: Msg) -> None:
             if is_inbox(message.reply):  # or others had us publish where they may not
+                self.on_request()
                 self._requests.offer((clock(), message))  # whoever finds no room asks again
 
         table = self._changelog.table

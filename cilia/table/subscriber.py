@@ -40,6 +40,8 @@ V = TypeVar("V")
 EVENTS: Final = 65_536
 """Messages pending for the loop, at most; more are dropped, and found missing."""
 EVENTS_AT_ONCE: Final = 512
+BYTES_AT_ONCE: Final = 128 << 10
+"""Size of the messages after which other tasks get their turn."""
 
 
 class Every(Enum):
@@ -224,12 +226,15 @@ class TableSubscriber(Generic[K, V]):
             self._changes.put([gone] if gone is not None else [])
 
     def _take_events(self) -> None:
+        size = 0
         for _ in range(min(len(self._events), EVENTS_AT_ONCE)):
             take, message = self._events.popleft()
             try:
                 take(message)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
                 log.warning("ignoring an invalid message on %s: %s", message.subject, error)
+            if (size := size + len(message.data)) >= BYTES_AT_ONCE:
+                break
         if self._events:
             self._wake.set()
         self._advanced.notify()

@@ -195,6 +195,10 @@ class FakeEtcd(Etcd):
         self._leases[lease] = ttl_seconds, self._clock() + ttl_seconds
         return ttl_seconds
 
+    async def time_to_live(self, lease: int) -> int:
+        self._answer()
+        return int(self._leases[lease][1] - self._clock()) if lease in self._leases else -1
+
     async def revoke(self, lease: int) -> None:
         self._answer()
         self.end_lease(lease)

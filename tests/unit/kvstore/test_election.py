@@ -196,7 +196,7 @@ async def test_who_waits_for_the_leadership_writes_nothing() -> None:
 @in_fake_time
 async def test_a_leader_elected_before_all_that_etcd_remembers_is_waited_for_in_peace() -> None:
     etcd = FakeEtcd(now)
-    await etcd.put("leader", b"old", await etcd.grant(1000))
+    await etcd.put("leader", b"old")
     etcd.set("other", b"")
     etcd.forget_history()
     async with standing(etcd, "a"):

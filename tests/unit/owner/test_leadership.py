@@ -2,15 +2,16 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 import pytest
 
 from cilia.contracts.tables import ONE_SHARD, Table
 from cilia.errors import BadConfig, Unavailable
+from cilia.notify import Broadcast
 from cilia.owner.config import OwnerConfig
-from cilia.owner.leadership import POLL_SECONDS, publish_while_elected, run_while_elected
+from cilia.owner.leadership import publish_while_elected, run_while_elected
 from cilia.table.publisher import TablePublisher
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now
@@ -20,8 +21,13 @@ WORDS = Table[str, str]("words", "tests", str, str, lambda _: ONE_SHARD)
 
 @dataclass
 class Candidate:
+    changed: Broadcast = field(default_factory=Broadcast)
     leading: bool = False
     term: int = 0
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        self.changed.notify()
 
 
 class Work:
@@ -81,7 +87,7 @@ async def test_work_begins_and_ends_with_the_leadership() -> None:
     candidate.leading = False
     await asyncio.sleep(5)
     assert [act for act, _ in work.log] == ["begins", "ends"]
-    assert work.log[1][1] - work.log[0][1] == pytest.approx(5, abs=2 * POLL_SECONDS)
+    assert work.log[1][1] - work.log[0][1] == pytest.approx(5, abs=0.1)
     candidate.leading = True
     await asyncio.sleep(1)
     assert [act for act, _ in work.log] == ["begins", "ends", "begins"]
@@ -117,7 +123,7 @@ async def test_tables_are_published_while_elected() -> None:
     seen = []
     for leading in (False, True, True, False):
         candidate.leading = leading
-        await asyncio.sleep(2 * POLL_SECONDS)
+        await asyncio.sleep(0.01)
         seen.append(publisher.changelog.leading)
     assert seen == [False, True, True, False]
     await end(running)

@@ -1,0 +1,43 @@
+"""Decides how quickly a replica must detect failures. No I/O.
+
+Short leases and frequent probes serve only to let a healthy standby take over. Without a standby
+they waste processor time. On an overloaded machine they also depose leaders that are merely slow.
+In both cases the replica is *relaxed*: it probes rarely and tolerates long silences.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+STARVED_SECONDS: Final = 30.0
+"""A process is starved while its last two stalls are more recent than this."""
+
+
+class Tempo:
+    """State that a replica's election, watches and health checks share."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._alone_until = self._starved_until = self._stalled_at = -inf
+
+    @property
+    def is_alone(self) -> bool:
+        """True while no other process is ready to take over."""
+        return self._alone_until == inf
+
+    @is_alone.setter
+    def is_alone(self, is_alone: bool) -> None:
+        self._alone_until = inf if is_alone else min(self._alone_until, self._clock())
+
+    @property
+    def is_starved(self) -> bool:
+        """True while this process stalls repeatedly."""
+        return self._clock() < self._starved_until
+
+    def note_stall(self) -> None:
+        """Record that this process ran much later than it should have."""
+        self._starved_until, self._stalled_at = self._stalled_at + STARVED_SECONDS, self._clock()
+
+    def is_relaxed(self, within_seconds: float = 0.0) -> bool:
+        """Return True if the process is alone or starved, or was so within the given time."""
+        return self._clock() - within_seconds < max(self._alone_until, self._starved_until)
