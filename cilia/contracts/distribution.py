@@ -53,7 +53,9 @@ class DeltaBatch(Row, Generic[K, V], frozen=True):
 class Beacon(Row, frozen=True):
     """Heartbeat of a table, which lets a subscriber notice that it lost the last delta.
 
-    A beacon is sent every second and after changes. ``heads`` lists exactly the shards that changed
+    A beacon is sent after changes and every second, or every 10 s while the table is idle.
+
+    ``heads`` lists exactly the shards that changed
     in (``since``, ``sequence``]. A subscriber whose copy of a shard has reached both ``since`` and
     the shard's head is current as of ``sequence``. Any other subscriber must request the changes.
 

@@ -2,18 +2,22 @@
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from cilia.calls import Calls, serve, serve_alone
 from cilia.contracts.builds import BuildGroup
+from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
+from cilia.errors import Unavailable
 from cilia.health import serve_health
 from cilia.hosting import report_started
 from cilia.kvstore.election import fit
 from cilia.lifecycle import Loop, supervise
 from cilia.metrics import Metrics, measure_process
+from cilia.notify import Wakeup
 from cilia.owner.config import OWN_SETTINGS
 from cilia.owner.leadership import publish_while_elected
 from cilia.owner.resources import Resources
@@ -112,11 +116,18 @@ class Owner:
 
     async def _heed_subscribers(self) -> None:
         """Have the mirror look for what subscribers know and this replica doesn't."""
+        resources, behind = self.resources, Wakeup()
+        for publisher in self.publishers:
+            publisher.on_behind(behind.set)
         while True:
-            await asyncio.sleep(EXPECTATIONS_SECONDS)
+            await behind.wait()
             for publisher in self.publishers:
                 if publisher.changelog.expected > publisher.changelog.sequence:
-                    self.resources.mirror.expect(publisher.changelog.expected)
+                    resources.mirror.expect(publisher.changelog.expected)
+            if resources.vitals.bus.tempo.is_relaxed():
+                with suppress(Unavailable):  # a write wakes the mirror before its next probe
+                    await resources.etcd.put(Keys(resources.config.cluster).progress(resources.service), b"")
+            await asyncio.sleep(EXPECTATIONS_SECONDS)
 
     def _ailment(self) -> str:
         return (self.resources.vitals.ailment() or self.ailment()) if self.ready.is_set() else "no state yet"

@@ -138,6 +138,10 @@ class TablePublisher(Generic[K, V]):
         """Leave publishing to another replica."""
         self.changelog.follow()
 
+    def on_behind(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` when a subscriber requests a sequence that this replica lacks."""
+        self._snapshots.on_behind = listener
+
     @property
     def name(self) -> str:
         """The table's name."""

@@ -61,6 +61,7 @@ class SnapshotServer(Generic[K, V]):
         self._snapshots = Snapshots(changelog)
         self._requests: Inbox[tuple[float, Msg]] = Inbox(PENDING)
         self.on_request: Callable[[], None] = lambda: None
+        self.on_behind: Callable[[], None] = lambda: None
 
     async def serve(self) -> None:
         """Answer requests, as one of the table's replicas, once it has a state; until cancelled."""
@@ -117,6 +118,7 @@ class SnapshotServer(Generic[K, V]):
                 await self._advanced.wait_until(lambda: changelog.sequence >= sequence)
         except TimeoutError:
             changelog.expected = max(changelog.expected, sequence)
+            self.on_behind()
             log.debug(
                 "table %s is at sequence %d, but %d was requested", changelog.table.name, changelog.sequence, sequence
             )

@@ -13,8 +13,10 @@ class SlowBus(FakeBus):
     """A bus whose server answers after a while, or not at all."""
 
     answers_after = 0.0
+    pings = 0
 
     async def flush(self, timeout: float = 5.0) -> None:
+        self.pings += 1
         await super().flush(timeout)
         await asyncio.sleep(self.answers_after)
 
@@ -105,3 +107,37 @@ async def test_what_waited_in_a_server_that_hung_is_as_late() -> None:
         setting.bus.answers_after = 0
         await asyncio.sleep(10 + 2 * TICK_SECONDS)
         assert setting.pauses.longest_wait() == 0
+
+
+@in_fake_time
+async def test_a_slow_server_does_not_make_requests_seem_ever_older() -> None:
+    async with running() as setting:
+        setting.bus.answers_after = 1.25
+        await asyncio.sleep(60)
+        assert setting.pauses.longest_wait() <= 2.5
+        assert setting.pauses.tempo.is_starved
+
+
+@in_fake_time
+async def test_one_pause_is_not_starvation_but_two_are_for_a_while() -> None:
+    async with running() as setting:
+        seen = []
+        for seconds in (1, 1, 60):
+            await asyncio.sleep(1)
+            setting.pause(3)
+            await asyncio.sleep(seconds)
+            seen.append(setting.pauses.tempo.is_starved)
+        assert seen == [False, True, False]
+
+
+@in_fake_time
+async def test_a_process_without_a_standby_pings_rarely_and_still_detects_its_own_pause() -> None:
+    async with running() as setting:
+        setting.pauses.tempo.is_alone = True
+        assert Pauses.of(setting.bus, now) is setting.pauses
+        for _ in range(100):
+            await asyncio.sleep(0.2)
+            assert setting.pauses.longest_wait() == 0
+        assert setting.bus.pings <= 10
+        setting.pause(1.1)
+        assert setting.pauses.longest_wait() >= 1.1

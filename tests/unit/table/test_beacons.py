@@ -1,6 +1,13 @@
 """Beacons: when the next is due, and how far back it reaches."""
 
-from cilia.table.beacons import BEACON_SECONDS, BEACON_WINDOW, HEADS_AT_ONCE, HEADS_PER_SECOND, BeaconSchedule
+from cilia.table.beacons import (
+    BEACON_SECONDS,
+    BEACON_WINDOW,
+    HEADS_AT_ONCE,
+    HEADS_PER_SECOND,
+    IDLE_BEACON_SECONDS,
+    BeaconSchedule,
+)
 
 
 def test_the_first_is_due_at_once_and_the_next_a_second_later() -> None:
@@ -38,3 +45,17 @@ def test_beacons_name_many_shards_after_a_quiet_time_and_few_in_the_long_run() -
             named += 55
     assert named <= HEADS_AT_ONCE + 1000 * HEADS_PER_SECOND
     assert beacons.room(10_000.0) == HEADS_AT_ONCE
+
+
+def test_beacons_become_rare_after_an_idle_window_and_frequent_after_activity() -> None:
+    beacons, now, pauses = BeaconSchedule(), 0.0, []
+    for _ in range(BEACON_WINDOW + 3):
+        beacons.begin_interval(now, 5, 0)
+        pauses.append(beacons.seconds_left(now))
+        now += pauses[-1]
+    assert pauses == [BEACON_SECONDS] * BEACON_WINDOW + [IDLE_BEACON_SECONDS] * 3
+    assert beacons.note_activity()
+    assert beacons.seconds_left(now - 5) == 0
+    beacons.begin_interval(now, 6, 0)
+    assert not beacons.note_activity()
+    assert beacons.seconds_left(now) == BEACON_SECONDS

@@ -459,3 +459,27 @@ async def test_an_optional_owner_that_is_not_there_is_asked_again_only_after_its
         async with running(owner), asyncio.timeout(3):
             await some.wait_complete()
         assert state(some) == {1: 10}
+
+
+@in_fake_time
+async def test_an_idle_table_sends_few_beacons_but_reveals_a_lost_delta_within_seconds() -> None:
+    async with pair() as both:
+        await asyncio.sleep(30)
+        both.broker.sent.clear()
+        await asyncio.sleep(61)
+        assert both.broker.subjects_sent() in (["beacon.numbers"] * 6, ["beacon.numbers"] * 7)
+        both.broker.loses = lambda _: True
+        both.owner.commit(6, {1: 11})
+        await asyncio.sleep(0.5)
+        both.broker.loses = lambda _: False
+        await asyncio.sleep(1)
+        assert state(both.some) == {1: 11}
+
+
+@in_fake_time
+async def test_an_idle_table_announces_a_new_sequence_without_rows_at_once() -> None:
+    async with pair() as both:
+        await asyncio.sleep(33)
+        both.owner.commit(6, {})
+        await asyncio.sleep(0.2)
+        assert both.some.sequence("1") == 6

@@ -1,0 +1,76 @@
+"""Long leases of single and starved leaders, and standbys that shorten them; in fake time."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from cilia.kvstore import Election, Txn, put, value_is
+from cilia.kvstore.election import LONG_LEASE_SECONDS
+from cilia.tempo import STARVED_SECONDS, Tempo
+from tests.fakes.clock import end, in_fake_time, now
+from tests.fakes.etcd import FakeEtcd
+
+
+@asynccontextmanager
+async def candidate(etcd: FakeEtcd, name: str, *, is_starved: bool = False) -> AsyncIterator[Election]:
+    """Run a single replica, or one of several starved replicas."""
+    tempo = Tempo(now)
+    if is_starved:
+        tempo.note_stall()
+        tempo.note_stall()
+    election = Election(etcd, "leader", name, prefers_long_lease=not is_starved, tempo=tempo, clock=now)
+    task = asyncio.create_task(election.run())
+    try:
+        await asyncio.sleep(0.2)
+        yield election
+    finally:
+        await end(task)
+
+
+async def seconds_left(etcd: FakeEtcd) -> int:
+    return await etcd.time_to_live(etcd.records["leader"].lease)
+
+
+@in_fake_time
+async def test_a_single_leader_keeps_its_term_while_etcd_stalls_repeatedly() -> None:
+    etcd = FakeEtcd(now)
+    async with candidate(etcd, "a") as a:
+        term = a.term
+        for etcd.away, seconds in [(True, 6), (False, 1)] * 10:
+            await asyncio.sleep(seconds)
+            assert (a.leading, a.term) == (True, term)
+
+
+@in_fake_time
+async def test_a_hung_leader_with_a_long_lease_is_replaced_within_three_seconds_and_fenced() -> None:
+    etcd = FakeEtcd(now)
+    await etcd.put("leader", b"a", await etcd.grant(LONG_LEASE_SECONDS))
+    async with candidate(etcd, "b") as b:
+        await asyncio.sleep(2.7)
+        assert b.leading
+        assert not (await etcd.txn(Txn((value_is("leader", b"a"),), (put("row", b""),)))).succeeded
+
+
+@in_fake_time
+async def test_a_live_leader_adopts_the_short_lease_of_a_standby() -> None:
+    etcd = FakeEtcd(now)
+    async with candidate(etcd, "a") as a, candidate(etcd, "b") as b:
+        revision = etcd.revision
+        for _ in range(100):
+            assert (a.leading, b.leading, a.term, etcd.revision) == (True, False, revision, revision)
+            assert await seconds_left(etcd) <= 2
+            await asyncio.sleep(0.3)
+        etcd.away = True
+        await asyncio.sleep(2)
+        assert not a.leading
+
+
+@in_fake_time
+async def test_a_starved_standby_shortens_the_lease_only_after_it_has_recovered() -> None:
+    etcd = FakeEtcd(now)
+    async with candidate(etcd, "a", is_starved=True) as a, candidate(etcd, "b", is_starved=True):
+        await asyncio.sleep(STARVED_SECONDS - 1)
+        assert await seconds_left(etcd) > 2
+        await asyncio.sleep(3)
+        assert await seconds_left(etcd) <= 2
+        assert a.leading
