@@ -20,8 +20,13 @@
  *
  * If a version has `every_pod` set, every pod of the local cluster is a member of
  * PEER_SET_EVERY_POD, unless it has its own SHAPE_ANY entry. A rule for all pods is therefore
- * written once, and also applies to identities that the node has never received. Only allow rules
- * are written this way, so an unknown pod never gets more access than policy gives it.
+ * written once, and also applies to identities that the node has never received.
+ *
+ * If other rules deny some pods, such an identity may be one of them. The slot then has a SHAPE_ANY
+ * entry under PEER_SET_SHARED, which limits PEER_SET_EVERY_POD to the members of a shared set. That
+ * set is a bitmap of identities in a slot of its own, so all subjects of a cluster-wide denial use
+ * one copy. The entry's `precedence` is the bitmap's slot << 1 | set. It is 0 if an earlier release
+ * wrote the entry, and then there is no limit. cilia/contracts/shared_sets.py describes the bitmap.
  *
  * Pods of remote clusters (lib/lookup/cluster.h) have entries only as members of peer sets. A
  * remote pod that is not a member is treated as the unknown pod of its cluster, whether that is
@@ -69,6 +74,7 @@ enum policy_shape {
 
 /* Peer sets with a fixed ID. The IDs of all other peer sets have bit 31 set. */
 enum peer_set {
+	PEER_SET_SHARED = 252,
 	PEER_SET_EVERY_POD = 254, /* never used as an identity */
 };
 

@@ -371,6 +371,7 @@ class Outcome(IntEnum):
 class PeerSet(IntEnum):
     """``enum peer_set``."""
 
+    SHARED = 252
     EVERY_POD = 254
 
 

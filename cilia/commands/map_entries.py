@@ -7,6 +7,7 @@ from typing import Final
 
 from cilia.abi import codec, enums, structs
 from cilia.contracts.protocols import protocol_name
+from cilia.contracts.shared_sets import SHARED_SET
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET, PROXY_PROTOCOL
 
 Fields = dict[str, int | str]
@@ -100,6 +101,8 @@ def describe_peer(number: int) -> str:
     """Name the peer of an entry: an identity, those that share entries, all other pods, or any."""
     if number == BY_NAME:
         return "by name"
+    if number == SHARED_SET:
+        return "shared set"
     if number == EVERY_POD:
         return "other pods"
     return f"set {number - FIRST_PEER_SET:x}" if number >= FIRST_PEER_SET else str(number or "any")

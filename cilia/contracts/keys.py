@@ -44,6 +44,7 @@ key                                            value                      lease 
                                                a :class:`~.origins.
                                                Fence`'s token
 ``<root>/progress/<service>``                  empty: forces a revision   none       each service
+``<root>/progress/policy/layout``              engine and its settings    none       policy
 ``<root>/progress/<service>/format``           format version (text)      none       each service
 ``<root>/leaders/<service>``                   replica's name             replica    each service
 ``cilia/history/v1/<cluster>/policies/         zlib of a                  none       policy

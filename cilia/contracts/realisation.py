@@ -54,7 +54,10 @@ class Acknowledgement(Message, frozen=True):
 
     node: NodeName
     subjects: dict[Identity, Revision]
-    """Subject identity -> sequence of its shard of RESOLVED that is now enforced."""
+    """Subject identity -> sequence of its shard of RESOLVED that is now enforced.
+
+    Shared peer sets count as subjects. Their sequence is 0 when the node drops them.
+    """
     endpoints: int
     """Number of affected local endpoints."""
     realised_ns: int

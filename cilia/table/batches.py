@@ -20,8 +20,8 @@ V = TypeVar("V")
 MAX_PAIRS: Final = 50_000
 """Most deltas in all batches together. Beyond that, copying them would block the event loop."""
 
-SubscribersOf = Callable[[str], Iterable[str]]
-"""Shard -> names of the subscribers that hold it."""
+SubscribersOf = Callable[[str], Iterable[str] | None]
+"""Shard -> names of the subscribers that hold it; None if they are not known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,9 @@ def pack(outgoing: Sequence[Outgoing[K, V]], subscribers_of: SubscribersOf) -> P
     by_subscriber: dict[str, list[Outgoing[K, V]]] = {}
     pairs = 0
     for each in outgoing:
-        for subscriber in subscribers_of(each.shard):
+        if (subscribers := subscribers_of(each.shard)) is None:
+            return Packed((), outgoing)
+        for subscriber in subscribers:
             by_subscriber.setdefault(subscriber, []).append(each)
             pairs += 1
         if pairs > MAX_PAIRS or len(by_subscriber) >= len(outgoing):

@@ -4,6 +4,7 @@ It writes the tables policies and resolved. All state is in etcd, so any number 
 and each can be killed at any time.
 """
 
+from collections.abc import Iterable
 from functools import partial
 
 from cilia.bus import Bus
@@ -11,6 +12,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
 from cilia.contracts.policy_edits import ListEdits
 from cilia.contracts.service_parts import ListServiceParts
+from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.metrics import Metrics
 from cilia.notify import Broadcast
@@ -34,6 +36,7 @@ from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.requests import Parse, Requests
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer, Resolver
+from services.policy.resolution.layout import record_layout
 from services.policy.resolution.services import ResolvedServices
 from services.policy.resolution.turns import Turns
 from services.policy.secrets.requests import SecretRequests
@@ -87,6 +90,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
                 "inspection": inspector.read_ahead,
                 "newest revision": newest.follow,
                 "secrets": lambda: run_while_elected(resources.election, secrets.announce),
+                "layout": lambda: run_while_elected(resources.election, partial(record_layout, etcd, keys, config)),
                 "history": lambda: history.prune_while(lambda: resources.election.leading),
             },
             ready=informer.ready,
@@ -108,19 +112,19 @@ def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, s
 def _publisher_of_resolved(
     bus: Bus, resolver: Resolver, turns: Turns, nodes: IdentityNodes
 ) -> TablePublisher[SubjectKey, PolicyEntry]:
-    return TablePublisher(
-        bus,
-        RESOLVED,
-        computed=resolver.rows,
-        turn=turns.lock,
-        subscribers_of=lambda subject: nodes.counts.get(Identity(int(subject)), ()),
-    )
+    def subscribers_of(shard: str) -> Iterable[str] | None:
+        subject = Identity(int(shard))
+        return None if is_shared_set(subject) else nodes.counts.get(subject, ())
+
+    return TablePublisher(bus, RESOLVED, computed=resolver.rows, turn=turns.lock, subscribers_of=subscribers_of)
 
 
 def _measure(metrics: Metrics, informer: PolicyInformer) -> None:
     policies, resolved = informer.policies, informer.resolved
     metrics.gauges("cilium_policy", "policies stored", lambda: [({}, len(policies.changelog.rows.get(ONE_SHARD, {})))])
-    metrics.gauge("policy_subjects", "subject identities with resolved policy", lambda: len(resolved.changelog.rows))
+    metrics.gauge(
+        "policy_subjects", "subject identities with resolved policy", lambda: len(informer.resolver.current().subjects)
+    )
     metrics.gauge("policy_resolved_revision", "latest resolved revision", lambda: resolved.changelog.sequence)
     measure_unreadable(metrics, informer.unreadable)
     metrics.count("policy", informer.resolver.counters)

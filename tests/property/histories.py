@@ -39,7 +39,7 @@ from cilia.policy.engine.rules import (
     split_names,
 )
 from cilia.policy.engine.selectors import ContainerPort
-from cilia.policy.engine.verdict import decide
+from cilia.policy.engine.verdict import StateLookup
 from tests.property.test_policy import NAMESPACE, OUTSIDE, PODS, PREFIXES, World
 
 HISTORY = 200
@@ -181,8 +181,15 @@ class Run:
         """Compare with a new engine and by brute force; returns how many flows were judged."""
         fresh = Engine()
         fresh.apply(self.world.events())
-        full = {subject: state for subject in fresh.subjects if (state := fresh.map_state(subject))}
-        held = {subject: self.engine.map_state(subject) for subject in self.engine.subjects}
+        full = {
+            subject: state
+            for subject in (*fresh.subjects, *fresh.shared_sets.numbers)
+            if (state := fresh.map_state(subject))
+        }
+        held = {
+            subject: self.engine.map_state(subject)
+            for subject in (*self.engine.subjects, *self.engine.shared_sets.numbers)
+        }
         assert {subject: state for subject, state in held.items() if state} == full
         assert {subject: mirror for subject, mirror in self.heard.items() if mirror} == full
         assert all(self.engine.size(subject) == len(state) for subject, state in full.items())
@@ -190,7 +197,8 @@ class Run:
         subjects, peers = sorted(self.engine.subjects), sorted(model.workloads)
         for egress, protocol, port in self._author.probes():
             subject, peer = self._author.pick(subjects), self._author.pick(peers)
-            verdict = decide(full.get(subject, {}), Identity(peer), egress=egress, protocol=protocol, port=port)
+            lookup = StateLookup(full.get(subject, {}), rows_of_set=full.__getitem__)
+            verdict = lookup.decide(Identity(peer), egress=egress, protocol=protocol, port=port)
             expected = model.judge(subject, peer, egress=egress, protocol=protocol, port=port)
             found = "audited" if verdict.audited else "allowed" if verdict.allowed else "denied"
             assert found == expected, (subject, peer, egress, protocol, port, verdict)

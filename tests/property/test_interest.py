@@ -41,12 +41,14 @@ def test_pods_that_policy_does_not_tell_apart_fare_as_any_pod(history: list[list
 @given(histories)
 def test_a_pod_that_no_node_has_heard_of_yet_has_no_more_than_its_due(history: list[list[Event]]) -> None:
     engine, _, _ = play(history)
-    known = {subject: StateLookup(engine.map_state(subject)) for subject in engine.subjects}
+    known = {
+        subject: StateLookup(engine.map_state(subject), rows_of_set=engine.map_state) for subject in engine.subjects
+    }
     for peer in filter(engine.labels.__contains__, map(Identity, PODS)):
         labels = engine.labels[peer]
         engine.apply([IdentityRemoved(peer)])
         for subject in engine.subjects:
-            before = StateLookup(engine.map_state(subject))
+            before = StateLookup(engine.map_state(subject), rows_of_set=engine.map_state)
             for egress in (False, True):
                 for protocol, port in PACKETS:
                     allowed, for_anybody, due = (

@@ -246,7 +246,7 @@ def remote_workload(identity: Identity, found: Labels) -> Workload:
 
 
 def look_up(engine: Engine, subject: Identity) -> StateLookup:
-    return StateLookup(engine.map_state(subject), NUMBERING.unknown_pod_of)
+    return StateLookup(engine.map_state(subject), NUMBERING.unknown_pod_of, rows_of_set=engine.map_state)
 
 
 def play(history: list[list[Event]]) -> tuple[Engine, World, dict[Identity, dict[PolicyKey, PolicyEntry]]]:
@@ -280,8 +280,16 @@ def test_whoever_hears_the_differences_holds_what_a_new_engine_computes(
     engine, world, heard = play(history)
     fresh = Engine(OURS)
     fresh.apply(world.events())
-    full = {subject: state for subject in fresh.subjects if (state := fresh.map_state(subject))}
-    held = {subject: state for subject in engine.subjects if (state := engine.map_state(subject))}
+    full = {
+        subject: state
+        for subject in (*fresh.subjects, *fresh.shared_sets.numbers)
+        if (state := fresh.map_state(subject))
+    }
+    held = {
+        subject: state
+        for subject in (*engine.subjects, *engine.shared_sets.numbers)
+        if (state := engine.map_state(subject))
+    }
     assert held == full
     assert heard == full
 

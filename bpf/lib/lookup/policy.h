@@ -111,6 +111,21 @@ static __always_inline bool probe_named(struct policy_matches *found, struct pol
 	return found->exact;
 }
 
+/* Return true if the entries for every pod apply to a pod of the local cluster. Overwrites `key`.
+ */
+static __always_inline bool is_in_shared_set(struct policy_key *key, __u32 identity)
+{
+	const struct policy_entry *entry = find_entry(key, PEER_SET_SHARED);
+
+	if (!entry || !entry->precedence)
+		return true;
+	key->slot = entry->precedence >> 1;
+	key->set = entry->precedence & 1;
+	key->direction = POLICY_INGRESS;
+	entry = find_entry(key, 1U << 31 | identity / 64);
+	return entry && (identity & 32 ? entry->cookie : entry->precedence) >> identity % 32 & 1;
+}
+
 /* Return the ID under which a peer's entries are stored: its identity, or the ID of its peer set. A
  * pod without a SHAPE_ANY entry uses the entries for all pods of its cluster.
  *
@@ -137,7 +152,8 @@ __noinline __u32 policy_peer_id(const struct policy_query *query)
 		return query->identity;
 	unknown = unknown_pod_of(query->identity);
 	if (unknown == IDENTITY_POD)
-		return has_every_pod ? PEER_SET_EVERY_POD : query->identity;
+		return has_every_pod && is_in_shared_set(&key, query->identity) ? PEER_SET_EVERY_POD
+										: query->identity;
 	entry = has_members ? find_entry(&key, unknown) : NULL;
 	return entry && entry->is_member ? entry->cookie : query->identity;
 }

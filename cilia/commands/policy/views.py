@@ -19,9 +19,11 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, PolicyStates, SelectorUse, SelectorUses
 from cilia.contracts.layer7 import Unmatched
 from cilia.contracts.origins import is_imported
+from cilia.contracts.shared_sets import SHARED_SET
 from cilia.contracts.tables import (
     POLICIES,
     PolicyEntry,
+    PolicyKey,
     PolicyObject,
     policy_cookie,
     policy_name,
@@ -158,7 +160,7 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
     rows = [
         (
             Direction.of(rule.key.egress),
-            _proxy_verdict(rule.entry) if rule.key.is_proxied else _verdict(rule.entry),
+            _verdict(rule.key, rule.entry),
             describe_peer(rule.key.identity),
             describe_protocol(rule.key.protocol),
             f"{rule.key.port}/{rule.key.port_bits}" if 0 < rule.key.port_bits < 16 else rule.key.port or "any",
@@ -200,7 +202,11 @@ def _proxy_verdict(entry: PolicyEntry) -> str:
     return verdict if unmatched is Unmatched.DENY else f"{verdict} ({unmatched} others)"
 
 
-def _verdict(entry: PolicyEntry) -> str:
+def _verdict(key: PolicyKey, entry: PolicyEntry) -> str:
+    if key.is_proxied:
+        return _proxy_verdict(entry)
+    if key.identity == SHARED_SET:
+        return "limits other pods"
     if entry.peer_set:
         return f"as {describe_peer(entry.peer_set)}"
     if entry.precedence in NEEDS_AUTH:

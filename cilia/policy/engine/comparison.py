@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import Final
 
 from cilia.contracts.ids import Identity
+from cilia.contracts.shared_sets import SHARED_SET
 from cilia.contracts.tables import BY_NAME
 from cilia.policy.engine.differences import Difference, PeersChanged
 from cilia.policy.engine.groups import Group, GroupKey
@@ -47,7 +48,11 @@ class Comparison:
         old, new = old or NO_GROUP, new or NO_GROUP
         before = old.lay_out(self.present_before.get(old.classes, old.classes.present))
         now = new.lay_out(new.classes.present)
-        pairs = [(ANY_PEER, old.any_peer, new.any_peer), (BY_NAME, old.by_name, new.by_name)]
+        pairs = [
+            (ANY_PEER, old.any_peer, new.any_peer),
+            (BY_NAME, old.by_name, new.by_name),
+            (SHARED_SET, old.references, new.references),
+        ]
         pairs += [
             (number, before.sets.get(number, NO_ENTRIES), now.sets.get(number, NO_ENTRIES))
             for number in before.sets.keys() | now.sets.keys()

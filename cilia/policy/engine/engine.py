@@ -11,6 +11,7 @@ from typing import Final, assert_never
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, Label, Labels
+from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.policy.engine.bound_specs import BoundSpec, BoundSpecs
 from cilia.policy.engine.clusters import Home
@@ -38,6 +39,7 @@ from cilia.policy.engine.secret_scope import without_foreign_secrets
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Seen, Selection, SelectorIndex, view_peer
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
+from cilia.policy.engine.shared_sets import SharedSets
 from cilia.policy.engine.unreadable_groups import with_fallbacks
 
 INIT: Final = Identity(Reserved.INIT)
@@ -58,6 +60,7 @@ class Engine:
         self._addresses: dict[Identity, PodAddresses] = {}
         self._ports: dict[Identity, frozenset[ContainerPort]] = {}
         self._specs = BoundSpecs(self._index)
+        self.shared_sets = SharedSets(self._index)
         self._idle_groups: set[Group] = set()
         self._groups: dict[GroupKey, Group] = {}
         self._classes: dict[Criteria, PeerClasses] = {}
@@ -156,17 +159,24 @@ class Engine:
         return {label.key: label.value for label in member if label.key.startswith(NAMESPACE_LABELS)}
 
     def map_state(self, subject: Identity) -> dict[PolicyKey, PolicyEntry]:
-        """Return all entries of a subject.
+        """Return all entries of a subject or a shared set.
 
         Raises:
             KeyError: The identity is no subject.
         """
+        if is_shared_set(subject):
+            return self.shared_sets.rows(subject)
         return dict(self._group_of[subject].state(self._index))
 
     def size(self, subject: Identity) -> int:
-        """Return how many entries a subject has; 0 if the identity is none."""
+        """Return how many entries a subject or a shared set has; 0 if it does not exist."""
         group = self._group_of.get(subject)
-        return group.size if group is not None else 0
+        return group.size if group is not None else self.shared_sets.size(subject)
+
+    def shared_sets_of(self, subject: Identity) -> tuple[Identity, ...]:
+        """Return the numbers of the shared sets that a subject refers to."""
+        group = self._group_of.get(subject)
+        return tuple(each.number for each in group.shared_sets.values()) if group is not None else ()
 
     def names_of(self, subject: Identity) -> NameLists:
         """Return the lists of name patterns in a subject's entries."""
@@ -196,22 +206,27 @@ class Engine:
         """Take events that happened together, and return what they changed, by subject.
 
         The differences of subjects under the same policy are one object. A subject that is gone has
-        all its keys removed.
+        all its keys removed. Shared sets appear like subjects.
 
         What a batch takes out of use is kept up to date for one more, in case it comes back: a
         change that was tried may be taken back, or be made after all.
         """
         groups_before, comparison = self._update(events)
-        differences = self._compare(groups_before, comparison)
+        differences = self._compare(groups_before, comparison) | self._update_sets(groups_before, comparison)
         self._forget_idle(groups_before)
         return differences
 
     def load(self, events: Iterable[Event]) -> None:
         """Take events like :meth:`apply`, without the cost of computing the differences."""
-        groups_before, _ = self._update(events)
+        groups_before, comparison = self._update(events)
         for group in self._groups.values():  # otherwise the first change would have to do it
             group.lay_out(group.classes.present)
+        self._update_sets(groups_before, comparison)
         self._forget_idle(groups_before)
+
+    def _update_sets(self, before: Mapping[Identity, Group | None], batch: Comparison) -> dict[Identity, Difference]:
+        regrouped = {*before.values(), *map(self._group_of.get, before)}
+        return self.shared_sets.update(filter(None, regrouped), batch.moves)
 
     def _update(self, events: Iterable[Event]) -> tuple[dict[Identity, Group | None], Comparison]:
         """Take events; return the previous groups of regrouped subjects, and a comparison."""

@@ -8,10 +8,12 @@ cost 10,000 references and a few entry sets, and a new identity costs one lookup
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Unmatched
-from cilia.contracts.tables import BY_NAME, REMOTE_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
+from cilia.contracts.shared_sets import SHARED_SET
+from cilia.contracts.tables import BY_NAME, FIRST_PEER_SET, REMOTE_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
 from cilia.policy.engine.bound_specs import BoundSpec
 from cilia.policy.engine.differences import key_of
 from cilia.policy.engine.layer7 import Listeners, authenticate_plain_allows, listeners_in, merge_layer7
@@ -34,7 +36,8 @@ from cilia.policy.engine.mapstate import (
 )
 from cilia.policy.engine.names import NameLists, merge_names, names_in
 from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass, PeerClasses
-from cilia.policy.engine.peersets import Layout, PeerEntries, lay_out, split_by_direction
+from cilia.policy.engine.peer_hash import hash_selectors
+from cilia.policy.engine.peersets import Layout, PeerEntries, in_direction, lay_out, split_by_direction
 from cilia.policy.engine.rules import Authentication, NamedPort, Rule
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, asks_only_cluster
 
@@ -77,6 +80,13 @@ class GroupKey:
         return Unmatched.ALLOW if default.precedence == ALLOW else Unmatched.AUDIT
 
 
+class SharedSet(NamedTuple):
+    """All local pod identities except those that some selectors select."""
+
+    number: Identity
+    excluded: frozenset[Selection]
+
+
 def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
     """Return a lookup among the ports of one identity."""
 
@@ -92,6 +102,8 @@ class Group:
     Attributes:
         any_peer: Entries for any peer.
         by_name: Entries of ``toFQDNs``.
+        shared_sets: The set to which the entries for every pod are limited, by direction.
+        references: Entries that name those sets.
         criteria: What tells its peers apart.
         classes: Their classes, as the engine counts them.
     """
@@ -121,7 +133,11 @@ class Group:
         self.by_name = merge_names(fqdns)
         self.criteria = Criteria(frozenset(self._rule_entries), bool(self._named))
         self.classes = PeerClasses(self.criteria, {})
-        self._of_every_pod = self._find_entries_of_every_pod()
+        self._of_every_pod, self.shared_sets = self._find_entries_of_every_pod()
+        self.references = {
+            Match(egress, 0, 0, 0): PolicyEntry(deny=False, precedence=0, cookie=each.number)
+            for egress, each in self.shared_sets.items()
+        } or NO_ENTRIES
         self._layout: tuple[tuple[PeerClass, ...], Layout[PeerClass]] = ((), lay_out({}))
         self._names: tuple[Layout[PeerClass] | None, NameLists] = (None, frozenset())
         self._listeners: tuple[Layout[PeerClass] | None, Listeners] = (None, frozenset())
@@ -145,7 +161,7 @@ class Group:
     def size(self) -> int:
         """Number of entries."""
         layout, sizes = self.lay_out(self.classes.present), self.classes.sizes
-        shared = len(self.any_peer) + len(self.by_name) + layout.shared
+        shared = len(self.any_peer) + len(self.by_name) + len(self.references) + layout.shared
         return shared + sum(len(rows) * sizes[each] for each, rows in layout.rows.items())
 
     def lay_out(self, present: tuple[PeerClass, ...]) -> Layout[PeerClass]:
@@ -217,37 +233,44 @@ class Group:
             if by_peer:
                 self._named.setdefault(selection, []).append((rule, bound))
 
-    def _find_entries_of_every_pod(self) -> Entries:
-        """Return the entries that hold for every pod of ours.
-
-        In a direction in which some pods are denied what others are allowed there are none: a pod
-        whose identity a node doesn't know yet would pass.
-        """
+    def _find_entries_of_every_pod(self) -> tuple[Entries, dict[bool, SharedSet]]:
+        """Return the entries for every local pod, and the shared sets to which they are limited."""
         every_pod = frozenset(each for each in self._rule_entries if ANY_POD in each.members)
         if not every_pod:
-            return NO_ENTRIES
-        entries = self._merge_entries(PeerClass(every_pod, frozenset(), is_pod=True))
-        denied = {
-            entry.match.egress
-            for selection in self._rule_entries.keys() - every_pod
-            if selection.may_select_our_pods
-            for entry in self._rule_entries[selection]
-            if entry.precedence in (DENY, AUTH, AUTH_FAILS)
-        }
-        if any(
-            rule.deny or rule.requires_authentication
-            for each, named in self._named.items()
-            if each.may_select_our_pods
-            for rule, _ in named
-        ):
-            denied.add(True)
-        return {match: entry for match, entry in entries.items() if match.egress not in denied}
+            return NO_ENTRIES, {}
+        entries, shared = self._merge_entries(PeerClass(every_pod, frozenset(), is_pod=True)), {}
+        for egress in {match.egress for match in entries}:
+            denied = frozenset(self._find_denied(every_pod, egress=egress))
+            if denied & every_pod:  # denied by a port's name, so no selector describes the others
+                entries = in_direction(entries, egress=not egress)
+            elif denied:
+                number = FIRST_PEER_SET | hash_selectors(each.selector for each in denied)
+                shared[egress] = SharedSet(Identity(number), denied)
+        return entries, shared
+
+    def _find_denied(self, every_pod: frozenset[Selection], *, egress: bool) -> Iterator[Selection]:
+        """Yield the selectors whose local pods may get less access than the other pods."""
+        for selection, entries in self._rule_entries.items():
+            by_number = selection not in every_pod and any(
+                each.match.egress is egress and each.precedence in (DENY, AUTH, AUTH_FAILS) for each in entries
+            )
+            named = self._named.get(selection, ()) if egress else ()
+            by_name = any(rule.deny or rule.requires_authentication for rule, _ in named)
+            if selection.may_select_our_pods and (by_number or by_name):
+                yield selection
 
     def _merge(self, peers: PeerClass) -> PeerEntries:
         known = self._merged.get(peers)
         if known is None:
             entries, fallback = self._merge_entries(peers), self._fallback_of(peers)
             listed = {egress for egress, selection in self._listed if selection in peers.selections}
+            listed.update(  # a pod outside the shared set cannot use the entries for every pod
+                egress
+                for egress, shared in self.shared_sets.items()
+                if peers.is_pod
+                and not shared.excluded.isdisjoint(peers.selections)
+                and in_direction(entries, egress=egress) == in_direction(fallback, egress=egress)
+            )
             known = self._merged[peers] = split_by_direction(entries, fallback, peers.remoteness, listed=listed)
         return known
 
@@ -283,7 +306,8 @@ class Group:
     def state(self, index: SelectorIndex) -> Iterator[tuple[PolicyKey, PolicyEntry]]:
         """Yield every key and entry."""
         layout = self.lay_out(self.classes.present)
-        for number, entries in ((ANY_PEER, self.any_peer), (BY_NAME, self.by_name), *layout.sets.items()):
+        fixed = (ANY_PEER, self.any_peer), (BY_NAME, self.by_name), (SHARED_SET, self.references)
+        for number, entries in (*fixed, *layout.sets.items()):
             yield from ((key_of(number, match), entry) for match, entry in entries.items())
         for peers, members in self.criteria.find_members(index).items():
             for match, entry in layout.rows.get(peers, {}).items():

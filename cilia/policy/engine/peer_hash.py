@@ -1,6 +1,7 @@
-"""Computes ``Layer7Rule.peers``, which must be equal in all replicas and releases."""
+"""Computes hashes of peer selectors, which must be equal in all replicas and releases."""
 
 import json
+from collections.abc import Iterable
 from hashlib import blake2b
 
 from cilia.policy.engine.rules import Rule, Selector
@@ -17,6 +18,12 @@ def hash_peers(rule: Rule, port_name: str) -> int:
     peers = None if services or rule.peers is None else sorted(set(map(_describe, rule.peers)))
     text = json.dumps((peers, services, sorted(rule.fqdns), port_name))
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") >> 1
+
+
+def hash_selectors(selectors: Iterable[Selector]) -> int:
+    """Return a 31-bit hash of some selectors, in any order."""
+    text = json.dumps(sorted((_describe(each), sorted(map(str, each.listed or ()))) for each in selectors))
+    return int.from_bytes(blake2b(text.encode(), digest_size=4).digest(), "big") >> 1
 
 
 def _describe(selector: Selector) -> str:

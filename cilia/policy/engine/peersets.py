@@ -71,7 +71,7 @@ def split_by_direction(
     return PeerEntries(parts, _rows(parts, {})) if parts else NOTHING
 
 
-def _in_direction(entries: Entries, *, egress: bool) -> Entries:
+def in_direction(entries: Entries, *, egress: bool) -> Entries:
     """Return the entries for one direction."""
     return {match: entry for match, entry in entries.items() if match.egress is egress}
 
@@ -79,7 +79,7 @@ def _in_direction(entries: Entries, *, egress: bool) -> Entries:
 def _one_direction(
     entries: Entries, of_every_pod: Entries, egress: bool, remoteness: int, *, is_listed: bool
 ) -> Iterator[DirectionEntries]:
-    own, others = _in_direction(entries, egress=egress), _in_direction(of_every_pod, egress=egress)
+    own, others = in_direction(entries, egress=egress), in_direction(of_every_pod, egress=egress)
     if own == others and not is_listed:
         return
     everything = Match(egress, 0, 0, 0)

@@ -253,6 +253,10 @@ class SelectorIndex:
         """Return what is known of an identity."""
         return self._peers.get(identity)
 
+    def local_pods(self) -> set[Identity]:
+        """Return the identities of this cluster's pods, with ``reserved:pod``, as a new set."""
+        return self._peers.keys() - self.others
+
     def seen(self, identity: Identity) -> Seen | None:
         """Return what policy sees of an identity now; None if it is not there."""
         peer = self._peers.get(identity)

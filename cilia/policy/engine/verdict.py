@@ -10,6 +10,7 @@ from cilia.contracts.identities import Reserved, is_any_pod, is_own_node, prefix
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Layer7
 from cilia.contracts.protocols import IpProtocol
+from cilia.contracts.shared_sets import REFERENCE_KEYS, is_member
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, PROXY_PROTOCOL, PolicyEntry, PolicyKey
 from cilia.dns.patterns import matches
 from cilia.policy.engine.mapstate import (
@@ -77,13 +78,18 @@ class StateLookup:
 
     Args:
         unknown_pod_of: Gives the unknown pod of the remote cluster that a number is of, if it is.
+        rows_of_set: Returns the rows of a shared set. It matters only for identities that the
+            policy was not resolved with.
     """
 
     def __init__(
         self,
         state: Mapping[PolicyKey, PolicyEntry],
         unknown_pod_of: Callable[[Identity], Identity | None] = lambda _: None,
+        rows_of_set: Callable[[Identity], Mapping[PolicyKey, PolicyEntry]] | None = None,
     ) -> None:
+        references = filter(state.__contains__, REFERENCE_KEYS)
+        self._shared = {key.egress: rows_of_set(Identity(state[key].cookie)) for key in references if rows_of_set}
         self._unknown_pod_of = unknown_pod_of
         self._entries: defaultdict[tuple[bool, int], dict[tuple[int, int, int], Found]] = defaultdict(dict)
         self._names: dict[tuple[int, int, int, int], Found] = {}
@@ -201,6 +207,8 @@ class StateLookup:
             found = self._for_everything(unknown, egress)
         if found is not None:
             return Identity(found[1].peer_set or peer)
+        if egress in self._shared and not is_member(self._shared[egress], peer):
+            return peer
         is_ours = unknown is None and is_any_pod(peer)
         return Identity(EVERY_POD) if is_ours and (egress, EVERY_POD) in self._entries else peer
 

@@ -9,6 +9,7 @@ import msgspec
 from cilia.bus import Bus
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement
+from cilia.contracts.shared_sets import is_shared_set
 from cilia.errors import Unavailable
 
 log = logging.getLogger(__name__)
@@ -31,8 +32,9 @@ class Acknowledgements:
 
     async def publish(self, sequences: Mapping[Identity, Revision]) -> None:
         """Say at which sequences identities are realised."""
-        for listener in self.listeners:
-            listener(sequences)
+        if subjects := {each: sequence for each, sequence in sequences.items() if not is_shared_set(each)}:
+            for listener in self.listeners:
+                listener(subjects)
         if not self._bus.connected:
             return
         concerned = sum(map(self._count_endpoints, sequences))

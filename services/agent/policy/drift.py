@@ -1,8 +1,8 @@
 """Detects and repairs policy entries and slots that differ from what the reconciler wrote.
 
 Entries are read in a worker thread, and slots that the agent changes meanwhile wait for the next
-check. A node may have 100,000 entries, so they are compared individually only if their digest has
-changed since the last clean check.
+check. A node may have 100,000 entries, so they are compared individually only if their digest is
+wrong.
 """
 
 import logging
@@ -56,6 +56,7 @@ class PolicyDrift:
         self._in_thread = in_thread
         self._well: tuple[int, int] | None = None
         """Our writes, and the digest of the entries, as of a look that found nothing wrong."""
+        self._digests: dict[int, tuple[RealisedPolicy, int]] = {}
         self.error = ""
         """Why the latest look could not repair a slot; empty if it repaired all."""
 
@@ -63,7 +64,11 @@ class PolicyDrift:
         """Compare once; return what was wrong, by slot."""
         reconciler = self._reconciler
         state = self._maps.writes, await self._in_thread(self._maps.read_digest)
-        if state == self._well and self._slots_are_well():
+        is_intact = state == self._well or state[1] == await self._in_thread(
+            self._expected_digest, reconciler.slot_policies()
+        )
+        if is_intact and self._slots_are_well():
+            self._well, self.error = state, ""
             return []
         before, busy = reconciler.slot_policies(), set(reconciler.cleanups.busy)
         sets: Sets = await self._in_thread(self._maps.read_sets)
@@ -79,6 +84,13 @@ class PolicyDrift:
                 found += self._repair(slot, repair)
         self._well = state if not (found or busy or self.error) and self._maps.writes == state[0] else None
         return found
+
+    def _expected_digest(self, policies: dict[int, RealisedPolicy]) -> int:
+        """Return the digest of all enforced entries, computing it only for changed slots."""
+        for slot, policy in policies.items():
+            if slot not in self._digests or self._digests[slot][0] is not policy:
+                self._digests[slot] = policy, self._maps.digest_of(slot, policy)
+        return sum(digest for _, digest in self._digests.values()) % (1 << 64)
 
     def _slots_are_well(self) -> bool:
         """Tell whether the words of all slots are as they were written."""

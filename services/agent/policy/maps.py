@@ -123,6 +123,15 @@ class PolicyMaps:
         """Return the digest of all entries; in the thread of :meth:`read_sets`."""
         return self._read_map.digest()
 
+    def digest_of(self, slot: int, policy: RealisedPolicy) -> int:
+        """Return the digest that the enforced entries of a slot should have."""
+        return self._read_map.digest_of(
+            (EntryKey.unpack(key), EntryValue.unpack(_packed_value(entry)))
+            for key, entry in zip(
+                _packed_keys(slot, policy.version.set, policy.entries), policy.entries.values(), strict=True
+            )
+        )
+
     def read_slot(self, slot: int) -> PolicySlot:
         """Return a slot as it is in the kernel."""
         policy_epoch, identity = self._slot_words.load_u32(slot, EPOCH), self._slot_words.load_u32(slot, IDENTITY)

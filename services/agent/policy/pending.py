@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 
 from cilia.contracts.ids import Identity
+from cilia.contracts.shared_sets import is_shared_set
 
 
 class PendingGroups:
@@ -12,8 +13,17 @@ class PendingGroups:
         self._groups: list[set[Identity]] = []
 
     def add(self, identities: Iterable[Identity]) -> None:
-        """Add what changed in one act; groups that share an identity with it become one."""
+        """Add identities that changed together. Groups that overlap are merged.
+
+        Each shared set is a group of its own, because identities wait until it is written.
+        """
         group = set(identities)
+        sets = set(filter(is_shared_set, group))
+        for number in sets:
+            self._merge({number})
+        self._merge(group - sets)
+
+    def _merge(self, group: set[Identity]) -> None:
         apart = []
         for each in self._groups:
             if each.isdisjoint(group):
@@ -29,8 +39,8 @@ class PendingGroups:
         return not all(asked.isdisjoint(group) for group in self._groups)
 
     def take(self, is_free: Callable[[Identity], bool]) -> set[Identity]:
-        """Return all groups whose every identity is free, and forget them."""
+        """Remove and return the groups whose identities are all free. ``is_free`` may add more."""
         free = {each: is_free(each) for group in self._groups for each in group}
-        ready = [group for group in self._groups if all(map(free.__getitem__, group))]
+        ready = [group for group in self._groups if all(map(free.get, group))]
         self._groups = [group for group in self._groups if group not in ready]
         return set().union(*ready)

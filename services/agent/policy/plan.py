@@ -10,6 +10,8 @@ lookup. There are two strategies:
   removal, or for an entry that overrides those for all pods.
 - *Switch* handles all other changes. The complete new state is written to the inactive entry set
   and activated atomically. One write to cilia_policy_epoch switches several slots together.
+
+A shared peer set is always updated in place, because each identity depends on one of its entries.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,6 +21,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cilia.contracts.ids import Identity
+from cilia.contracts.shared_sets import SHARED_SET, is_shared_set
 from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, REMOTE_POD, PolicyEntry, PolicyKey
 from services.agent.errors import PolicyDoesNotFit
 from services.agent.policy.instructions import (
@@ -51,6 +54,8 @@ class Change(Struct, frozen=True):
     identity: Identity
     realised: RealisedPolicy
     desired: Entries
+    is_stale: bool = False
+    """The slot's flows must be evaluated again, even if its entries stay the same."""
 
 
 class Plan(Struct, frozen=True):
@@ -104,7 +109,7 @@ def is_churn(old: Entries, new: Entries) -> bool:
     peers = {key.identity for key in changed}
     before = {key.identity for key in old} & peers
     after = {key.identity for key in new} & peers
-    if 0 in peers or EVERY_POD in peers or before & after:
+    if peers & {0, EVERY_POD, SHARED_SET} or before & after:
         return False
     every_pod = every_pod_of(old) | unknown_pods_of(old) | unknown_pods_of(new)
     if any(key.identity >= FIRST_PEER_SET and every_pod >> key.egress & 1 for key in changed):
@@ -132,12 +137,14 @@ def plan(changes: Sequence[Change], *, policy_epoch: int, free: int, reserve: in
     switching: list[Change] = []
     for change in changes:
         realised = change.realised
-        if realised.version.revision and realised.entries == change.desired:
+        if realised.version.revision and realised.entries == change.desired and not change.is_stale:
             if realised.leftover:
                 cleanup += _sweep(change)
                 after[change.slot] = RealisedPolicy(realised.version, realised.entries)
             continue
-        churn = bool(realised.version.shapes) and is_churn(realised.entries, change.desired)
+        is_set = is_shared_set(change.identity)
+        may_churn = bool(realised.version.shapes) and not change.is_stale
+        churn = is_set or (may_churn and is_churn(realised.entries, change.desired))
         added = len(change.desired.keys() - realised.entries.keys()) if churn else len(change.desired)
         if added > free:
             refused.append(PolicyDoesNotFit(change.identity, added, free))
@@ -148,7 +155,7 @@ def plan(changes: Sequence[Change], *, policy_epoch: int, free: int, reserve: in
             continue
         free -= added
         if churn:
-            steps, after[change.slot] = _churn(change)
+            steps, after[change.slot] = _update_shared_set(change) if is_set else _churn(change)
             visible += steps
             cleanup += _sweep(change)
         elif realised.version.shapes:
@@ -196,6 +203,15 @@ def _churn(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
         version = replace(version, revision=version.revision + 1)
         steps.append(StoreVersion(slot, version))
     return steps, RealisedPolicy(version, change.desired)
+
+
+def _update_shared_set(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
+    slot, old, version = change.slot, change.realised.entries, change.realised.version
+    version = Version(version.revision + 1, version.set, shapes=1)
+    steps = _removes(slot, version.set, old.keys() - change.desired.keys())
+    if changed := {key: entry for key, entry in change.desired.items() if old.get(key) != entry}:
+        steps.append(PutEntries(slot, version.set, changed))
+    return [*steps, StoreVersion(slot, version)], RealisedPolicy(version, change.desired)
 
 
 def _sweep(change: Change) -> list[Instruction]:

@@ -5,9 +5,9 @@ form the next batch. A batch is activated atomically, acknowledged, and cleaned 
 period in a worker thread.
 
 An identity's policy is activated only when its shard is complete, the ipcache has its peers'
-addresses, its name patterns are written, and Envoy has its HTTP and TLS rules. Until then, its slot
-keeps the previous policy, even across a restart, or denies everything. A policy that does not fit
-into the map is retried when other entries are freed.
+addresses, its shared peer sets and name patterns are written, and Envoy has its HTTP and TLS rules.
+Until then, its slot keeps the previous policy, even across a restart, or denies everything. A
+policy that does not fit into the map is retried when other entries are freed.
 """
 
 import asyncio
@@ -15,18 +15,20 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
+from itertools import filterfalse
 from socket import IPPROTO_TCP
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.contracts.ids import Identity, Revision
+from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, SubjectKey
 from cilia.metrics import counter
 from cilia.notify import Broadcast, Wakeup
 from cilia.table.subscriber import TableSubscriber
 from cilia.telemetry import span
-from services.agent.errors import PatternsDoNotFit, PolicyDoesNotFit
+from services.agent.errors import NoSlot, PatternsDoNotFit, PolicyDoesNotFit
 from services.agent.policy.automata import Automata
 from services.agent.policy.automaton_maps import automaton_id, automaton_of, entry_for
 from services.agent.policy.cleanup import Cleanups
@@ -37,6 +39,7 @@ from services.agent.policy.peers import PeerAddresses, peers_told_apart
 from services.agent.policy.pending import PendingGroups
 from services.agent.policy.plan import Change, Plan, inherit, plan, plan_release
 from services.agent.policy.proxied import NoProxy, ProxyRules, Redirects
+from services.agent.policy.shared_sets import SharedSets
 from services.agent.policy.slots import Slots
 
 log = logging.getLogger(__name__)
@@ -48,7 +51,7 @@ RESERVE: Final = 1 / 8
 
 Acknowledge = Callable[[Mapping[Identity, Revision]], Awaitable[None]]
 """Function that tells the cluster which sequences are in force."""
-Refusal = PolicyDoesNotFit | PatternsDoNotFit
+Refusal = PolicyDoesNotFit | PatternsDoNotFit | NoSlot
 SynchronizeRcu = Callable[[], Awaitable[None]]
 """Function that waits for a grace period, without blocking the loop."""
 
@@ -88,6 +91,9 @@ class PolicyReconciler:
         self._slots = Slots(maps.slots, taken)
         self._entries = sum(len(realised.entries) + len(realised.leftover) for realised in self._slot_policies.values())
         self._wanted: set[Identity] = set()
+        self._sets = SharedSets(self._slots, self._slot_policies)
+        self._stale: set[Identity] = set()
+        """Subjects whose flows must be evaluated again, because a shared set has changed."""
         self._pending = PendingGroups()
         self._pending.add(taken)
         self._causes: dict[Identity, str] = {}
@@ -113,7 +119,7 @@ class PolicyReconciler:
     @property
     def wanted(self) -> int:
         """Number of identities that live here."""
-        return len(self._wanted)
+        return sum(not is_shared_set(each) for each in self._wanted)
 
     @property
     def capacity(self) -> int:
@@ -262,6 +268,7 @@ class PolicyReconciler:
         """
         self._peers = peers
         await self._synchronize_rcu()  # a former agent may have died before it waited
+        self._ensure_sets(self._sets.needed())
         self._wakeup.set()
         while True:
             await self._wakeup.wait()
@@ -275,6 +282,7 @@ class PolicyReconciler:
                 self._progress.notify()
             for identity in free - self._wanted:
                 self._give_up(identity)
+            await self._release_sets()
 
     async def run_automata(self) -> None:
         """Keep the automata of the policies' name patterns in the kernel, until cancelled."""
@@ -290,7 +298,7 @@ class PolicyReconciler:
 
     def _is_ready(self, identity: Identity) -> bool:
         """Tell whether an identity's slot may be written now, and its newest policy be in force."""
-        is_prepared = identity not in self._wanted or self._prepare(identity)
+        is_prepared = identity not in self._wanted or is_shared_set(identity) or self._prepare(identity)
         return is_prepared and self._slots.get(identity) not in self.cleanups.busy
 
     def _prepare(self, identity: Identity) -> bool:
@@ -303,11 +311,30 @@ class PolicyReconciler:
             self._automata.want(identity, self._resolved.rows(shard).values())
             rows = self._resolved.rows(shard).items()
             self.proxy.announce(identity, {key.key: entry for key, entry in rows if entry.layer7})
+            self._sets.announce(identity, self._resolved.rows(shard))
             self._announced[identity] = sequence
+        has_sets = self._ensure_sets(self._sets.of_next(identity))
         if (redirects := self.proxy.redirects(identity)) is None:
             return False
         self._automata.want_packed(identity, redirects.automata)
-        return self._peers.are_known(identity) and self._automata.are_settled(identity)
+        return has_sets and self._peers.are_known(identity) and self._automata.are_settled(identity)
+
+    def _ensure_sets(self, numbers: Iterable[Identity]) -> bool:
+        """Subscribe to shared sets; returns True if each is written or does not fit."""
+        are_settled = True
+        for number in numbers:
+            with suppress(NoSlot):  # its subjects are refused
+                self.ensure(number)
+                are_settled &= number in self.refused or (number in self.realised and self._sets.is_written(number))
+        return are_settled
+
+    async def _release_sets(self) -> None:
+        """Release the shared sets that no policy refers to, and report that with sequence 0."""
+        held = set(filter(is_shared_set, self._wanted))
+        if held and (unused := held - self._sets.needed()):
+            for number in unused:
+                self.release(number)
+            await self._acknowledge(dict.fromkeys(unused, Revision(0)))
 
     def _touch(self, identities: Iterable[Identity]) -> None:
         self._pending.add(identities)
@@ -332,8 +359,10 @@ class PolicyReconciler:
         for refusal in refused:
             del sequences[refusal.identity]
         news = self._take_news(sequences)
+        self._stale -= sequences.keys()
+        self._revisit_subjects_of(set(filter(is_shared_set, (each.identity for each in changes))), steps)
         self.realised.update(sequences)
-        for identity in sequences:
+        for identity in filterfalse(is_shared_set, sequences):
             self._peers.settle(identity)
             self.proxy.settle(identity)
         self.counters.hand_overs += 1
@@ -344,6 +373,16 @@ class PolicyReconciler:
             self.cleanups.add(steps.after, steps.cleanup, self._retry_refused)
         if news:
             await self._acknowledge(news)
+
+    def _revisit_subjects_of(self, sets: set[Identity], steps: Plan) -> None:
+        """Queue the subjects that depend on some shared sets that have just been planned."""
+        if sets:
+            self._wakeup.set()
+        if changed := {each for each in sets if self._slots.get(each) in steps.after}:
+            self._stale.update(self._sets.restricting(changed))
+            for subject in self._stale:
+                self._touch([subject])
+            self._retry_refused()
 
     def _take_news(self, sequences: Mapping[Identity, Revision]) -> dict[Identity, Revision]:
         """Return the sequences to acknowledge now, and remember those that Envoy lacks."""
@@ -359,7 +398,12 @@ class PolicyReconciler:
     def _redirects(self, identity: Identity) -> Redirects:
         return self.proxy.redirects(identity) or Redirects()
 
-    def _refusal(self, identity: Identity) -> PatternsDoNotFit | None:
+    def _refusal(self, identity: Identity) -> Refusal | None:
+        for number in self._sets.of_next(identity):
+            if not self._slots.get(number):
+                return NoSlot(identity, self._maps.slots - 1)
+            if not self._sets.is_written(number):
+                return PolicyDoesNotFit(identity, len(self._resolved.rows(str(number))), self.capacity - self._entries)
         return self._redirects(identity).refusal or self._automata.refusal(identity)
 
     def _change(self, identity: Identity) -> Change:
@@ -370,7 +414,11 @@ class PolicyReconciler:
             if not row.layer7
         }
         desired |= self._redirects(identity).entries
-        return Change(slot, identity, self._slot_policies.get(slot, UNREALISED), desired)
+        desired |= self._sets.locate(desired)
+        realised = self._slot_policies.get(slot, UNREALISED)
+        if is_shared_set(identity) and not desired:  # deleted, but an enforced policy may still need it
+            return Change(slot, identity, realised, realised.entries)
+        return Change(slot, identity, realised, desired, identity in self._stale)
 
     def _note(self, steps: Plan) -> None:
         has_names = False
@@ -418,6 +466,8 @@ class PolicyReconciler:
 
     def _forget_peers(self, identity: Identity) -> None:
         self._announced.pop(identity, None)
+        self._sets.announce(identity, {})
+        self._stale.discard(identity)
         self._automata.want(identity, ())
         self._peers.forget(identity)
         self.unconfirmed.discard(identity)

@@ -72,8 +72,11 @@ def needs_of(
     for subject in sizes.after:
         nodes.update(identity_nodes.counts.get(subject, ()))
     needs, size_of = {}, cache(size)
+    sets_of = cache(sizes.sets_of) if sizes.sets_of else None
     for node in nodes:
         here = identity_nodes.on(node)
+        if sets_of:
+            here |= {number for numbers in set(map(sets_of, here)) for number in numbers}
         afterwards = sum(map(size_of, here))
         peak = afterwards + sum(map(sizes.before.get, here, repeat(0)))
         needs[node] = EntriesNeeded(peak - sum(map(sizes.after.get, here, repeat(0))), afterwards, peak)

@@ -17,6 +17,7 @@ from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
 from cilia.pace import Steps
 from services.policy.realisation.sequences import Sequences, Subjects
+from services.policy.realisation.shared_sets import SetHolders
 
 REMEMBERED_CHANGES: Final = 4096
 REMEMBERED_IDENTITIES: Final = 1024
@@ -67,6 +68,7 @@ class RealisationLedger:
 
     def __init__(self, places: Places) -> None:
         self._places = places
+        self.set_holders = SetHolders()
         self._changes: OrderedDict[Revision, Changed] = OrderedDict()
         self._identities: OrderedDict[Identity, tuple[Revision, Changed]] = OrderedDict()
         self._unsettled: dict[Identity, list[Revision]] = {}
@@ -93,6 +95,7 @@ class RealisationLedger:
         """Note that a node has all policy up to a revision in force."""
         here = dict.fromkeys(self._places.on(node) & self._unsettled.keys(), revision)
         self.acknowledge(Acknowledgement(node, here, 0, realised_ns))
+        self.set_holders.prove(node, revision)
         if revision >= self._started:
             self._unproven.discard(node)
 
@@ -164,6 +167,7 @@ class RealisationLedger:
         node.latest_ns = max(node.latest_ns, ack.realised_ns)
         now = ack.subjects
         before = node.advance(now, self._places.on(ack.node))
+        self.set_holders.acknowledge(ack.node, now)
         oldest = min(map(before.get, now, repeat(0)), default=0)
         for revision, subjects in reversed(self._timed_subjects.items()):
             if revision <= oldest:
@@ -175,6 +179,7 @@ class RealisationLedger:
     def forget_node(self, node: NodeName) -> None:
         """Forget the acknowledgements of a node that has no endpoint any more."""
         self._nodes.pop(node, None)
+        self.set_holders.nodes.pop(node, None)
         self._unproven.discard(node)
         for times in self._times.values():
             times.pop(node, None)
@@ -202,7 +207,8 @@ class RealisationLedger:
         One that isn't remembered has not changed for long, or not since this replica started.
         """
         revision, changed = self._identities.get(identity, UNCHANGED)
-        subjects, late = frozenset(changed.subjects), set[NodeName]()
+        subjects, holders = frozenset(changed.subjects), self.set_holders
+        late = {node for node in holders.nodes if holders.is_behind(node, changed.subjects, revision)}
         for node in (yield from self._nodes_of(subjects)):
             if self._behind(node, subjects, revision):
                 late.add(node)
@@ -212,6 +218,8 @@ class RealisationLedger:
     def knows_identity(self, node: NodeName, identity: Identity) -> bool:
         """Tell whether a node's policy is that of after the last change of an identity."""
         revision, changed = self._identities.get(identity, UNCHANGED)
+        if self.set_holders.is_behind(node, changed.subjects, revision):
+            return False
         return not any(subject in changed.subjects for subject in self._behind(node, self._places.on(node), revision))
 
     def _progress(self, revision: Revision, changed: Changed, late: Set[NodeName]) -> Steps[Realised]:

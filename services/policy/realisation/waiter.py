@@ -89,7 +89,10 @@ class RevisionWaiter:
             async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                 await self.reach(request.revision)
                 while not (progress := await self._progress_of(request.identity)).complete:
-                    await self._some_progress(list(progress.stragglers), knows_identity)
+                    late = list(progress.stragglers)
+                    await self._some_progress(late, knows_identity, ASK_AFTER_SECONDS)
+                    if holders := self.ledger.set_holders.nodes.keys() & late:  # they may have dropped the set
+                        await self._ask(list(holders), progress.revision)
         except TimeoutError:
             progress = await self._progress_of(request.identity)
         return progress

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import groupby, islice
+from itertools import filterfalse, groupby, islice
 from typing import Final, Protocol
 
 import msgspec
@@ -23,6 +23,7 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import address_keys
 from cilia.contracts.policy_edits import EditsListed, ListEdits
+from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Reset
@@ -42,6 +43,7 @@ from services.policy.resolution.events import (
     CauseEvent,
     Event,
     IdentityEvent,
+    LayoutEvent,
     PolicyEvent,
     identities_of,
     read_event,
@@ -49,6 +51,7 @@ from services.policy.resolution.events import (
 )
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.journal import Journal
+from services.policy.resolution.layout import layout_key
 from services.policy.resolution.remotes import RemoteReader
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.subject_changes import ResolvedChanges
@@ -134,6 +137,7 @@ class PolicyInformer:
             keys.services,
             keys.remote_identities,
             address_keys(keys),
+            layout_key(keys),
         )
         async for step in self.mirror.follow(prefixes):
             if isinstance(step, Reset):
@@ -254,7 +258,7 @@ class PolicyInformer:
     ) -> None:
         pace, policies = Pace(), self._note(events)
         if policies:
-            self.journal.record(revision, policies, self.stored, resolved.subjects)
+            self.journal.record(revision, policies, self.stored, [*filterfalse(is_shared_set, resolved.subjects)])
         for key, row in policies.items():
             if row is None:
                 self.stored.pop(key, None)
@@ -268,6 +272,8 @@ class PolicyInformer:
         elif resolved.subjects:
             self.ledger.change_identities(revision, identities_of(events), resolved.subjects, stored_ns)
         await pace.keep()
+        if self.stored and LayoutEvent() in events:
+            self.resolved.reset({}, revision, self.mirror.epoch)
         outside = any(map(_is_outside, events))
         self.resolved.commit(
             revision,

@@ -90,10 +90,11 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
         return {SubjectKey(subject, key): entry for key, entry in self.settled(subject).map_state(subject).items()}
 
     def __iter__(self) -> Iterator[str]:
-        return iter([*map(str, self.current().subjects)])  # to read a subject may take trials back
+        current = self.current()
+        return map(str, [*current.subjects, *current.shared_sets.numbers])  # to read a subject may take trials back
 
     def __len__(self) -> int:
-        return len(self.current().subjects)
+        return len(self.current().subjects) + len(self.current().shared_sets.numbers)
 
 
 class EngineResolver:
@@ -214,7 +215,8 @@ class EngineResolver:
         after = {subject: self._engine.size(subject) for subject in differences}
         before = {subject: size - differences[subject].growth for subject, size in after.items()}
         new_names, problem = self._names_by_spec(desired) - old_names, self._layer7_problem(desired, differences)
-        sizes = Sizes(before, after, self._names_before(differences), new_names, problem)
+        sets_of = self._engine.shared_sets_of if self._engine.shared_sets.numbers else None
+        sizes = Sizes(before, after, self._names_before(differences), new_names, problem, sets_of)
         trial = Trial(dict(desired), undo, differences, sizes, bool(provisional))
         self._trials.append(trial)
         return trial

@@ -1,7 +1,7 @@
 """Interface for dry runs that count each subject's map entries before a change is stored."""
 
 from collections import Counter
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -25,6 +25,8 @@ class Sizes:
     """The name patterns of each spec in which they are new."""
     layer7_problem: tuple[str, str] | None = None
     """A changed policy whose HTTP and TLS rules do not fit, and the reason."""
+    sets_of: Callable[[Identity], tuple[Identity, ...]] | None = None
+    """Returns a subject's shared peer sets after the change; None if no subject has any."""
 
 
 class Trials(Protocol):

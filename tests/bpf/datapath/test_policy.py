@@ -5,6 +5,7 @@ from typing import NamedTuple
 import pytest
 
 from cilia.abi.enums import DropReason, EventKind, PeerSet
+from cilia.contracts.shared_sets import SHARED_SET, WORD_BITS, word_entry, word_key
 from tests.bpf.datapath.packets import echo, tcp, udp
 from tests.bpf.datapath.rig import EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, W
 
@@ -240,6 +241,24 @@ def test_a_pod_without_an_entry_for_everything_has_those_of_every_pod(
     here.run("from_pod", tcp(A, B), "lxc1")
     (event,) = here.events()
     assert event.reason == verdict
+
+
+@pytest.mark.parametrize(
+    ("place", "member", "verdict"),
+    [
+        (B.slot << 1 | 1, B.identity, ALLOWED),
+        *((B.slot << 1 | 1, B.identity ^ bit, NONE) for bit in (1, 32, 64)),
+        (B.slot << 1, B.identity, NONE),
+        (0, 0, ALLOWED),  # as an earlier release writes it
+    ],
+)
+def test_a_shared_set_limits_the_entries_for_every_pod(here: Node, place: int, member: int, verdict: int) -> None:
+    write(here, Rule(PeerSet.EVERY_POD, 6, 80), Rule(SHARED_SET, precedence=place))
+    key, word = word_key(member // WORD_BITS), word_entry(1 << member % WORD_BITS)
+    here.allow(B, INGRESS, key.identity, precedence=word.precedence, cookie=word.cookie, entry_set=1)
+    here.realise(A.slot, 2, every_pod=1 << EGRESS)
+    here.run("from_pod", tcp(A, B), "lxc1")
+    assert [event.reason for event in here.events()] == [verdict]
 
 
 def test_what_every_pod_has_is_not_for_others_nor_for_the_other_direction(here: Node) -> None:

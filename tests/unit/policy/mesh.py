@@ -64,5 +64,5 @@ def meshed(text: str, *more: Event) -> Engine:
 
 def passing(engine: Engine, port: int = 80, *, egress: bool = False) -> set[Identity]:
     """Return the pods with which db may talk."""
-    lookup = StateLookup(engine.map_state(DB), A.unknown_pod_of)
+    lookup = StateLookup(engine.map_state(DB), A.unknown_pod_of, rows_of_set=engine.map_state)
     return {each for each in OF_A | OF_B | OF_C if lookup.decide(each, egress=egress, protocol=6, port=port).allowed}

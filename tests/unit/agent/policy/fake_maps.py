@@ -68,7 +68,12 @@ class FakePolicyMaps:
         return len(self.performed)
 
     def read_digest(self) -> int:
-        return hash(frozenset((key, frozenset(entries.items())) for key, entries in self.kernel.entries.items()))
+        return (
+            sum(hash((key, each)) for key, entries in self.kernel.entries.items() for each in entries.items()) % 2**64
+        )
+
+    def digest_of(self, slot: int, policy: RealisedPolicy) -> int:
+        return sum(hash(((slot, policy.version.set), each)) for each in policy.entries.items())
 
     def read_sets(self) -> Sets:
         self.reads += 1

@@ -107,8 +107,8 @@ class Looker:
         self.during: Callable[[], None] = lambda: None
         self.drift = PolicyDrift(self.agent.maps.maps, self.agent.reconciler, self._read)
 
-    async def _read(self, read: Callable[[], T]) -> T:
-        found = read()
+    async def _read(self, read: Callable[..., T], *arguments) -> T:
+        found = read(*arguments)
         self.during()
         return found
 
@@ -123,12 +123,12 @@ async def test_a_look_mends_what_it_finds_and_the_next_finds_nothing() -> None:
     assert await looker.drift.look() == []
 
 
-async def test_entries_that_nobody_wrote_are_not_read_again() -> None:
+async def test_entries_with_the_right_digest_are_not_decoded() -> None:
     looker = Looker()
     maps, kernel = looker.agent.maps, looker.agent.maps.kernel
     for _ in range(3):
         assert await looker.drift.look() == []
-    assert maps.reads == 1
+    assert maps.reads == 0
     kernel.entries[1, 0] = {port(): DENY}
     assert len(await looker.drift.look()) == 1
     assert await looker.drift.look() == []

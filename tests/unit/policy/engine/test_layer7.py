@@ -121,7 +121,8 @@ def test_entries_decide_as_the_rules_do_in_any_order_of_events(egress):
 @pytest.mark.parametrize(("more", "allowed"), [({}, True), ({"authentication": {"mode": "required"}}, False)])
 def test_an_unknown_pod_gets_the_rules_for_all_pods_unless_it_could_escape_authentication(more, allowed):
     rules = [http(path="/a") | {"fromEndpoints": [all_of("a")]}, http() | {"fromEndpoints": [app("web")]} | more]
-    lookup = StateLookup(meshed(document(ingress=rules)).map_state(DB))
+    engine = meshed(document(ingress=rules))
+    lookup = StateLookup(engine.map_state(DB), rows_of_set=engine.map_state)
     verdict = lookup.decide(A_STRANGER, egress=False, protocol=6, port=80)
     assert verdict.allowed == allowed
     assert not allowed or [rule.http[0].path for rule in verdict.layer7.rules] == ["/a"]

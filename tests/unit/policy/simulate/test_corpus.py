@@ -95,7 +95,9 @@ def _differences(cluster: Json, probes: list[tuple[int, int]]) -> list[str]:
     flows = [(Identity(peer), *probe) for peer in cluster["peers"] for probe in probes]
     found = []
     for number, subject in cluster["subjects"].items():
-        state = StateLookup(engine.map_state(Identity(int(number))), unknown_pods_of(cluster).get)
+        state = StateLookup(
+            engine.map_state(Identity(int(number))), unknown_pods_of(cluster).get, rows_of_set=engine.map_state
+        )
         for direction in "ie":
             expected = subject.get(direction) or "A" * len(flows)
             for flow, letter in zip(flows, expected, strict=True):
@@ -175,7 +177,10 @@ def _kubernetes_differences(step: Json) -> list[str]:
     kind = {"kind": "NetworkPolicy", "apiVersion": "networking.k8s.io/v1"}
     for policy in step["policies"]:
         engine.apply([PolicyPut(item.policy) for item in parse_policies(json.dumps({**kind, **policy}))])
-    states = {name: StateLookup(engine.map_state(identity)) for name, identity in identities.items()}
+    states = {
+        name: StateLookup(engine.map_state(identity), rows_of_set=engine.map_state)
+        for name, identity in identities.items()
+    }
     found = []
     for probe, matrix in step["expected"].items():
         protocol, port = probe.split("/")

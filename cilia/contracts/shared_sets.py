@@ -1,0 +1,45 @@
+"""Layout of the shared peer sets in the table RESOLVED.
+
+A subject may allow all pods and deny some. Its entries under EVERY_POD must then not apply to an
+identity that is too new to have its deny entry on the node. They apply only to the members of a
+*shared set*: all pod identities that none of the deny rules selects. Subjects with the same deny
+selectors refer to the same set.
+
+A set is a shard of its own, whose number is at least FIRST_PEER_SET. Its rows are a bitmap of
+identities. ``reserved:pod`` is always a member, so a shard without rows is not a set.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from cilia.contracts.ids import Identity
+from cilia.contracts.tables import FIRST_PEER_SET, PolicyEntry, PolicyKey
+
+SHARED_SET: Final = Identity(252)
+"""Pseudo-identity of the entry whose ``cookie`` is the number of a subject's shared set."""
+REFERENCE_KEYS: Final = tuple(PolicyKey(egress, SHARED_SET, 0, 0, 0) for egress in (False, True))
+"""Keys of that entry, for ingress and egress."""
+WORD_BITS: Final = 64
+"""Identities per row. ``precedence`` has the lower 32 bits, and ``cookie`` the upper."""
+
+
+def is_shared_set(subject: int) -> bool:
+    """Return True if a shard of RESOLVED is a shared set, not the policy of an identity."""
+    return subject >= FIRST_PEER_SET
+
+
+def word_key(index: int) -> PolicyKey:
+    """Return the key of the row for the identities from ``index * WORD_BITS`` on."""
+    return PolicyKey(False, Identity(FIRST_PEER_SET | index), 0, 0, 0)
+
+
+def word_entry(bits: int) -> PolicyEntry:
+    """Return the row for one word of a bitmap."""
+    return PolicyEntry(deny=False, precedence=bits & 0xFFFFFFFF, cookie=bits >> 32)
+
+
+def is_member(rows: Mapping[PolicyKey, PolicyEntry], identity: int) -> bool:
+    """Return True if the set with these rows contains an identity."""
+    index, bit = divmod(identity, WORD_BITS)
+    entry = rows.get(word_key(index))
+    return entry is not None and bool((entry.cookie << 32 | entry.precedence) >> bit & 1)

@@ -1,0 +1,33 @@
+"""Tracks which nodes have each shared peer set, and at which sequence. No I/O.
+
+A set has no endpoints, so only acknowledgements show where it is. Agents of earlier releases send
+none, and are therefore never waited for.
+"""
+
+from collections.abc import Mapping
+
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.shared_sets import is_shared_set
+from services.policy.realisation.sequences import Subjects
+
+
+class SetHolders:
+    """The sequences of the shared sets, by node."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[NodeName, dict[Identity, Revision]] = {}
+
+    def acknowledge(self, node: NodeName, sequences: Mapping[Identity, Revision]) -> None:
+        """Record the sets in an acknowledgement. Sequence 0 means that the node has dropped one."""
+        if is_shared_set(max(sequences, default=0)):
+            held = self.nodes.pop(node, {}) | {each: sequences[each] for each in filter(is_shared_set, sequences)}
+            if held := {number: sequence for number, sequence in held.items() if sequence}:
+                self.nodes[node] = held
+
+    def prove(self, node: NodeName, revision: Revision) -> None:
+        """Record that all sets of a node have reached a revision."""
+        self.acknowledge(node, {number: max(each, revision) for number, each in self.nodes.get(node, {}).items()})
+
+    def is_behind(self, node: NodeName, changed: Subjects, revision: Revision) -> bool:
+        """Return True if a node has one of some sets at an earlier revision."""
+        return any(each < revision and number in changed for number, each in self.nodes.get(node, {}).items())

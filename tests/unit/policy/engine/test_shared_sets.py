@@ -1,0 +1,80 @@
+"""Subjects that allow all pods and deny some share one set of the other identities."""
+
+import pytest
+
+from cilia.contracts.ids import Identity
+from cilia.contracts.shared_sets import is_member
+from cilia.policy.engine import groups
+from cilia.policy.engine.events import IdentityPut, IdentityRemoved, PolicyRemoved
+from cilia.policy.engine.verdict import StateLookup
+from services.agent.policy.peers import RESERVED_PODS, peers_told_apart
+from tests.unit.policy.engine.test_engine import DB, OTHER, WEB, app, engine_with, policy
+
+NEW = Identity(9000)
+
+
+def clusterwide(section, selector, name, subjects="{}", ports="[]"):
+    side = "to" if section.startswith("egress") else "from"
+    spec = f"endpointSelector: {subjects}, {section}: [{{{side}Endpoints: [{selector}], toPorts: {ports}}}]"
+    return policy(spec, name, "CiliumClusterwideNetworkPolicy")
+
+
+def denial(direction="ingress", namespace="y", **more):
+    selector = f"{{matchLabels: {{io.kubernetes.pod.namespace: {namespace}}}}}"
+    return clusterwide(f"{direction}Deny", selector, f"no-{namespace}", **more)
+
+
+def allowance(direction="ingress"):
+    return clusterwide(direction, "{}", "all")
+
+
+def passes(engine, subject, peer, *, egress=False):
+    lookup = StateLookup(engine.map_state(subject), rows_of_set=engine.map_state)
+    return lookup.decide(peer, egress=egress, protocol=6, port=80).allowed
+
+
+@pytest.mark.parametrize("direction", ["ingress", "egress"])
+def test_a_subject_does_not_grow_with_the_identities_of_the_cluster(direction):
+    engine = engine_with(allowance(direction), denial(direction))
+    before, more = engine.map_state(DB), range(1000, 4000)
+    changed = engine.apply(IdentityPut(each, app(f"a{each}")) for each in more)
+    (shared,) = engine.shared_sets.numbers
+    assert changed.keys() == {shared, *more}
+    assert engine.map_state(DB) == before
+    assert engine.size(DB) == len(before) < 10
+    assert engine.size(shared) == 50
+    assert peers_told_apart(before.items()) - set(RESERVED_PODS) == {OTHER}
+    verdicts = [passes(engine, DB, each, egress=direction == "egress") for each in (WEB, 3999, OTHER, NEW)]
+    assert verdicts == [True, True, False, False]
+
+
+def test_a_denied_identity_is_never_a_member_even_if_it_reuses_a_number():
+    engine = engine_with(allowance(), denial(), IdentityPut(NEW, app("new")))
+    (shared,) = engine.shared_sets.numbers
+    assert is_member(engine.map_state(shared), NEW)
+    for event in (IdentityRemoved(NEW), IdentityPut(NEW, app("new", "y"))):
+        engine.apply([event])
+        assert not is_member(engine.map_state(shared), NEW)
+
+
+def test_a_set_is_deleted_with_its_last_subject():
+    engine = engine_with(allowance(), denial())
+    (shared,) = engine.shared_sets.numbers
+    rows = engine.map_state(shared)
+    assert set(engine.apply([PolicyRemoved(denial().policy.key)])[shared].removes) == rows.keys()
+    assert not engine.shared_sets.numbers
+    assert engine.apply([denial()])[shared].upserts == rows
+
+
+def test_a_pod_whose_denial_adds_nothing_keeps_the_access_of_every_pod():
+    ssh = "[{ports: [{port: '22'}]}]"
+    everybody = policy(f"endpointSelector: {{}}, ingressDeny: [{{fromEntities: [all], toPorts: {ssh}}}]")
+    assert passes(engine_with(allowance(), denial(ports=ssh), everybody), DB, OTHER)
+
+
+def test_sets_with_equal_hashes_change_no_verdict(monkeypatch):
+    monkeypatch.setattr(groups, "hash_selectors", lambda _: 7)
+    denials = denial(subjects="{matchLabels: {app: db}}"), denial(namespace="z", subjects="{matchLabels: {app: web}}")
+    engine = engine_with(allowance(), *denials, IdentityPut(NEW, app("new", "z")))
+    assert len(engine.shared_sets.numbers) == 1
+    assert [passes(engine, subject, peer) for subject in (DB, WEB) for peer in (OTHER, NEW)] == [0, 1, 1, 0]

@@ -1,0 +1,49 @@
+"""Waiting for the nodes that have a shared peer set, and reloading after a change of layout."""
+
+import asyncio
+
+from cilia.contracts.realisation import Acknowledgement
+from cilia.contracts.tables import FIRST_PEER_SET
+from cilia.pace import in_steps
+from services.policy.changes.capacity import EntriesNeeded, needs_of
+from services.policy.config import Config
+from services.policy.realisation.ledger import RealisationLedger
+from services.policy.resolution.identity_nodes import IdentityNodes
+from services.policy.resolution.layout import record_layout
+from services.policy.resolution.trial import Sizes
+from tests.unit.agent.tables import turns
+from tests.unit.policy.service.replica import KEYS, replica, small_cluster
+
+SET = FIRST_PEER_SET + 7
+
+
+async def test_a_new_identity_is_known_once_the_nodes_with_its_set_have_it():
+    ledger = RealisationLedger(IdentityNodes())
+    for node, number in (("a", SET), ("b", SET), ("c", SET), ("d", SET + 1)):
+        ledger.acknowledge(Acknowledgement(node, {number: 5}, 0, 0))
+    ledger.change_identities(6, [300], frozenset({SET}), 0)
+    assert (await in_steps(ledger.progress_of_identity(300))).stragglers == ("a", "b", "c")
+    assert not ledger.knows_identity("a", 300)
+    ledger.acknowledge(Acknowledgement("a", {SET: 6}, 0, 0))
+    ledger.acknowledge(Acknowledgement("b", {SET: 0}, 0, 0))
+    ledger.prove("c", 6, 0)
+    assert (await in_steps(ledger.progress_of_identity(300))).complete
+
+
+async def test_the_forecast_counts_a_set_once_per_node():
+    after = {300: 4, 301: 4, SET: 50}
+    async with replica(small_cluster()) as one:
+        needs = needs_of(one.informer.nodes, Sizes({300: 1, 301: 1}, after, sets_of=lambda _: (SET,)), after.get)
+    assert needs == {"n1": EntriesNeeded(before=2, afterwards=58, peak=60)}
+
+
+async def test_only_a_leader_that_resolves_differently_discards_the_changelog():
+    etcd, starts = small_cluster(), []
+    etcd.set(f"{KEYS.policies}CiliumNetworkPolicy/x/p", b"{}")
+    async with replica(etcd) as one:
+        for config in (Config(), Config(), Config(probes_pass=True)):
+            leader = asyncio.create_task(record_layout(etcd, KEYS, config))
+            await turns(100)
+            assert leader.cancel()
+            starts.append(one.informer.resolved.changelog.log_start)
+    assert starts[0] == starts[1] < starts[2]
