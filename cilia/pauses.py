@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 
 from cilia.bus import Bus
 from cilia.errors import Unavailable
-from cilia.tempo import Tempo
+from cilia.tempo import Tempo, next_beat
 
 TICK_SECONDS: Final = 0.5
 PAUSE_SECONDS: Final = 1.0
@@ -80,10 +80,11 @@ class Pauses:
         A slow reply counts too, because all later messages reached the server after the ping.
         """
         began = self._clock()
-        if not self.tempo.is_alone or self.longest_wait() or self.silence >= ALONE_PING_SECONDS:
+        is_due = began + TICK_SECONDS / 2 >= next_beat(self._answered, ALONE_PING_SECONDS)
+        if is_due or self.longest_wait() or not self.tempo.is_alone:
             await self._bus.flush(timeout=PING_TIMEOUT_SECONDS)
             self._answered = began
         self._ticked = began
-        await asyncio.sleep(max(0.0, began + TICK_SECONDS - self._clock()))
+        await asyncio.sleep(max(0.0, next_beat(began, TICK_SECONDS) - self._clock()))
         if self._clock() - began > PAUSE_SECONDS:
             self.tempo.note_stall()

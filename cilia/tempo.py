@@ -5,12 +5,28 @@ they waste processor time. On an overloaded machine they also depose leaders tha
 In both cases the replica is *relaxed*: it probes rarely and tolerates long silences.
 """
 
+import asyncio
 from collections.abc import Callable
 from math import inf
 from typing import Final
 
 STARVED_SECONDS: Final = 30.0
 """A process is starved while its last two stalls are more recent than this."""
+
+
+def next_beat(now: float, period_seconds: float) -> float:
+    """Return the next multiple of a period, skipping one that is less than a tenth of it away.
+
+    Waking up costs more than a probe does. Timers that expire at these times share one wake-up,
+    in this process and in the server that they probe.
+    """
+    return (now / period_seconds + 1.1) // 1 * period_seconds
+
+
+async def wait_for_beat(period_seconds: float) -> None:
+    """Sleep until :func:`next_beat`."""
+    now = asyncio.get_running_loop().time()
+    await asyncio.sleep(next_beat(now, period_seconds) - now)
 
 
 class Tempo:

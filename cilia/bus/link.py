@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,7 +12,9 @@ from nats.aio.msg import Msg
 from nats.js.api import Header
 from nats.protocol.parser import PERMISSIONS_ERR
 
+from cilia.cancellation import heed
 from cilia.errors import Unavailable
+from cilia.tempo import wait_for_beat
 from cilia.tls import Credentials, TlsFiles
 
 FAREWELL_SECONDS: Final = 1.0
@@ -84,6 +87,25 @@ class Link(Client):  # type: ignore[misc]
         if self._pongs and self._pongs[0].cancelled():
             self._pongs[0] = asyncio.Future()
         await super()._process_pong()
+
+    async def _ping_interval(self) -> None:
+        """Reconnect after too many intervals without a pong. Regular flushes replace the pings."""
+        expected = self._pongs_received
+        flushed = 0  # consecutive intervals with a flush
+        while True:
+            await wait_for_beat(self.options["ping_interval"])
+            if not self.is_connected:
+                continue
+            self._pings_outstanding += 1
+            if self._pings_outstanding > self.options["max_outstanding_pings"]:
+                await self._process_op_err(nats.errors.StaleConnectionError())
+                return
+            flushed = flushed + 1 if self._pongs_received > expected else 0
+            expected = self._pongs_received
+            if flushed < 2:
+                expected += 1
+                with suppress(RuntimeError):  # uvloop's error for a connection that has just closed
+                    await heed(self._send_ping())
 
     async def _read_loop(self) -> None:
         """Connect again after a failure of the reader: nats-py stays deaf until it misses pings."""

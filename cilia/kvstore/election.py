@@ -24,7 +24,7 @@ from cilia.kvstore.client import Etcd
 from cilia.kvstore.errors import Compacted, LeaseNotFound
 from cilia.kvstore.operations import Record, Txn, absent, get, put, unchanged
 from cilia.notify import Broadcast, Wakeup
-from cilia.tempo import Tempo
+from cilia.tempo import Tempo, next_beat
 
 log = logging.getLogger(__name__)
 
@@ -142,7 +142,8 @@ class Election:
             await self._resign(self._lease)
 
     def _extend(self, term: int, asked: float, seconds: int) -> None:
-        self.term, self._until, self._renew_at = term, asked + seconds, asked + seconds / 3
+        self.term, self._until = term, asked + seconds
+        self._renew_at = next_beat(asked, seconds / 3) if self._tempo.is_alone else asked + seconds / 3
         self.changed.notify()
 
     async def _hold(self) -> None:
@@ -153,7 +154,7 @@ class Election:
                 if self._clock() >= self._until:
                     reason = "etcd has not answered"
                     break
-                if self._clock() >= self._renew_at:
+                if self._tempo.is_alone or self._clock() >= self._renew_at:
                     await self._renew()
                 seconds = self._renew_at - self._clock() if self._tempo.is_alone else 0.0
                 if await touched.wait(max(seconds, LOOK_SECONDS)):

@@ -22,6 +22,7 @@ from cilia.kvstore.channel import OLD_PERMISSIONS, Channel, is_stale_token
 from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused
 from cilia.kvstore.operations import Event, Record, prefix_end
 from cilia.kvstore.schema import message
+from cilia.tempo import next_beat
 
 log = logging.getLogger(__name__)
 
@@ -204,10 +205,10 @@ async def _read(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> 
     Raises:
         Unavailable: It hangs.
     """
-    reading = asyncio.ensure_future(stream.read())
+    reading, now = asyncio.ensure_future(stream.read()), asyncio.get_running_loop().time()
     try:
         for asked in range(QUESTIONS):
-            seconds = RELAXED_SILENCE_SECONDS if is_relaxed and not asked else SILENCE_SECONDS
+            seconds = next_beat(now, RELAXED_SILENCE_SECONDS) - now if is_relaxed and not asked else SILENCE_SECONDS
             await asyncio.wait((reading,), timeout=seconds)
             if reading.done():
                 return await reading

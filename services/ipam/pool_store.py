@@ -1,6 +1,5 @@
 """Brings the configured pools into etcd, where every replica and every node finds them."""
 
-import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
@@ -16,6 +15,7 @@ from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig, Unavailable
 from cilia.kvstore import Etcd, Txn, absent, put, unchanged_prefix
 from cilia.owner.unreadable import Unreadable
+from cilia.tempo import wait_for_beat
 from services.ipam.cache import IpamCache
 from services.ipam.pools import AddressPool, keep_back, parse_pools, refuse_overlaps
 from services.ipam.replacement import Replacement, release_blocks
@@ -115,7 +115,7 @@ async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
         Unavailable: Begin again.
     """
     while True:
-        await asyncio.sleep(LOOK_SECONDS)
+        await wait_for_beat(LOOK_SECONDS)
         for name, pool in cache.lost_pools.items():
             key = keys.pool(name)
             if (await etcd.txn(Txn((absent(key),), (put(key, msgspec.json.encode(pool.row)),)))).succeeded:

@@ -3,7 +3,6 @@
 Concurrent runs are safe, because each write is conditional on the state that it was planned from.
 """
 
-import asyncio
 import logging
 import time
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from cilia.contracts.history import PolicyRevision
 from cilia.errors import Refused
 from cilia.kvstore import KvstoreError, Txn, delete, unchanged
 from cilia.pace import in_steps
+from cilia.tempo import wait_for_beat
 from services.loadbalancer.changes.marks import find_orphans
 from services.loadbalancer.changes.plan import plan_objects
 from services.loadbalancer.changes.store import Store
@@ -49,7 +49,7 @@ class Upkeep:
                     tried = now
             except (Refused, KvstoreError) as error:
                 log.warning("failed to clean up backend marks or allocate pending Services, will retry: %s", error)
-            await asyncio.sleep(ROUND_SECONDS)
+            await wait_for_beat(ROUND_SECONDS)
 
     async def _collect_marks(self) -> None:
         informer, most = self.informer, self.informer.etcd.limits.group.operations

@@ -34,6 +34,7 @@ from cilia.contracts.secrets import (
 from cilia.errors import Refused, Unavailable
 from cilia.owner.history import check_text
 from cilia.policy.engine.rules import Policy
+from cilia.tempo import wait_for_beat
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.secrets.store import SecretStore, Snapshot, StoredSecret
 from services.policy.secrets.usage import SecretUsage, secrets_in
@@ -74,7 +75,7 @@ class SecretRequests:
                     self.warnings = describe_all(users, snapshot.rows, time.time())
                     if is_active := bool(users or snapshot.rows):
                         await self._send_beacon(snapshot.version)
-                await asyncio.sleep(BEACON_SECONDS)
+                await wait_for_beat(BEACON_SECONDS)
         finally:
             self.warnings = ()
 

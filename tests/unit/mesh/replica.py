@@ -21,6 +21,7 @@ from services.mesh.exports.exporter import Exporter
 from services.mesh.exports.shares import Shares
 from tests.fakes.bus import Broker
 from tests.fakes.clock import now
+from tests.fakes.election import Candidate
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.agent.loops import running
 from tests.unit.mesh.home import home
@@ -29,7 +30,7 @@ KEYS = Keys("a")
 
 
 @dataclass
-class Belief:
+class Belief(Candidate):
     """Belief of a replica about itself."""
 
     leading: bool = True

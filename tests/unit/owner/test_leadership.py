@@ -2,32 +2,20 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass, field
 
 import msgspec
 import pytest
 
 from cilia.contracts.tables import ONE_SHARD, Table
 from cilia.errors import BadConfig, Unavailable
-from cilia.notify import Broadcast
 from cilia.owner.config import OwnerConfig
 from cilia.owner.leadership import publish_while_elected, run_while_elected
 from cilia.table.publisher import TablePublisher
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now
+from tests.fakes.election import Candidate
 
 WORDS = Table[str, str]("words", "tests", str, str, lambda _: ONE_SHARD)
-
-
-@dataclass
-class Candidate:
-    changed: Broadcast = field(default_factory=Broadcast)
-    leading: bool = False
-    term: int = 0
-
-    def __setattr__(self, name: str, value: object) -> None:
-        super().__setattr__(name, value)
-        self.changed.notify()
 
 
 class Work:

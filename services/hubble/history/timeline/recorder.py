@@ -15,6 +15,7 @@ from cilia.errors import Unavailable
 from cilia.lifecycle import Loop
 from cilia.notify import Broadcast, Wakeup
 from cilia.table.subscriber import ALL, TableSubscriber
+from cilia.tempo import wait_for_beat
 from services.hubble.history.config import Retention
 from services.hubble.history.database import Database
 from services.hubble.history.timeline.journal import SILENCE_NS, Entry, Journal, RowChange, State
@@ -93,7 +94,7 @@ class TimelineRecorder:
                     self._skipped_ns = now_ns
             elif self.deferred_ns:  # store the end of the span before the gap
                 self._confirmed.set()
-            await asyncio.sleep(TICK_SECONDS)
+            await wait_for_beat(TICK_SECONDS)
 
     async def _write(self) -> None:
         is_recording = True

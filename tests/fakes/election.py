@@ -1,0 +1,18 @@
+"""A fake candidate, whose leadership a test sets."""
+
+from dataclasses import dataclass, field
+
+from cilia.notify import Broadcast
+
+
+@dataclass
+class Candidate:
+    """Notifies ``changed`` at each assignment."""
+
+    changed: Broadcast = field(default_factory=Broadcast)
+    leading: bool = False
+    term: int = 0
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        self.changed.notify()
