@@ -153,3 +153,33 @@ def test_a_delta_comes_whole_or_in_parts_that_join_to_it(upserts: int, removes: 
     assert [part.part for part in parts] == list(range(len(parts)))
     assert {(part.parts, part.previous, part.sequence, part.together) for part in parts} == {(len(parts), 5, 6, True)}
     assert len({part.batch for part in parts}) == 1
+
+
+def test_streamed_snapshot_keeps_its_sequence_while_the_table_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wire, "BLOCK_ROWS", 1)
+    rows = dict.fromkeys(range(30), "old")
+    some = changelog(rows)
+    snapshots, found = Snapshots(some), dict[int, str]()
+    for chunk in map(decode, snapshots.stream(EVERY_SHARD, SnapshotRequest())):
+        assert chunk.sequence == 5
+        found.update(chunk.upserts)
+        some.commit(some.sequence + 1, {100 + chunk.part: "new"}, [29 - chunk.part])
+    assert found == rows
+    assert {row for chunk in chunks(snapshots, EVERY_SHARD) for _, row in chunk.upserts} == {"new"}
+
+
+def test_reset_with_many_differences_is_answered_with_a_full_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cilia.table.reload.MAX_DIFFERENCES", 1)
+    some = changelog({0: "a"})
+    some.reset({3: "b"}, 6, 1)
+    [only] = chunks(Snapshots(some), "0", 1, 5)
+    assert (only.since, dict(only.upserts)) == (0, {3: "b"})
+
+
+def test_new_leader_repeats_only_recent_changes() -> None:
+    some = changelog({})
+    some.commit(6, {0: "old"})
+    some.commit(9, {3: "recent"})
+    some.lead(7)
+    [sent] = some.take_pending()
+    assert (sent.delta.previous, dict(sent.delta.upserts)) == (6, {3: "recent"})

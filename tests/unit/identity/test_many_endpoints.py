@@ -1,0 +1,71 @@
+"""Reloads and searches of the identity component that must not handle all endpoints at once."""
+
+from unittest.mock import AsyncMock, Mock
+
+import msgspec
+import pytest
+
+from cilia.commands.session import Session
+from cilia.contracts.identity_service import PodsLocated
+from cilia.contracts.keys import Keys
+from cilia.contracts.tables import ADDRESSES, ENDPOINTS, Endpoint
+from cilia.errors import NoResponders, Unknown
+from cilia.kvstore import Changes, Event, Record, Reset
+from cilia.owner.informer import Informer
+from cilia.pace import at_once
+from cilia.table.publisher import TablePublisher
+from services.identity import search
+from services.identity.cache import IdentityCache
+
+KEYS = Keys("test")
+PODS = [Endpoint("node1", n, 300, f"10.0.0.{n}", "", "shop", f"web-{n:03}") for n in range(1, 241)]
+
+
+def record(pod: Endpoint, revision: int = 1) -> Record:
+    return Record(KEYS.endpoint(pod.node, pod.id), msgspec.json.encode(pod), revision, revision)
+
+
+def loaded(pods: list[Endpoint]) -> tuple[IdentityCache, Informer]:
+    cache = IdentityCache(KEYS)
+    informer = Informer(Mock(epoch=1), (), cache, [TablePublisher(Mock(), table) for table in (ENDPOINTS, ADDRESSES)])
+    informer.take(Reset(1, [*map(record, pods)]))
+    informer.ready.set()
+    return cache, informer
+
+
+def states_during(step: Reset | Changes, pods: list[Endpoint]) -> set[tuple[int, int, int]]:
+    cache, informer = loaded(pods)
+    table = informer.publishers[0].changelog
+    return {(table.sequence, len(table.rows["node1"]), cache.users(300)) for _ in informer._take(step)}
+
+
+def test_reload_shows_only_the_old_or_the_new_state() -> None:
+    assert states_during(Reset(2, [*map(record, PODS[3:10])]), PODS[:5]) == {(1, 5, 5), (2, 7, 7)}
+
+
+def test_large_step_pauses_only_between_revisions() -> None:
+    events = tuple(Event(record(pod, 2 + n // 80), False) for n, pod in enumerate(PODS))
+    assert states_during(Changes(1, 9, events), []) == {(3, 160, 160), (9, 240, 240)}
+
+
+async def test_command_finds_endpoints_in_pages_without_reading_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "PAGE_BYTES", 3000)
+    monkeypatch.setattr("cilia.commands.session.MAX_SUGGESTED", 10)
+    index = loaded(PODS[::-1])[0].endpoints
+    request = AsyncMock(side_effect=lambda _, asked, *__, **___: at_once(search.search_endpoints(index, asked.search)))
+    session = Session(Mock(request=request), "test")
+    monkeypatch.setattr(session, "read", AsyncMock(side_effect=AssertionError))
+    assert await session.endpoints(namespace="shop") == PODS
+    assert request.call_count > 1
+    assert await session.endpoint("shop/web-007") == PODS[6]
+    with pytest.raises(Unknown):
+        await session.endpoint("shop/db")
+
+
+@pytest.mark.parametrize("response", [PodsLocated(()), NoResponders("identity", "locate")])
+async def test_command_reads_the_table_if_identity_cannot_search(
+    response: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    session = Session(Mock(request=AsyncMock(side_effect=[response])), "test")
+    monkeypatch.setattr(session, "read", AsyncMock(return_value=dict(enumerate(PODS))))
+    assert await session.endpoint("shop/web-007") == PODS[6]
