@@ -125,8 +125,11 @@ class Channel:
             reply = await self.call(_AUTHENTICATE, credentials, "AuthenticateResponse", idempotent=True)
             self._token = reply.token
 
-    async def call(self, method: str, request: Any, reply: str, *, idempotent: bool) -> Any:
+    async def call(self, method: str, request: Any, reply: str, *, idempotent: bool, patience: int = 1) -> Any:
         """Make a unary call such as ``KV/Range`` and return the ``reply`` message.
+
+        Args:
+            patience: Multiple of the configured timeout that the call may take.
 
         Raises:
             Unavailable: No endpoint answered in time.
@@ -144,11 +147,11 @@ class Channel:
             return await stub(request, metadata=self._metadata(method))
 
         if method not in _LINEARIZABLE:
-            return await self._ask_in_time(ask, method, idempotent)
+            return await self._ask_in_time(ask, method, idempotent, patience)
         horizon = self._horizon
         horizon.require_whole()
         known = horizon.revision
-        answer = await self._ask_in_time(ask, method, idempotent)
+        answer = await self._ask_in_time(ask, method, idempotent, patience)
         horizon.follow(known, answer.header)
         return answer
 
@@ -239,8 +242,11 @@ class Channel:
         finally:
             opened.cancel()
 
-    async def _ask_in_time(self, ask: Callable[[], Awaitable[Any]], method: str, idempotent: bool) -> Any:
+    async def _ask_in_time(
+        self, ask: Callable[[], Awaitable[Any]], method: str, idempotent: bool, patience: int = 1
+    ) -> Any:
         reasons: list[str] = []
+        seconds = self.timeout_seconds * patience
         used = self._current
 
         def attempt() -> Awaitable[Any]:
@@ -249,12 +255,12 @@ class Channel:
             return ask()
 
         try:
-            async with asyncio.timeout(self.timeout_seconds):
+            async with asyncio.timeout(seconds):
                 return await self._ask_until_answered(attempt, method, idempotent, reasons)
         except TimeoutError:
             self.leave_endpoint(used)  # not the current one: another call may have failed over
             last = f" ({reasons[-1]})" if reasons else ""
-            raise Unavailable(self.who, f"no answer within {self.timeout_seconds:g} s{last}") from None
+            raise Unavailable(self.who, f"no answer within {seconds:g} s{last}") from None
 
     async def _ask_until_answered(
         self, ask: Callable[[], Awaitable[Any]], method: str, idempotent: bool, reasons: list[str]

@@ -18,6 +18,7 @@ from cilia.kvstore.channel import Channel, Stranger
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused, LeaseNotFound, NotAuthorised
 from cilia.kvstore.group_commit import GroupCommit
+from cilia.kvstore.history import Restored
 from cilia.kvstore.limits import Limits
 from cilia.kvstore.members import ask_members
 from cilia.kvstore.operations import Op, Record, Txn, TxnResult, delete, delete_prefix, prefix_end, put
@@ -31,6 +32,7 @@ PAGE: Final = 20_000
 """Maximum number of records in one page."""
 DEFAULT_PAGE: Final = 4000
 """Number of records that take about 10 ms to decode."""
+LARGE_READ_RETRIES: Final = 2
 SHRINKAGE: Final = 12
 
 
@@ -83,9 +85,14 @@ class Etcd:
         return records, revision
 
     async def pages(
-        self, prefix: str, *, revision: int = 0, page: int = DEFAULT_PAGE, keys_only: bool = False
+        self, prefix: str, *, revision: int = 0, page: int = DEFAULT_PAGE, keys_only: bool = False, retries: int = 0
     ) -> AsyncGenerator[tuple[list[Record], int], None]:
-        """Yield the same in pages, at least one; smaller ones if an answer would be too large."""
+        """Yield the same in pages, at least one; smaller ones if an answer would be too large.
+
+        Args:
+            retries: Further attempts for each page, each with three times the previous timeout.
+                etcd counts all keys for the first page, which can take seconds.
+        """
         window, base = Window(prefix.encode(), prefix_end(prefix)), self._base
         if 0 < revision <= base:
             raise Compacted(revision, base + 1)
@@ -95,7 +102,7 @@ class Etcd:
                 key=window.start, range_end=window.end, limit=page, revision=revision, keys_only=keys_only
             )
             try:
-                response = await self._range(request)
+                response = await self._range_with_retries(request, retries)
             except KvstoreRefused as error:
                 if error.status != TOO_MUCH or page <= 1:
                     raise
@@ -237,9 +244,19 @@ class Etcd:
         """Return how each endpoint of the connection's settings is."""
         return await ask_members(self._channel, config)
 
-    async def _range(self, request: Any) -> Any:
+    async def _range_with_retries(self, request: Any, retries: int) -> Any:
+        for attempt in range(retries):
+            try:
+                return await self._range(request, 3**attempt)
+            except Restored:
+                raise
+            except Unavailable as error:
+                log.info("failed to read a page of keys, will retry with a longer timeout: %s", error)
+        return await self._range(request, 3**retries)
+
+    async def _range(self, request: Any, patience: int = 1) -> Any:
         try:
-            return await self._call("KV/Range", request, "RangeResponse")
+            return await self._channel.call("KV/Range", request, "RangeResponse", idempotent=True, patience=patience)
         except Compacted as error:
             raise Compacted(request.revision, error.oldest) from error
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from cilia.backoff import Backoff
 from cilia.errors import Unavailable
-from cilia.kvstore.client import Etcd
+from cilia.kvstore.client import LARGE_READ_RETRIES, Etcd
 from cilia.kvstore.errors import Compacted
 from cilia.kvstore.history import Restored
 from cilia.kvstore.listing import Listing
@@ -97,7 +97,7 @@ async def replicate(
 async def _read(etcd: Etcd, prefixes: tuple[str, ...]) -> tuple[Listing, int]:
     records, revision = Listing(), 0
     for prefix in prefixes:
-        async for page, at in etcd.pages(prefix, revision=revision):
+        async for page, at in etcd.pages(prefix, revision=revision, retries=LARGE_READ_RETRIES):
             await in_steps(records.extend(page))
             revision = at
     return records, revision

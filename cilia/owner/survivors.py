@@ -8,6 +8,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from cilia.kvstore import Etcd, Record, Txn, absent, delete, put, unchanged
+from cilia.kvstore.client import LARGE_READ_RETRIES
 from cilia.pace import Pace
 from cilia.split_dict import SplitDict
 
@@ -79,7 +80,7 @@ async def _compare(etcd: Etcd, survivors: Survivors) -> list[Step]:
         await pace.keep()
     deletions, found = list[Step](), SplitDict[str, int]()
     for prefix in survivors.prefixes:
-        async for page, _ in etcd.pages(prefix):
+        async for page, _ in etcd.pages(prefix, retries=LARGE_READ_RETRIES):
             for step in plan({each.key: unseen.pop(each.key) for each in page if each.key in unseen}, page):
                 if step.value is None:
                     deletions.append(step)

@@ -149,7 +149,9 @@ class FakeEtcd(Etcd):
         found = [records[key].told(self._base) for key in sorted(records) if key.startswith(prefix)]
         return [replace(each, value=b"") if keys_only else each for each in found], at + self._base
 
-    async def pages(self, prefix: str, **options: Any) -> AsyncGenerator[tuple[list[Record], int], None]:
+    async def pages(
+        self, prefix: str, retries: int = 0, **options: Any
+    ) -> AsyncGenerator[tuple[list[Record], int], None]:
         yield await self.range(prefix, **options)
 
     async def children(self, prefix: str, known: Iterable[str] = ()) -> list[str]:

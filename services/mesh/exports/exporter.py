@@ -29,6 +29,7 @@ from cilia.contracts.mesh import Pulse
 from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, put, unchanged
+from cilia.kvstore.client import LARGE_READ_RETRIES
 from cilia.kvstore.listing import Listing
 from cilia.metrics import Metrics, counter
 from cilia.notify import Wakeup
@@ -130,7 +131,7 @@ class Exporter:
         self._fences.clear()
         await self._write([(export.membership, self.backlog.wanted[export.membership])])
         stored = Listing()
-        async for page, _ in self.etcd.pages(export.root):
+        async for page, _ in self.etcd.pages(export.root, retries=LARGE_READ_RETRIES):
             await in_steps(stored.extend(page))
         backends = ((each.key.removeprefix(export.backends), each.value) for each in stored.below(export.backends))
         self.shares.inherit(dict(await in_steps(collect(backends))))

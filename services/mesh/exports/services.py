@@ -29,6 +29,9 @@ class ServiceTables:
     async def _feed(self) -> None:
         await self._services.wait_complete()
         await self._backends.wait_complete()
+        for change in self._backends.take_changes():  # nothing is decided before all shards are fed
+            self._shares.feed_backends(change.upserts, change.removes)
+            await asyncio.sleep(0)
         self._take()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follow(self._services, self._shares.feed_services))

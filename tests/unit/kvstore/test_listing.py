@@ -4,10 +4,13 @@ import zlib
 from bisect import bisect_left
 from collections.abc import Callable
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from cilia.kvstore import Record, listing, window
+from cilia.errors import Unavailable
+from cilia.kvstore import Etcd, Record, listing, window
+from cilia.kvstore.schema import message
 from cilia.pace import at_once
 
 
@@ -45,3 +48,10 @@ def test_listing_returns_its_records_in_order_and_by_prefix(monkeypatch: pytest.
     assert (list(held), held.newest) == (records, records[19])
     for prefix in ("", "a/", "b/1", "c/19", "d"):
         assert list(held.below(prefix)) == [each for each in records if each.key.startswith(prefix)]
+
+
+async def test_slow_page_is_retried_with_longer_timeouts() -> None:
+    slow = Unavailable("etcd", "no answer")
+    call = AsyncMock(side_effect=[slow, slow, message("RangeResponse")()])
+    assert [page async for page, _ in Etcd(Mock(call=call), Mock(), Mock()).pages("e/", retries=2)] == [[]]
+    assert [each.kwargs["patience"] for each in call.call_args_list] == [1, 3, 9]
