@@ -17,8 +17,8 @@ from bench.mesh.cluster import MAX_SECONDS, RealCluster, real_cluster
 from bench.mesh.population import Population
 from bench.mesh.progress import tell
 from bench.report import Figure, summarize
+from bench.scale.pacing import running
 from bench.scale.population import PROBES, Size
-from bench.scale.standins import running
 from cilia.contracts.agent import AwaitPolicy
 from cilia.contracts.ids import EndpointId, Revision
 from cilia.contracts.messages import Empty

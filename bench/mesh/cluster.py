@@ -11,11 +11,11 @@ from typing import Final, TypeVar
 
 from msgspec.json import encode
 
+from bench.mesh.agents import AgentProcess, Nodes
 from bench.mesh.population import Population, routed_node
-from bench.scale.agents import AgentProcess, Nodes
+from bench.mesh.servers import Servers, run_services, start_servers
 from bench.scale.population import PROBES, SimulatedPod, node_name, policies, probe
 from bench.scale.rows import endpoint_row, rows_of_node, rows_of_pods
-from bench.scale.servers import Servers, run_services, start_servers
 from cilia.contracts.agent import AwaitAddresses
 from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
 from cilia.contracts.ids import Incarnation

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from bench.mesh.population import Population
-from bench.scale.servers import ETCD_SECONDS
-from bench.scale.standins import due, running
+from bench.mesh.servers import ETCD_SECONDS
+from bench.scale.pacing import due, running
 from cilia.contracts.mesh import Remote
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.servers import start_etcd

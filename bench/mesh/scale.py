@@ -13,20 +13,19 @@ from functools import partial
 from statistics import fmean
 from typing import Final
 
+from bench.mesh.agents import AgentProcess
 from bench.mesh.changes import SIZE, SPARE_IDS, time_change, time_new_peer
 from bench.mesh.cluster import SERVICES, RealCluster, real_cluster
 from bench.mesh.exports import Export, etcds_that_fit, living, open_exports
 from bench.mesh.population import Population
 from bench.mesh.progress import tell
 from bench.report import Figure, summarize
-from bench.scale.agents import AgentProcess
-from bench.scale.measurements import since, spent
 from bench.scale.population import PROBES, Size
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
-from cilia.localcluster.procfs import resident_bytes
+from cilia.localcluster.procfs import cpu_seconds, resident_bytes
 
 GROWING: Final = ("mesh", "identity", "policy")
 """Services that keep something of every remote cluster."""
@@ -86,7 +85,7 @@ class Measurement:
             self._note("mesh.rss.mb", "MB", resident_bytes(pids["mesh"]) / 1e6)
             for name, pid in pids.items():
                 self._note(f"mesh.rss_growth.{name}.mb", "MB", (resident_bytes(pid) - before[name]) / 1e6)
-            self._note("mesh.etcd.mb", "MB", await home.servers.etcd_mb())
+            self._note("mesh.etcd.mb", "MB", await home.servers.monitor.etcd_mb())
 
     async def _connect(self, exports: Sequence[Export], name: str, stack: AsyncExitStack) -> None:
         tell(f"connecting to {len(exports)} of them")
@@ -99,9 +98,9 @@ class Measurement:
         """Take what the agent hears and holds, and what services spend; return its messages."""
         tell(f"counting the agent's messages: {state.removeprefix('.') or 'all clusters'}")
         await asyncio.sleep(self.plan.seconds / 2)  # the effects of the last step are over by then
-        began, used = time.monotonic(), spent(services.values())
+        began, used = time.monotonic(), {pid: cpu_seconds(pid) for pid in services.values()}
         messages, sizes = zip(*[await self._window() for _ in range(WINDOWS)], strict=True)
-        shares = {pid: 100 * seconds / (time.monotonic() - began) for pid, seconds in since(used).items()}
+        shares = {pid: 100 * (cpu_seconds(pid) - used[pid]) / (time.monotonic() - began) for pid in used}
         self.figures.append(summarize(f"mesh.agent_messages{state}.per_s", "1/s", messages))
         self.figures.append(summarize(f"mesh.agent_traffic{state}.kb_per_s", "kB/s", sizes))
         status = await self.home.ask_agent("status", Empty(), AgentStatus)
@@ -113,9 +112,9 @@ class Measurement:
 
     async def _window(self) -> tuple[float, float]:
         """Return the messages and the kB that NATS gives the agent in a second."""
-        before, began = await self.home.servers.delivered("agent."), time.monotonic()
+        before, began = await self.home.servers.monitor.delivered("agent."), time.monotonic()
         await asyncio.sleep(self.plan.seconds / WINDOWS)
-        after, seconds = await self.home.servers.delivered("agent."), time.monotonic() - began
+        after, seconds = await self.home.servers.monitor.delivered("agent."), time.monotonic() - began
         return (after[0] - before[0]) / seconds, (after[1] - before[1]) / seconds / 1e3
 
     async def _time_endpoints(self, export: Export) -> None:

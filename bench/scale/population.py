@@ -1,10 +1,4 @@
-"""Population of a simulated cluster, pure: which pods there are, where they run, and what policies
-say of them.
-
-A namespace has NAMESPACE_PODS pods in six Deployments. Policies are of the namespaces that exist at
-the smallest size; so whoever runs pods of these has the same to do at each size, and all that is
-added is others' business.
-"""
+"""Pods and policies of a simulated cluster, computed from their numbers. No I/O."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -49,19 +43,6 @@ class Growth:
     nodes: range
     pods: range
     homes: range
-
-
-def grow(smallest: Size, factor: int) -> tuple[Growth, Growth, Growth]:
-    """Return the steps to three sizes: the smallest, with ``factor`` times the nodes, and with
-    ``factor`` times the pods as well. Nodes are equally full in the first and the last.
-    """
-    nodes, pods = smallest
-    added = range(nodes, nodes * factor)
-    return (
-        Growth(range(nodes), range(pods), range(nodes)),
-        Growth(added, range(0), added),
-        Growth(range(0), range(pods, pods * factor), added),
-    )
 
 
 def pods_of(growth: Growth, seed: int = 1) -> Iterator[SimulatedPod]:

@@ -4,23 +4,21 @@ from collections import Counter
 
 import pytest
 
-from bench.scale.population import KINDS, NAMESPACE_PODS, Size, grow, pods_of, policies
+from bench.scale.population import KINDS, NAMESPACE_PODS, Growth, pods_of, policies
 from bench.scale.rows import address_of
 from cilia.policy.language.parse import parse_policies
 
-SMALLEST = Size(10, 4 * NAMESPACE_PODS)
+GROWTH = Growth(range(10), range(4 * NAMESPACE_PODS), range(10))
 
 
-def test_the_second_step_adds_nodes_and_the_third_their_pods() -> None:
-    steps = grow(SMALLEST, 3)
-    assert [(len(step.nodes), len(step.pods)) for step in steps] == [(10, 1000), (20, 0), (0, 2000)]
-    pods = [pod for step in steps for pod in pods_of(step)]
+def test_nodes_are_equally_full_and_pods_are_distinct() -> None:
+    pods = list(pods_of(GROWTH))
     assert set(Counter(pod.node for pod in pods).values()) == {100}
     assert len({address_of(pod) for pod in pods}) == len({pod.name for pod in pods}) == len(pods)
 
 
 def test_pods_of_one_deployment_have_one_identity_and_no_other_has_it() -> None:
-    pods = [pod for step in grow(SMALLEST, 3) for pod in pods_of(step)]
+    pods = list(pods_of(GROWTH))
     assert len({pod.identity for pod in pods}) == len({pod.labels for pod in pods}) == len(pods) / NAMESPACE_PODS * 6
     assert len({(pod.identity, pod.labels) for pod in pods}) == len({pod.identity for pod in pods})
 

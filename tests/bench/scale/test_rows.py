@@ -5,7 +5,7 @@ from random import Random
 
 import msgspec
 
-from bench.scale.population import Size, grow, pods_of
+from bench.scale.population import Growth, pods_of
 from bench.scale.rows import POOL, block_of, endpoint_row, node_row, rows_of_node, rows_of_pods
 from cilia.contracts.identities import prefix_range
 from cilia.contracts.identity_service import PublishEndpoint
@@ -39,7 +39,7 @@ async def test_a_node_and_its_pod_are_written_as_the_services_write_them() -> No
     entered = await grants.register(RegisterNode(row.name, row.ipv4, blocks=(block_of(NODE),)))
     await grants.tell_addresses(row.name, entered.incarnation, (row.ipv4,))
 
-    (pod,) = (each for each in pods_of(grow(Size(NODE + 1, NODE + 1), 2)[0]) if each.node == NODE)
+    (pod,) = (each for each in pods_of(Growth(range(NODE + 1), range(NODE + 1), range(NODE + 1))) if each.node == NODE)
     cache = IdentityCache(KEYS)
     pods = Allocator(etcd, KEYS, cache, range(pod.identity, pod.identity + 1), Random(1))
     cidrs = Allocator(etcd, KEYS, cache, prefix_range(), Random(1))

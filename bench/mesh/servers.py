@@ -1,20 +1,16 @@
-"""Servers of a measured cluster: etcd, NATS, and the services with two replicas each; and what they
-spend, as the kernel, NATS and etcd count it.
-"""
+"""Runs etcd, NATS and the components of one cluster of the measured mesh."""
 
 import asyncio
-import json
-import re
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.error import URLError
-from urllib.request import urlopen
 
+from bench.scale.monitor import Monitor, fetch
 from bench.stage import LARGE_POOL
 from cilia.bus import BusConfig, connect_bus
 from cilia.kvstore import EtcdConfig, connect_kvstore
@@ -35,9 +31,6 @@ REPLICAS: Final = ("a", "b")
 ETCD_OPTIONS: Final = (f"--max-txn-ops={MAX_TXN_OPS}", f"--max-request-bytes={MAX_REQUEST_BYTES}")
 ETCD_SECONDS: Final = 30
 """Longest wait for etcd: whoever shares the disk delays a change, and fails none."""
-FRAME_BYTES: Final = 50
-"""Subject and frame of a message, which NATS doesn't count."""
-_IN_USE: Final = re.compile(rb"^etcd_mvcc_db_total_size_in_use_in_bytes (\S+)", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +40,7 @@ class Servers:
     etcd: Server
     nats: Server
     directory: Path
-    monitor: str
-    """URL at which NATS tells of its connections."""
+    monitor: Monitor
 
     @asynccontextmanager
     async def stage(self, cluster: str = CLUSTER) -> AsyncIterator[Stage]:
@@ -65,29 +57,6 @@ class Servers:
         ):
             yield Stage(cluster, self.etcd, self.nats, self.directory, bus, etcd)
 
-    async def traffic(self) -> dict[str, int]:
-        """Return the bytes that passed between NATS and each client so far."""
-        return {
-            each["name"]: each["in_bytes"] + each["out_bytes"] + FRAME_BYTES * (each["in_msgs"] + each["out_msgs"])
-            for each in await self._connections()
-        }
-
-    async def delivered(self, prefix: str) -> tuple[int, int]:
-        """Return the messages and bytes that NATS gave the clients whose names begin so."""
-        some = [each for each in await self._connections() if each["name"].startswith(prefix)]
-        messages = sum(each["out_msgs"] for each in some)
-        return messages, sum(each["out_bytes"] for each in some) + FRAME_BYTES * messages
-
-    async def etcd_mb(self) -> float:
-        """Return the size of etcd's data, without what is free in its file."""
-        told = await asyncio.to_thread(_read, f"http://{self.etcd.address}/metrics")
-        found = _IN_USE.search(told)
-        assert found is not None
-        return float(found[1]) / 1e6
-
-    async def _connections(self) -> Any:
-        return json.loads(await asyncio.to_thread(_read, f"{self.monitor}/connz?limit=10000"))["connections"]
-
 
 @contextmanager
 def start_servers() -> Iterator[Servers]:
@@ -101,7 +70,7 @@ def start_servers() -> Iterator[Servers]:
             start_etcd(directory, ETCD_OPTIONS, durable=True) as etcd,
             start_nats(directory, ("-c", str(config), "-m", str(port))) as nats,
         ):
-            yield Servers(etcd, nats, directory, f"http://127.0.0.1:{port}")
+            yield Servers(etcd, nats, directory, Monitor(f"http://127.0.0.1:{port}", f"http://{etcd.address}"))
 
 
 @asynccontextmanager
@@ -131,19 +100,14 @@ async def run_services(
             pids[f"{name}-{replica}"] = (await stack.enter_async_context(running)).process.pid
             urls.append(f"http://{listen}/healthz")
         for url in urls:
-            while not await asyncio.to_thread(_answers, url):  # noqa: ASYNC110 - another process is polled
+            while not await _answers(url):  # noqa: ASYNC110 - another process is polled
                 await asyncio.sleep(0.05)
         yield pids
 
 
-def _answers(url: str) -> bool:
+async def _answers(url: str) -> bool:
     try:
-        _read(url)
+        await fetch(url)
     except (URLError, OSError):
         return False
     return True
-
-
-def _read(url: str) -> bytes:
-    with urlopen(url, timeout=5) as answer:
-        return bytes(answer.read())

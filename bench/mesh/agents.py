@@ -24,9 +24,9 @@ from typing import Any, Final, TypeVar
 
 import uvloop
 
+from bench.mesh.state import write_state
 from bench.scale.population import SimulatedPod, node_name
 from bench.scale.rows import node_row
-from bench.scale.state import write_state
 from cilia.bus import BusConfig, open_bus
 from cilia.contracts.ids import Incarnation
 from cilia.lifecycle import supervise

@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-from bench.scale.agents import held_bytes
-from bench.scale.population import Size, grow, node_name, pods_of
+from bench.mesh.agents import held_bytes
+from bench.mesh.state import write_state
+from bench.scale.population import Growth, node_name, pods_of
 from bench.scale.rows import block_of, endpoint_row
-from bench.scale.state import write_state
 from cilia.abi import maps
 from cilia.abi.structs import HostAddressKey
 from cilia.contracts.ids import Incarnation
@@ -18,7 +18,10 @@ from services.agent.node.registration import MEMBERSHIP_FILE, read_membership
 
 
 def test_a_started_agent_keeps_its_pods_and_finds_their_rows_as_they_should_be(tmp_path: Path) -> None:
-    kernel, pods = MemoryNode("192.0.2.1"), [pod for pod in pods_of(grow(Size(4, 80), 2)[0]) if pod.node == 3]
+    kernel, pods = (
+        MemoryNode("192.0.2.1"),
+        [pod for pod in pods_of(Growth(range(4), range(80), range(4))) if pod.node == 3],
+    )
     write_state(tmp_path, kernel, 3, Incarnation(7), pods)
     records = {record.id: record for record in PodRecords(tmp_path / "endpoints").load()}
     assert len(records) == len(pods) == 20

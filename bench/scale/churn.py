@@ -1,0 +1,106 @@
+"""Replaces random pods on real and simulated nodes. A tenth of them are backends of Services."""
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from itertools import count
+from random import Random
+from typing import Final
+
+import msgspec
+
+from bench.scale.acknowledgements import Acknowledgements
+from bench.scale.cluster import Cluster
+from bench.scale.pacing import due
+from bench.scale.population import SimulatedPod, node_name
+from bench.scale.rows import endpoint_row
+from bench.scale.simulated_agents import ignore
+from bench.scale.workload import NODE_PODS, REAL_NODES, namespace_identities
+from cilia.contracts.distribution import SnapshotRequest
+from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
+from cilia.contracts.ids import EndpointId, Incarnation
+from cilia.contracts.messages import Revised
+from cilia.contracts.realisation import Realised, WaitKnown
+from cilia.contracts.subjects import EVERY_SHARD
+from cilia.contracts.tables import ADDRESSES, RESOLVED
+from cilia.errors import Failure
+
+MAX_IN_FLIGHT: Final = 128
+"""If the machine cannot carry the rate, replacements beyond this number are skipped."""
+SPARE_IDS: Final = range(NODE_PODS + 1, NODE_PODS + 9)
+"""A new pod gets another endpoint ID, and so another address, than the pod that it replaces."""
+
+
+class Churn:
+    """Counts the pods that were ``replaced``, and keeps the ``errors`` of the others."""
+
+    def __init__(self, cluster: Cluster, incarnations: Mapping[int, Incarnation], acks: Acknowledgements) -> None:
+        self._cluster, self._bus, self._incarnations, self._acks = cluster, cluster.bus, incarnations, acks
+        self._random, self._generations = Random(1), count(1)
+        self._ids: dict[tuple[int, int], int] = {}
+        self._spare = defaultdict[int, deque[int]](lambda: deque(SPARE_IDS))
+        self._busy: set[int] = set()
+        self._inbox = self._bus.new_inbox()
+        self.replaced = 0
+        self.errors: list[str] = []
+
+    @asynccontextmanager
+    async def running(self, per_second: float, *, with_reads: bool = False) -> AsyncIterator[None]:
+        """Replace pods during the block.
+
+        Args:
+            with_reads: Simulated agents also make the requests for an identity that is new on
+                their node. Without it, they only withdraw and publish endpoints.
+        """
+        responses = await self._bus.subscribe(self._inbox, ignore)
+        async with asyncio.TaskGroup() as group:
+            schedule = group.create_task(self._schedule(group, per_second, with_reads=with_reads))
+            yield
+            schedule.cancel()
+        await self._bus.unsubscribe(responses)
+
+    async def publish(self, pod: SimulatedPod) -> Published:
+        """Publish a pod of a simulated node."""
+        request = PublishEndpoint(endpoint_row(pod), tuple(map(str, pod.labels)), self._incarnations[pod.node])
+        return await self._bus.request(self._bus.subjects.request("identity", "publish"), request, Published)
+
+    async def _schedule(self, group: asyncio.TaskGroup, per_second: float, *, with_reads: bool) -> None:
+        async for turn in due(per_second):
+            node = turn % self._cluster.workload.nodes
+            if node not in self._busy and (node < REAL_NODES or len(self._busy) < MAX_IN_FLIGHT):
+                self._busy.add(node)
+                group.create_task(self._replace(node, with_reads=with_reads))
+
+    async def _replace(self, node: int, *, with_reads: bool) -> None:
+        pod = self._cluster.workload.pod(node, self._random.randrange(NODE_PODS), next(self._generations))
+        try:
+            if node < REAL_NODES:
+                await self._cluster.create_pod(pod)
+            else:
+                published = await self._replace_row(pod)
+                if with_reads:
+                    await self._read(pod, published)
+            self.replaced += 1
+        except Failure as error:
+            self.errors.append(str(error))
+        finally:
+            self._busy.discard(node)
+
+    async def _replace_row(self, pod: SimulatedPod) -> Published:
+        old, spare = self._ids.get((pod.node, pod.id), pod.id), self._spare[pod.node]
+        request = WithdrawEndpoint(node_name(pod.node), EndpointId(old))
+        await self._bus.request(self._bus.subjects.request("identity", "withdraw"), request, Revised)
+        spare.append(old)
+        new = self._ids[pod.node, pod.id] = spare.popleft()
+        return await self.publish(pod._replace(id=EndpointId(new)))
+
+    async def _read(self, pod: SimulatedPod, published: Published) -> None:
+        """Request the pod's policy and its peers' addresses, and wait until peers know the pod."""
+        bus = self._bus
+        for table, shards in ((RESOLVED, [pod.identity]), (ADDRESSES, namespace_identities(pod.identity))):
+            request = msgspec.msgpack.encode(SnapshotRequest(shards=tuple(map(str, shards))))
+            await bus.publish(bus.subjects.snapshot(table, EVERY_SHARD), request, reply=self._inbox)
+        await self._acks.acknowledge(pod.node, {pod.identity: published.revision})
+        known = WaitKnown(pod.identity, published.revision)
+        await bus.request(bus.subjects.request("policy", "known"), known, Realised)

@@ -1,0 +1,146 @@
+"""The real part of the measured cluster: a local cluster with two replicas of each component."""
+
+import asyncio
+import math
+import shutil
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from bench.scale.monitor import Monitor
+from bench.scale.population import SimulatedPod
+from bench.scale.workload import REAL_NODES, Workload
+from cilia.bus import Bus
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.keys import Keys
+from cilia.contracts.labels import is_platform_key
+from cilia.contracts.messages import Empty
+from cilia.kvstore import Etcd
+from cilia.localcluster import processes
+from cilia.localcluster.cluster import LocalCluster
+from cilia.localcluster.health import find_problem
+from cilia.localcluster.layout import Families, node_names
+from cilia.localcluster.namespaces import ip
+from cilia.localcluster.pod import Pod
+from cilia.localcluster.procfs import cpu_seconds, is_running
+
+NAME: Final = "benchscale"
+NODES: Final = node_names(REAL_NODES)
+AGENTS: Final = tuple(f"agent/{node}" for node in NODES)
+PROBED_AGENT: Final = AGENTS[0]
+"""The agent with the loop probe. The other agents run unmodified, and give CPU time and memory."""
+POOL: Final = "default=10.0.0.0/10/24"
+SIMULATED_NETWORK: Final = "172.16.0.0/16"
+NATS_MONITOR: Final = "127.0.0.1:8222"
+POLL_SECONDS: Final = 0.25
+
+
+class PhaseFailed(Exception):
+    """The cluster did not do what a phase asked of it."""
+
+
+@contextmanager
+def local_cluster(logs: Path | None) -> Iterator[LocalCluster]:
+    """Run an empty cluster, and enter its hub's network namespace. Copy its logs to ``logs``."""
+    local = LocalCluster.up(
+        NAME, nodes=REAL_NODES, replicas=2, families=Families.IPV4, service_settings={"ipam": {"pools": POOL}}
+    )
+    layout = local.layout
+    try:
+        layout.nats_config.write_text(f'{layout.nats_config.read_text()}\nhttp: "{NATS_MONITOR}"\n')
+        local.restart("nats")
+        ip(f"-n {layout.hub}", [f"route add blackhole {SIMULATED_NETWORK}"])
+        for node in NODES:
+            ip(f"-n {layout.namespace(node)}", [f"route add {SIMULATED_NETWORK} via {layout.hub_address}"])
+        with local.entered():
+            yield local
+    finally:
+        try:
+            if logs:
+                shutil.copytree(layout.log("etcd").parent, logs, dirs_exist_ok=True)
+        finally:
+            local.down()
+
+
+def program_of(process: str) -> str:
+    """Return ``policy`` for ``service/policy-1``, and ``agent`` for ``agent/node1``."""
+    return process.removeprefix("service/").partition("/")[0].partition("-")[0]
+
+
+def by_program(values: Mapping[str, float]) -> dict[str, list[float]]:
+    """Group the values of processes by their program, without the agent that has the probe."""
+    groups = defaultdict[str, list[float]](list)
+    for name, value in values.items():
+        if name != PROBED_AGENT:
+            groups[program_of(name)].append(value)
+    return dict(groups)
+
+
+class Cluster:
+    """The processes of the cluster, and the benchmark's connections to it."""
+
+    def __init__(self, local: LocalCluster, workload: Workload, bus: Bus, kvstore: Etcd) -> None:
+        self.local, self.workload, self.bus, self.kvstore = local, workload, bus, kvstore
+        self.keys = Keys(NAME)
+        self.monitor = Monitor(f"http://{NATS_MONITOR}", f"http://{local.layout.etcd}")
+        self.startups = defaultdict[str, list[tuple[float, float]]](list)
+        """Process -> the times at which it was started and became ready."""
+        self.pods: dict[tuple[int, int], Pod] = {}
+        """The real pods, by the node and the endpoint ID that they have in the workload."""
+
+    def pids(self) -> dict[str, int]:
+        """Return the PIDs of the processes that are running."""
+        return {name: each.pid for name, each in self.local.state.processes.items() if is_running(each)}
+
+    def replicas(self, component: str) -> list[str]:
+        """Return the process names of a component's replicas."""
+        return [name for name in self.local.state.processes if program_of(name) == component]
+
+    def cpu(self) -> dict[str, float]:
+        """Return the CPU seconds that each process, and the benchmark itself, has used."""
+        return {name: cpu_seconds(pid) for name, pid in self.pids().items()} | {"bench": time.process_time()}
+
+    def is_probed(self, name: str) -> bool:
+        """Return whether a process runs with the loop probe."""
+        return name == PROBED_AGENT or name not in AGENTS
+
+    def probe_file(self, name: str) -> Path:
+        """Return the file of a process's loop probe."""
+        return self.local.layout.log(name).with_suffix(".blocks.jsonl")
+
+    async def stop(self, names: Sequence[str]) -> None:
+        """End processes."""
+        await asyncio.to_thread(processes.end, [*map(self.local.process, names)])
+
+    async def start(self, name: str) -> tuple[float, float]:
+        """Start a process, and return the wall and CPU seconds until it was ready."""
+        probe = (sys.executable, "-m", "bench.scale.loop_probe", str(self.probe_file(name)))
+        began = time.monotonic()
+        self.startups[name].append((began, math.inf))
+        self.local.start(name, wait=False, prefix=probe if self.is_probed(name) else ())
+        while problem := await asyncio.to_thread(self._find_problem, name):
+            if name not in self.pids():
+                raise PhaseFailed(f"failed to start {name}: {problem}")
+            await asyncio.sleep(POLL_SECONDS)
+        self.startups[name][-1] = (began, time.monotonic())
+        return time.monotonic() - began, cpu_seconds(self.local.process(name).pid)
+
+    async def create_pod(self, pod: SimulatedPod) -> None:
+        """Create a pod on a real node, after deleting the pod that it replaces."""
+        if former := self.pods.pop((pod.node, pod.id), None):
+            await asyncio.to_thread(former.delete)
+        labels = {label.key: label.value for label in pod.labels if not is_platform_key(label.key)}
+        created = await asyncio.to_thread(self.local.pod, NODES[pod.node], pod.namespace, pod.name, labels)
+        self.pods[pod.node, pod.id] = created
+
+    def _find_problem(self, name: str) -> str:
+        problem = find_problem(self.local.layout, name, self.local.process(name))
+        if problem or name not in AGENTS:
+            return problem
+        status = self.local.agent_call(name.removeprefix("agent/"), "status", Empty(), AgentStatus)
+        waiting = [each.name for each in status.tables if not each.complete]
+        return ", ".join(waiting + [each.name for each in status.loops if each.pending])

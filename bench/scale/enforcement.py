@@ -1,0 +1,100 @@
+"""Phases that measure how soon policies and new pods take effect on the nodes."""
+
+import asyncio
+import math
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import count
+from typing import Final
+
+from bench.scale.churn import SPARE_IDS, Churn
+from bench.scale.cluster import NODES, Cluster, PhaseFailed
+from bench.scale.phases import Figures, figure
+from bench.scale.population import PROBES, probe
+from bench.scale.rows import address_of
+from bench.scale.workload import REAL_NODES
+from cilia.contracts.agent import AwaitAddresses
+from cilia.contracts.ids import EndpointId
+from cilia.contracts.labels import workload
+from cilia.contracts.messages import Empty
+from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
+from cilia.contracts.realisation import Realised, WaitRealised
+
+WAIT_SECONDS: Final = 60.0
+PAUSE_SECONDS: Final = 0.3
+NEW_PODS: Final = 20
+_ports = count(10_000)
+
+
+def policy(namespace: str, *, section: str = "ingress") -> str:
+    """Return a policy for all pods of a namespace, or of the cluster, with a new port each time."""
+    kind = "CiliumNetworkPolicy" if namespace else "CiliumClusterwideNetworkPolicy"
+    scope = f", namespace: {namespace}" if namespace else ""
+    peers = f"fromEndpoints: [{{matchLabels: {{k8s:io.kubernetes.pod.namespace: {PROBES}, app: client}}}}]"
+    ports = f", toPorts: [{{ports: [{{port: '{next(_ports)}', protocol: TCP}}]}}]"
+    if section == "ingressDeny":
+        peers, ports = "fromEndpoints: [{matchLabels: {k8s:io.kubernetes.pod.namespace: team-2}}]", ""
+    return (
+        f"apiVersion: cilium.io/v2\nkind: {kind}\nmetadata: {{name: bench-{section.lower()}{scope}}}\n"
+        f"spec: {{endpointSelector: {{}}, {section}: [{{{peers}{ports}}}]}}\n"
+    )
+
+
+async def change_policies(cluster: Cluster, name: str, documents: Sequence[str]) -> Figures:
+    """Apply each document, and time it from its acceptance to the nodes' acknowledgements.
+
+    A simulated node programs no kernel, so it counts as no faster than the median real node.
+    """
+    bus, samples, nodes = cluster.bus, defaultdict[str, list[float]](list), 0
+    apply, wait = bus.subjects.request("policy", "apply"), bus.subjects.request("policy", "wait")
+    for document in documents:
+        began, before = time.monotonic(), cluster.cpu()
+        changed = await bus.request(apply, ApplyPolicies(document), PoliciesChanged, timeout=WAIT_SECONDS)
+        request = WaitRealised(changed.revision, WAIT_SECONDS)
+        realised = await bus.request(wait, request, Realised, timeout=WAIT_SECONDS + 10)
+        samples["apply_and_wait.ms"].append((time.monotonic() - began) * 1e3)
+        real = [each.milliseconds for each in realised.nodes if each.node in NODES]
+        if not realised.complete or not real:
+            late = realised.stragglers
+            raise PhaseFailed(f"{len(real)} real nodes enforce the policy, and {len(late)} nodes are late: {late[:5]}")
+        floor, nodes = percentile(real, 50), len(realised.nodes)
+        times = [max(each.milliseconds, floor) for each in realised.nodes]
+        samples["p50_ms"].append(percentile(times, 50))
+        samples["p99_ms"].append(percentile(times, 99))
+        samples["slowest_real_node.ms"].append(max(real))
+        samples["stored.ms"].append(realised.storing_milliseconds)
+        await asyncio.sleep(PAUSE_SECONDS)
+        after = cluster.cpu()
+        busiest = max(after[each] - before[each] for each in cluster.replicas("policy") if each in after)
+        samples["policy.cpu_ms"].append(busiest * 1e3)
+    for quantity, values in samples.items():
+        yield figure(f"{name}.{quantity}", "ms", values, f"{nodes:,} nodes")
+
+
+def ordinary_policies(cluster: Cluster, changes: int) -> list[str]:
+    """Return policies for single namespaces, each of which has a pod on a real node."""
+    return [policy(cluster.workload.pod(turn % REAL_NODES, turn).namespace) for turn in range(changes)]
+
+
+async def new_pods(cluster: Cluster, churn: Churn) -> Figures:
+    """Publish pods that the DaemonSet's policy selects, until the real kernels have them."""
+    bus, labels, samples = cluster.bus, workload(PROBES, {"app": "client"}), list[float]()
+    first, *pods = (
+        probe(node)._replace(id=EndpointId(SPARE_IDS.stop), name=f"client-{node}", labels=labels)
+        for node in range(REAL_NODES, REAL_NODES + NEW_PODS + 1)
+    )
+    identity = (await churn.publish(first)).endpoint.identity
+    async for each in change_policies(cluster, "policy_realised.first_after_start", [policy(PROBES)]):
+        yield each
+    for pod in pods:
+        request, began = AwaitAddresses((address_of(pod),), identity, 5.0), time.monotonic()
+        waits = (bus.request(bus.subjects.node(node, "addresses-wait"), request, Empty) for node in NODES)
+        await asyncio.gather(churn.publish(pod), *waits)
+        samples.append((time.monotonic() - began) * 1e3)
+    yield figure("pod_known.p99_ms", "ms", percentile(samples, 99), f"the slowest of {NEW_PODS} pods, on real nodes")
+
+
+def percentile(values: Sequence[float], percent: int) -> float:
+    """Return the least value that ``percent`` of the values do not exceed."""
+    return sorted(values)[math.ceil(len(values) * percent / 100) - 1]

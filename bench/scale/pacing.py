@@ -1,0 +1,36 @@
+"""Runs background load at a given rate."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager
+from typing import Final
+
+STEP_SECONDS: Final = 0.05
+
+
+async def due(per_second: float) -> AsyncIterator[int]:
+    """Yield numbers from 0, so many in a second; what is late comes at once."""
+    begun, number = time.monotonic(), 0
+    while True:
+        while number < (time.monotonic() - begun) * per_second:
+            yield number
+            number += 1
+        await asyncio.sleep(STEP_SECONDS)
+
+
+@asynccontextmanager
+async def running(work: Coroutine[object, object, None]) -> AsyncIterator[None]:
+    """Have endless work done beside the block.
+
+    Raises:
+        Exception: Whatever ended it.
+    """
+    task = asyncio.create_task(work)
+    try:
+        yield
+        if task.done():
+            await task
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)

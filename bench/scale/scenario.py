@@ -1,0 +1,124 @@
+"""The order of the benchmark's phases."""
+
+import asyncio
+import gc
+from dataclasses import dataclass
+from typing import Final
+
+from bench.scale import commands, startup
+from bench.scale.acknowledgements import Acknowledgements
+from bench.scale.blocks import longest_blocks
+from bench.scale.churn import Churn
+from bench.scale.cluster import Cluster
+from bench.scale.costs import Costs, memory, servers
+from bench.scale.enforcement import change_policies, new_pods, ordinary_policies, policy
+from bench.scale.failover import fail_over, unplanned_elections
+from bench.scale.pacing import running
+from bench.scale.phases import Figures, Phases
+from bench.scale.population import PROBES
+from bench.scale.simulated_agents import SimulatedAgents
+from cilia.localcluster.processes import SERVICES
+
+SETUP_SECONDS: Final = 900.0
+FAILOVER_SECONDS: Final = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class Effort:
+    """The length of the measurements."""
+
+    churn_seconds: float
+    changes: int
+    """Changes of each kind of policy."""
+    hanging_seconds: tuple[int, ...]
+    """Times after which ``cilia status`` runs while agents hang."""
+
+
+THOROUGH: Final = Effort(35.9, 7, (0, 15, 35))
+"""Each real node replaces two pods. Hanging agents are first unnoticed, then late, then stale."""
+BRIEF: Final = Effort(8.0, 3, (0,))
+
+
+class Scenario:
+    """One run of the benchmark."""
+
+    def __init__(self, cluster: Cluster, phases: Phases, effort: Effort) -> None:
+        self._cluster, self._phases, self._effort = cluster, phases, effort
+        self._agents = SimulatedAgents(cluster.bus)
+        self._acks = Acknowledgements(cluster.bus, cluster.workload)
+        self._churn = Churn(cluster, self._agents.incarnations, self._acks)
+        self._costs = Costs(cluster, self._churn, effort.churn_seconds)
+
+    async def run(self) -> None:
+        """Run all phases. Only a failure to fill etcd ends the run early."""
+        cluster, run = self._cluster, self._phases.run
+        if not (
+            await run("store_objects", startup.store_objects(cluster), SETUP_SECONDS)
+            and await run("store_rows", startup.store_rows(cluster, self._agents.incarnations), SETUP_SECONDS)
+        ):
+            return
+        gc.freeze()  # collections in this process would delay all simulated agents
+        try:
+            async with running(self._agents.run()):
+                await self._start()
+                _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
+                await self._measure_operation()
+                await run("elections", unplanned_elections(cluster, revision))
+                await self._measure_faults()
+        finally:
+            await run("loop_blocks", longest_blocks(cluster, self._phases))
+
+    async def _start(self) -> None:
+        cluster, run = self._cluster, self._phases.run
+        for component in SERVICES:
+            await run(f"start_{component}", startup.start_component(cluster, component), SETUP_SECONDS)
+        await run("start_agents", startup.start_agents(cluster, "start"))
+        _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
+        await self._acks.start(revision)
+        await run("create_pods", startup.create_pods(cluster), SETUP_SECONDS)
+
+    async def _measure_operation(self) -> None:
+        cluster, run, costs = self._cluster, self._phases.run, self._costs
+        await run("quiet", costs.quiet())
+        await run("new_pods", new_pods(cluster, self._churn))
+        await run("policies", self._change_policies("policy_realised"))
+        await run("status", commands.time_command("status", ["status"]))
+        await run("service_apply", commands.apply_service("service_apply_wait"))
+        await run("endpoint_get", commands.get_endpoint(cluster))
+        await run("churn", costs.under_churn())
+        await run("memory", memory(cluster))
+        await run("servers", servers(cluster))
+        await run("churn_with_reads", costs.with_reads())
+        await run("policies_under_churn", self._change_policies_under_churn())
+        await run("status_hanging", commands.status_while_hanging(cluster, self._agents, self._effort.hanging_seconds))
+        await run("restart_agents", startup.start_agents(cluster, "restart"))
+        await asyncio.sleep(self._effort.churn_seconds / 6)
+        await run("churn_after_restart", costs.under_churn("restarted.", only="agent"))
+        await run("memory_after_restart", memory(cluster, "restarted.", only="agent"))
+
+    async def _measure_faults(self) -> None:
+        cluster, run = self._cluster, self._phases.run
+        await run("node_loss", self._costs.node_loss(self._agents))
+        for component in SERVICES:
+            await run(f"failover_{component}", fail_over(cluster, component), FAILOVER_SECONDS)
+        await run("service_after_failover", commands.apply_service("service_apply_wait.after_failover"))
+        for name, document in (
+            ("after_failover", policy(PROBES)),
+            ("all_pods", policy("")),
+            ("all_pods_denial", policy("", section="ingressDeny")),
+        ):
+            await run(f"policy_{name}", change_policies(cluster, f"policy_realised.{name}", [document]))
+        await run("memory_at_end", memory(cluster, "at_end."))
+
+    async def _change_policies(self, name: str) -> Figures:
+        changes = self._effort.changes
+        async for each in change_policies(self._cluster, name, ordinary_policies(self._cluster, changes)):
+            yield each
+        async for each in change_policies(self._cluster, f"{name}.all_nodes", [policy(PROBES) for _ in range(changes)]):
+            yield each
+
+    async def _change_policies_under_churn(self) -> Figures:
+        async with self._churn.running(self._cluster.workload.churn_per_second):
+            figures = [each async for each in self._change_policies("policy_realised.under_churn")]
+        for each in figures:
+            yield each

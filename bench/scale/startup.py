@@ -1,0 +1,105 @@
+"""Phases that fill the cluster and start its processes."""
+
+import asyncio
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from bench.scale.cluster import AGENTS, NODES, Cluster, PhaseFailed
+from bench.scale.phases import Figures, figure
+from bench.scale.population import SimulatedPod
+from bench.scale.rows import block_of, rows_of_node, rows_of_pods
+from bench.scale.workload import REAL_NODES
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.ids import Incarnation
+from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
+from cilia.contracts.messages import Empty
+from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
+from cilia.contracts.tables import Node
+
+DOCUMENTS_PER_CHANGE: Final = 500
+APPLY_SECONDS: Final = 60.0
+
+
+async def store_objects(cluster: Cluster) -> Figures:
+    """Apply all policies and Services, and then stop all components and agents."""
+    bus, workload = cluster.bus, cluster.workload
+
+    async def apply_policies() -> int:
+        subject, stored = bus.subjects.request("policy", "apply"), 0
+        for request in map(ApplyPolicies, _files(workload.policies())):
+            stored += len((await bus.request(subject, request, PoliciesChanged, timeout=APPLY_SECONDS)).changes)
+        return stored
+
+    async def apply_services() -> None:
+        subject = bus.subjects.request("loadbalancer", "apply")
+        for request in map(ApplyServices, _files(workload.services())):
+            await bus.request(subject, request, ServicesChanged, timeout=APPLY_SECONDS)
+
+    await cluster.stop(AGENTS)
+    policies, _ = await asyncio.gather(apply_policies(), apply_services())
+    await cluster.stop([name for name in cluster.pids() if name.startswith("service/")])
+    yield figure("policies", "policies", policies)
+
+
+async def store_rows(cluster: Cluster, incarnations: dict[int, Incarnation]) -> Figures:
+    """Write the simulated nodes and their pods to etcd, and fill in ``incarnations``."""
+    keys, kvstore, workload = cluster.keys, cluster.kvstore, cluster.workload
+    numbers, identities = range(REAL_NODES, workload.nodes), set[int]()
+    real, _ = await kvstore.range(keys.nodes)
+    taken = {block for each in real for block in msgspec.json.decode(each.value, type=Node).pod_cidrs}
+    if shared := taken.intersection(map(block_of, numbers)):
+        raise PhaseFailed(f"ipam granted real nodes the blocks of simulated nodes: {sorted(shared)}")
+
+    def pods() -> Iterator[SimulatedPod]:
+        for node in numbers:
+            identities.update(workload.identities_on(node))
+            yield from workload.pods_on(node)
+
+    await kvstore.put_many(row for node in numbers for row in rows_of_node(keys, node))
+    rows = rows_of_pods(keys, pods())
+    await asyncio.gather(kvstore.put_many(rows), kvstore.put_many(rows))  # encodes while etcd writes
+    for each in (await kvstore.range(f"{keys.nodes}node-"))[0]:
+        incarnations[int(each.key.rpartition("-")[2])] = Incarnation(each.create_revision)
+    yield figure("nodes", "nodes", len(real) + len(incarnations), f"{len(real)} with a real agent")
+    yield figure("pods", "pods", workload.pods + workload.nodes)
+    yield figure("identities", "identities", len(identities))
+
+
+async def start_component(cluster: Cluster, component: str) -> Figures:
+    """Start both replicas of a component on the full etcd."""
+    wall, cpu = zip(*await asyncio.gather(*map(cluster.start, cluster.replicas(component))), strict=True)
+    yield figure(f"{component}.start_s", "s", wall)
+    yield figure(f"{component}.start.cpu_s", "s", cpu)
+
+
+async def start_agents(cluster: Cluster, event: str) -> Figures:
+    """Start or restart the agents one by one, each until it has programmed all its tables."""
+    times = []
+    for name in AGENTS:
+        await cluster.stop([name])
+        times.append(await cluster.start(name))
+    wall, cpu = zip(*times, strict=True)
+    yield figure(f"agent.{event}_s", "s", wall)
+    yield figure(f"agent.{event}.cpu_s", "s", cpu)
+
+
+async def create_pods(cluster: Cluster) -> Figures:
+    """Create the pods of the real nodes, and report the sizes of a real agent's tables."""
+
+    async def fill(node: int) -> None:
+        for pod in cluster.workload.pods_on(node):
+            await cluster.create_pod(pod)
+
+    await asyncio.gather(*map(fill, range(REAL_NODES)))
+    status = await cluster.bus.request(cluster.bus.subjects.node(NODES[-1], "status"), Empty(), AgentStatus)
+    yield figure("agent.pods", "pods", status.endpoints_ready)
+    for table in status.tables:
+        yield figure(f"agent.table.{table.name}.rows", "rows", table.rows)
+
+
+def _files(documents: Iterator[str]) -> Iterator[str]:
+    while some := list(islice(documents, DOCUMENTS_PER_CHANGE)):
+        yield "---\n".join(some)

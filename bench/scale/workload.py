@@ -1,0 +1,88 @@
+"""The pods, Services and policies of the measured cluster, in proportion to its nodes. No I/O.
+
+Each node runs 200 pods of Deployments, placed at random, and one pod of a DaemonSet. A namespace
+has 250 pods with nine identities, and five Services with five backends each. Pods are computed from
+their numbers, so that the benchmark does not keep a million objects.
+"""
+
+from array import array
+from collections.abc import Iterator, Sequence
+from functools import cache
+from random import Random
+from typing import Final
+
+from bench.scale.population import NAMESPACE_PODS, SimulatedPod, namespace_name, policies, probe
+from cilia.contracts.identities import FIRST_ALLOCATED
+from cilia.contracts.ids import EndpointId, Identity
+from cilia.contracts.labels import Labels, workload
+
+FULL_NODES: Final = 5_000
+REAL_NODES: Final = 3
+"""The nodes with the first numbers run real agents."""
+NODE_PODS: Final = 200
+POLICIES_PER_NODE: Final = 2
+POD_LIFE_SECONDS: Final = 3600.0
+BACKENDS: Final = dict.fromkeys(("db", "dns", "auth", "queue", "search"), 5)
+"""Deployment that has a Service -> number of its pods."""
+DEPLOYMENTS: Final = {"web": 100, "api": 60, "worker": 40, "cache": 25, **BACKENDS}
+_APPS: Final = tuple((index, app) for index, (app, pods) in enumerate(DEPLOYMENTS.items()) for _ in range(pods))
+
+
+class Workload:
+    """The contents of a cluster with a number of nodes."""
+
+    def __init__(self, nodes: int) -> None:
+        self.nodes = nodes
+        self.pods = nodes * NODE_PODS
+        self.namespaces = self.pods // NAMESPACE_PODS
+        self.churn_per_second = self.pods / POD_LIFE_SECONDS
+        self._numbers = array("I", range(self.pods))
+        Random(1).shuffle(self._numbers)
+
+    def pod(self, node: int, slot: int, generation: int = 0) -> SimulatedPod:
+        """Return one of a node's NODE_PODS pods. Its name is as long as Kubernetes makes it."""
+        number = self._numbers[node * NODE_PODS + slot]
+        namespace, app = namespace_name(number // NAMESPACE_PODS), _APPS[number % NAMESPACE_PODS][1]
+        name = f"{app}-{generation:010x}-{number:05x}"
+        return SimulatedPod(node, EndpointId(slot + 1), name, namespace, _labels(namespace, app), _identity(number))
+
+    def pods_on(self, node: int) -> list[SimulatedPod]:
+        """Return all pods that a node starts with."""
+        return [*(self.pod(node, slot) for slot in range(NODE_PODS)), probe(node)]
+
+    def identities_on(self, node: int) -> Sequence[int]:
+        """Return the distinct identities of a node's pods."""
+        numbers = self._numbers[node * NODE_PODS : (node + 1) * NODE_PODS]
+        return array("I", {*map(_identity, numbers), probe(node).identity})
+
+    def policies(self) -> Iterator[str]:
+        """Yield the YAML documents of all policies."""
+        return policies(self.nodes * POLICIES_PER_NODE, self.pods)
+
+    def services(self) -> Iterator[str]:
+        """Yield the YAML documents of all Services."""
+        return (service(namespace_name(place), app, 80) for place in range(self.namespaces) for app in BACKENDS)
+
+
+def service(namespace: str, app: str, port: int) -> str:
+    """Return the YAML document of a Deployment's Service."""
+    return (
+        f"apiVersion: v1\nkind: Service\nmetadata: {{name: {app}, namespace: {namespace}}}\n"
+        f"spec: {{selector: {{app: {app}}}, ports: [{{port: {port}, targetPort: 8080}}]}}\n"
+    )
+
+
+def namespace_identities(identity: Identity) -> range:
+    """Return all identities of the namespace that an identity belongs to."""
+    first = identity - (identity - FIRST_ALLOCATED) % len(DEPLOYMENTS)
+    return range(first, first + len(DEPLOYMENTS))
+
+
+def _identity(number: int) -> Identity:
+    place, within = divmod(number, NAMESPACE_PODS)
+    return Identity(FIRST_ALLOCATED + place * len(DEPLOYMENTS) + _APPS[within][0])
+
+
+@cache
+def _labels(namespace: str, app: str) -> Labels:
+    return workload(namespace, {"app": app})
