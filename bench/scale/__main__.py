@@ -17,7 +17,7 @@ import uvloop
 from bench.report import report
 from bench.scale.cluster import NAME, Cluster, local_cluster
 from bench.scale.phases import Phases, say
-from bench.scale.scenario import BRIEF, THOROUGH, Effort, Scenario
+from bench.scale.scenario import BRIEF, PARTS, THOROUGH, Scenario
 from bench.scale.workload import FULL_NODES, Workload
 from cilia.bus import BusConfig, connect_bus
 from cilia.errors import Failure
@@ -38,6 +38,7 @@ def parse_arguments() -> argparse.Namespace:
     size.add_argument("--full", dest="nodes", action="store_const", const=FULL_NODES, help=f"{FULL_NODES:,} nodes")
     size.add_argument("--nodes", type=int, help=f"nodes; all else is in proportion (default {DEFAULT_NODES})")
     parser.add_argument("--quick", action="store_true", help=f"measure briefly, by default with {QUICK_NODES} nodes")
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="measure only these parts")
     parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     parser.add_argument("--logs", type=Path, metavar="DIRECTORY", help="keep the logs and the loop probes' files")
     arguments = parser.parse_args()
@@ -48,8 +49,9 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-async def measure(local: LocalCluster, workload: Workload, phases: Phases, effort: Effort) -> None:
+async def measure(local: LocalCluster, phases: Phases, arguments: argparse.Namespace) -> None:
     """Connect to the cluster and run all phases."""
+    workload, effort = Workload(arguments.nodes), BRIEF if arguments.quick else THOROUGH
     etcd = EtcdConfig(
         endpoints=(local.layout.etcd,), timeout_seconds=60, max_txn_ops=MAX_TXN_OPS, max_request_bytes=MAX_REQUEST_BYTES
     )
@@ -57,7 +59,7 @@ async def measure(local: LocalCluster, workload: Workload, phases: Phases, effor
         connect_bus(BusConfig(urls=(local.layout.nats,)), cluster=NAME, name="bench") as bus,
         connect_kvstore(etcd) as kvstore,
     ):
-        await Scenario(Cluster(local, workload, bus, kvstore), phases, effort).run()
+        await Scenario(Cluster(local, workload, bus, kvstore), phases, effort, arguments.only).run()
 
 
 def main() -> int:
@@ -68,7 +70,7 @@ def main() -> int:
     try:
         require_root("bench.scale")
         with local_cluster(arguments.logs) as local:
-            uvloop.run(measure(local, Workload(arguments.nodes), phases, BRIEF if arguments.quick else THOROUGH))
+            uvloop.run(measure(local, phases, arguments))
     except KeyboardInterrupt:
         say("interrupted; the figures so far are above")
         return 128 + signal.SIGINT

@@ -15,7 +15,7 @@ from bench.scale.monitor import Monitor
 from bench.scale.population import SimulatedPod
 from bench.scale.workload import REAL_NODES, Workload
 from cilia.bus import Bus
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.messages import Empty
@@ -36,7 +36,7 @@ PROBED_AGENT: Final = AGENTS[0]
 POOL: Final = "default=10.0.0.0/10/24"
 SIMULATED_NETWORK: Final = "172.16.0.0/16"
 NATS_MONITOR: Final = "127.0.0.1:8222"
-POLL_SECONDS: Final = 0.25
+POLL_SECONDS: Final = 0.5
 
 
 class PhaseFailed(Exception):
@@ -116,14 +116,14 @@ class Cluster:
         """End processes."""
         await asyncio.to_thread(processes.end, [*map(self.local.process, names)])
 
-    async def start(self, name: str) -> tuple[float, float]:
+    async def start(self, name: str, timeout_seconds: float = 600.0) -> tuple[float, float]:
         """Start a process, and return the wall and CPU seconds until it was ready."""
         probe = (sys.executable, "-m", "bench.scale.loop_probe", str(self.probe_file(name)))
         began = time.monotonic()
         self.startups[name].append((began, math.inf))
         self.local.start(name, wait=False, prefix=probe if self.is_probed(name) else ())
         while problem := await asyncio.to_thread(self._find_problem, name):
-            if name not in self.pids():
+            if name not in self.pids() or time.monotonic() - began > timeout_seconds:
                 raise PhaseFailed(f"failed to start {name}: {problem}")
             await asyncio.sleep(POLL_SECONDS)
         self.startups[name][-1] = (began, time.monotonic())
@@ -143,4 +143,8 @@ class Cluster:
             return problem
         status = self.local.agent_call(name.removeprefix("agent/"), "status", Empty(), AgentStatus)
         waiting = [each.name for each in status.tables if not each.complete]
+        if not any(
+            each.name is LoopName.SERVICES and each.desired >= self.workload.service_count for each in status.loops
+        ):
+            waiting.append(LoopName.SERVICES)
         return ", ".join(waiting + [each.name for each in status.loops if each.pending])

@@ -59,9 +59,10 @@ def apply_service(name: str) -> Figures:
     return time_command(name, ["service", "apply", "--wait", "-f", "-"], documents)
 
 
-def get_endpoint(cluster: Cluster) -> Figures:
+async def get_endpoint(cluster: Cluster) -> Figures:
     """Look up a real pod by its name."""
-    return time_command("endpoint_get", ["endpoint", "get", next(iter(cluster.pods.values())).name])
+    async for each in time_command("endpoint_get", ["endpoint", "get", next(iter(cluster.pods.values())).name]):
+        yield each
 
 
 def _run(command: Sequence[str], text: str) -> subprocess.CompletedProcess[str]:

@@ -19,8 +19,8 @@ async def fail_over(cluster: Cluster, component: str) -> Figures:
     """Kill the leader, and wait until the other replica reports that it leads and is healthy."""
     if exited := set(cluster.replicas(component)) - cluster.pids().keys():
         raise PhaseFailed(f"{', '.join(exited)} has exited by itself; see its log")
-    while (leader := await cluster.kvstore.get(cluster.keys.leader(component))) is None:
-        await asyncio.sleep(POLL_SECONDS)
+    if (leader := await cluster.kvstore.get(cluster.keys.leader(component))) is None:
+        raise PhaseFailed(f"{component} has no leader")
     began, subject = time.monotonic(), cluster.bus.subjects.request(component, "status")
     await asyncio.to_thread(cluster.local.kill, f"service/{leader.value.decode()}")
     while True:

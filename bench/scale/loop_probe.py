@@ -23,7 +23,7 @@ import uvloop
 TICK_SECONDS: Final = 0.02
 STACK_SECONDS: Final = 0.06
 """Age of the last tick at which the loop's stack is sampled, and the interval of the samples."""
-STACK_FRAMES: Final = 8
+STACK_FRAMES: Final = 14
 
 
 class Block(msgspec.Struct, frozen=True):

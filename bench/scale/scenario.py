@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +20,7 @@ from bench.scale.population import PROBES
 from bench.scale.simulated_agents import SimulatedAgents
 from cilia.localcluster.processes import SERVICES
 
+PARTS: Final = ("policy", "commands", "churn", "restart", "faults", "all-pods")
 SETUP_SECONDS: Final = 900.0
 FAILOVER_SECONDS: Final = 30.0
 
@@ -32,17 +34,20 @@ class Effort:
     """Changes of each kind of policy."""
     hanging_seconds: tuple[int, ...]
     """Times after which ``cilia status`` runs while agents hang."""
+    starts_at_once: bool = False
+    """All components start together, so that a replica does not have a core to itself."""
 
 
 THOROUGH: Final = Effort(35.9, 7, (0, 15, 35))
 """Each real node replaces two pods. Hanging agents are first unnoticed, then late, then stale."""
-BRIEF: Final = Effort(8.0, 3, (0,))
+BRIEF: Final = Effort(8.0, 3, (0,), starts_at_once=True)
 
 
 class Scenario:
     """One run of the benchmark."""
 
-    def __init__(self, cluster: Cluster, phases: Phases, effort: Effort) -> None:
+    def __init__(self, cluster: Cluster, phases: Phases, effort: Effort, parts: Collection[str]) -> None:
+        self._parts = parts
         self._cluster, self._phases, self._effort = cluster, phases, effort
         self._agents = SimulatedAgents(cluster.bus)
         self._acks = Acknowledgements(cluster.bus, cluster.workload)
@@ -61,54 +66,59 @@ class Scenario:
         try:
             async with running(self._agents.run()):
                 await self._start()
-                _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
-                await self._measure_operation()
-                await run("elections", unplanned_elections(cluster, revision))
-                await self._measure_faults()
+                await self._measure()
         finally:
             await run("loop_blocks", longest_blocks(cluster, self._phases))
 
     async def _start(self) -> None:
         cluster, run = self._cluster, self._phases.run
-        for component in SERVICES:
-            await run(f"start_{component}", startup.start_component(cluster, component), SETUP_SECONDS)
+        groups = {"components": SERVICES} if self._effort.starts_at_once else {each: (each,) for each in SERVICES}
+        for name, components in groups.items():
+            await run(f"start_{name}", startup.start_components(cluster, components), SETUP_SECONDS)
         await run("start_agents", startup.start_agents(cluster, "start"))
         _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
         await self._acks.start(revision)
         await run("create_pods", startup.create_pods(cluster), SETUP_SECONDS)
 
-    async def _measure_operation(self) -> None:
+    async def _measure(self) -> None:
         cluster, run, costs = self._cluster, self._phases.run, self._costs
+        _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
         await run("quiet", costs.quiet())
         await run("new_pods", new_pods(cluster, self._churn))
-        await run("policies", self._change_policies("policy_realised"))
-        await run("status", commands.time_command("status", ["status"]))
-        await run("service_apply", commands.apply_service("service_apply_wait"))
-        await run("endpoint_get", commands.get_endpoint(cluster))
-        await run("churn", costs.under_churn())
+        if "policy" in self._parts:
+            await run("policies", self._change_policies("policy_realised"))
+            await run("policies_under_churn", self._change_policies_under_churn())
+        if "commands" in self._parts:
+            await run("status", commands.time_command("status", ["status"]))
+            await run("service_apply", commands.apply_service("service_apply_wait"))
+            await run("endpoint_get", commands.get_endpoint(cluster))
+        if "churn" in self._parts:
+            await run("churn", costs.under_churn())
+            await run("churn_with_reads", costs.with_reads())
         await run("memory", memory(cluster))
         await run("servers", servers(cluster))
-        await run("churn_with_reads", costs.with_reads())
-        await run("policies_under_churn", self._change_policies_under_churn())
-        await run("status_hanging", commands.status_while_hanging(cluster, self._agents, self._effort.hanging_seconds))
-        await run("restart_agents", startup.start_agents(cluster, "restart"))
-        await asyncio.sleep(self._effort.churn_seconds / 6)
-        await run("churn_after_restart", costs.under_churn("restarted.", only="agent"))
-        await run("memory_after_restart", memory(cluster, "restarted.", only="agent"))
-
-    async def _measure_faults(self) -> None:
-        cluster, run = self._cluster, self._phases.run
-        await run("node_loss", self._costs.node_loss(self._agents))
-        for component in SERVICES:
-            await run(f"failover_{component}", fail_over(cluster, component), FAILOVER_SECONDS)
-        await run("service_after_failover", commands.apply_service("service_apply_wait.after_failover"))
-        for name, document in (
-            ("after_failover", policy(PROBES)),
-            ("all_pods", policy("")),
-            ("all_pods_denial", policy("", section="ingressDeny")),
-        ):
-            await run(f"policy_{name}", change_policies(cluster, f"policy_realised.{name}", [document]))
+        if "commands" in self._parts:
+            moments = self._effort.hanging_seconds
+            await run("status_hanging", commands.status_while_hanging(cluster, self._agents, moments))
+        if "restart" in self._parts:
+            await run("restart_agents", startup.start_agents(cluster, "restart"))
+            await asyncio.sleep(self._effort.churn_seconds / 6)
+            await run("churn_after_restart", costs.under_churn("restarted.", only="agent"))
+            await run("memory_after_restart", memory(cluster, "restarted.", only="agent"))
+        await run("elections", unplanned_elections(cluster, revision))
+        if "faults" in self._parts:
+            await run("node_loss", costs.node_loss(self._agents))
+            for component in SERVICES:
+                await run(f"failover_{component}", fail_over(cluster, component), FAILOVER_SECONDS)
+            await run("service_after_failover", commands.apply_service("service_apply_wait.after_failover"))
+            await self._change_policy("after_failover", policy(PROBES))
+        if "all-pods" in self._parts:
+            await self._change_policy("all_pods", policy(""))
+            await self._change_policy("all_pods_denial", policy("", section="ingressDeny"))
         await run("memory_at_end", memory(cluster, "at_end."))
+
+    async def _change_policy(self, name: str, document: str) -> None:
+        await self._phases.run(f"policy_{name}", change_policies(self._cluster, f"policy_realised.{name}", [document]))
 
     async def _change_policies(self, name: str) -> Figures:
         changes = self._effort.changes

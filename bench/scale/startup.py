@@ -1,8 +1,9 @@
 """Phases that fill the cluster and start its processes."""
 
 import asyncio
-from collections.abc import Iterator
-from itertools import islice
+import re
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
@@ -12,15 +13,19 @@ from bench.scale.phases import Figures, figure
 from bench.scale.population import SimulatedPod
 from bench.scale.rows import block_of, rows_of_node, rows_of_pods
 from bench.scale.workload import REAL_NODES
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AgentStatus, MapList
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Node
+from cilia.errors import Failure
 
 DOCUMENTS_PER_CHANGE: Final = 500
 APPLY_SECONDS: Final = 60.0
+AGENT_SECONDS: Final = 180.0
+CREATORS: Final = 6
+"""Number of pods that are created at once."""
 
 
 async def store_objects(cluster: Cluster) -> Figures:
@@ -42,6 +47,7 @@ async def store_objects(cluster: Cluster) -> Figures:
     policies, _ = await asyncio.gather(apply_policies(), apply_services())
     await cluster.stop([name for name in cluster.pids() if name.startswith("service/")])
     yield figure("policies", "policies", policies)
+    yield figure("services", "Services", workload.service_count)
 
 
 async def store_rows(cluster: Cluster, incarnations: dict[int, Incarnation]) -> Figures:
@@ -68,36 +74,46 @@ async def store_rows(cluster: Cluster, incarnations: dict[int, Incarnation]) -> 
     yield figure("identities", "identities", len(identities))
 
 
-async def start_component(cluster: Cluster, component: str) -> Figures:
-    """Start both replicas of a component on the full etcd."""
-    wall, cpu = zip(*await asyncio.gather(*map(cluster.start, cluster.replicas(component))), strict=True)
-    yield figure(f"{component}.start_s", "s", wall)
-    yield figure(f"{component}.start.cpu_s", "s", cpu)
+async def start_components(cluster: Cluster, components: Sequence[str]) -> Figures:
+    """Start all replicas of some components at once, on the full etcd."""
+    starts = (asyncio.gather(*map(cluster.start, cluster.replicas(each))) for each in components)
+    for component, times in zip(components, await asyncio.gather(*starts), strict=True):
+        wall, cpu = zip(*times, strict=True)
+        yield figure(f"{component}.start_s", "s", wall)
+        yield figure(f"{component}.start.cpu_s", "s", cpu)
 
 
 async def start_agents(cluster: Cluster, event: str) -> Figures:
-    """Start or restart the agents one by one, each until it has programmed all its tables."""
-    times = []
-    for name in AGENTS:
-        await cluster.stop([name])
-        times.append(await cluster.start(name))
-    wall, cpu = zip(*times, strict=True)
+    """Start or restart all agents, and wait until they have programmed all their tables."""
+    await cluster.stop(AGENTS)
+    wall, cpu = zip(*await asyncio.gather(*(cluster.start(name, AGENT_SECONDS) for name in AGENTS)), strict=True)
     yield figure(f"agent.{event}_s", "s", wall)
     yield figure(f"agent.{event}.cpu_s", "s", cpu)
 
 
 async def create_pods(cluster: Cluster) -> Figures:
-    """Create the pods of the real nodes, and report the sizes of a real agent's tables."""
+    """Create the pods of the real nodes, and report the sizes of a real agent's tables and maps."""
+    pods = chain.from_iterable(zip(*map(cluster.workload.pods_on, range(REAL_NODES)), strict=True))
+    errors = list[str]()
 
-    async def fill(node: int) -> None:
-        for pod in cluster.workload.pods_on(node):
-            await cluster.create_pod(pod)
+    async def create() -> None:
+        for pod in pods:
+            try:
+                await cluster.create_pod(pod)
+            except Failure as error:
+                errors.append(str(error))
 
-    await asyncio.gather(*map(fill, range(REAL_NODES)))
+    await asyncio.gather(*(create() for _ in range(CREATORS)))
     status = await cluster.bus.request(cluster.bus.subjects.node(NODES[-1], "status"), Empty(), AgentStatus)
     yield figure("agent.pods", "pods", status.endpoints_ready)
     for table in status.tables:
         yield figure(f"agent.table.{table.name}.rows", "rows", table.rows)
+    maps = await cluster.bus.request(cluster.bus.subjects.node(NODES[0], "map-list"), Empty(), MapList, timeout=60.0)
+    for each in maps.maps:
+        if re.search("backend|frontend|service|ipcache|policy$", each.name) and each.entries:
+            yield figure(f"agent.map.{each.name}", "entries", each.entries)
+    if errors:
+        raise PhaseFailed(f"failed to create {len(errors)} pods; the first: {errors[0]}")
 
 
 def _files(documents: Iterator[str]) -> Iterator[str]:

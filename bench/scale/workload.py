@@ -35,6 +35,7 @@ class Workload:
         self.nodes = nodes
         self.pods = nodes * NODE_PODS
         self.namespaces = self.pods // NAMESPACE_PODS
+        self.service_count = self.namespaces * len(BACKENDS)
         self.churn_per_second = self.pods / POD_LIFE_SECONDS
         self._numbers = array("I", range(self.pods))
         Random(1).shuffle(self._numbers)

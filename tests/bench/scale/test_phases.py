@@ -1,0 +1,19 @@
+"""A failed phase is reported, and loses no figures."""
+
+from bench.report import Figure
+from bench.scale.phases import Figures, Phases, figure
+
+
+async def divide(name: str, divisor: int) -> Figures:
+    yield figure(f"{name}.before", "ms", 1)
+    yield figure(f"{name}.after", "ms", 1 / divisor)
+
+
+async def test_a_failed_phase_keeps_its_figures_and_the_next_phase_runs() -> None:
+    figures = list[Figure]()
+    phases = Phases(figures.append)
+    assert not await phases.run("a", divide("a", 0))
+    assert await phases.run("b", divide("b", 1))
+    assert [each.name for each in figures] == ["scale.a.before", "scale.failed.a", "scale.b.before", "scale.b.after"]
+    assert "ZeroDivisionError" in figures[1].note
+    assert phases.failed == ["a"]

@@ -1,0 +1,31 @@
+"""The measured cluster has the proportions that its figures claim."""
+
+from collections import Counter
+
+from bench.scale.enforcement import policy
+from bench.scale.rows import address_of
+from bench.scale.workload import BACKENDS, Workload, namespace_identities
+from cilia.policy.language.parse import parse_policies
+
+WORKLOAD = Workload(5)
+PODS = [pod for node in range(5) for pod in WORKLOAD.pods_on(node)]
+
+
+def test_a_thousandth_of_the_nodes_has_a_thousandth_of_everything() -> None:
+    apps = Counter(pod.name.partition("-")[0] for pod in PODS)
+    assert len({address_of(pod) for pod in PODS}) == len({pod.name for pod in PODS}) == 1005
+    assert sum(apps[app] for app in BACKENDS) == 100
+    assert len(set(WORKLOAD.services())) == WORKLOAD.service_count == 20
+    assert len(set(WORKLOAD.policies())) == 10
+
+
+def test_identities_match_label_sets_nodes_and_namespaces() -> None:
+    assert len({(pod.identity, pod.labels) for pod in PODS}) == len({pod.identity for pod in PODS}) == 37
+    assert set(WORKLOAD.identities_on(4)) == {pod.identity for pod in PODS if pod.node == 4}
+    neighbours = {pod.identity for pod in PODS if pod.namespace == PODS[0].namespace}
+    assert set(namespace_identities(PODS[0].identity)) == neighbours
+
+
+def test_each_measured_policy_is_an_enforced_change() -> None:
+    documents = {policy("team-1"), policy("team-1"), policy(""), policy("", section="ingressDeny")}
+    assert [bool(parse_policies(each)[0].unenforced) for each in documents] == [False] * 4
