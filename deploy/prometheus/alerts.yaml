@@ -10,19 +10,26 @@ groups:
           summary: "{{ $labels.job }} at {{ $labels.instance }} doesn't answer."
           description: Traffic goes on. Look at its unit and its log.
       - alert: CiliaNoLeader
-        expr: sum by (job) (cilia_leading) < 1
+        expr: sum by (job, component) (cilia_leading) < 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No replica of {{ $labels.job }} leads."
+          summary: "No replica of {{ or $labels.component $labels.job }} leads."
           description: Changes don't come into force, traffic goes on. As a rule etcd or NATS doesn't answer it.
       - alert: CiliaServiceDown
-        expr: max by (job) (up{job=~"cilia-(ipam|identity|policy)"}) == 0
+        expr: max by (job) (up{job=~"cilia-(ipam|identity|policy|control-plane)"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "No replica of {{ $labels.job }} answers."
           description: New pods and changes of policy may wait, traffic goes on.
+      - alert: CiliaComponentFailing
+        expr: increase(cilia_component_restarts_total[5m]) > 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.component }} keeps failing in cilia-control-plane at {{ $labels.instance }}."
+          description: The other components keep running. The process's log shows the reason.
       - alert: CiliaNodesSilent
         expr: max(cilia_nodes_stale) > 0
         for: 2m

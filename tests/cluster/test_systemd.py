@@ -215,6 +215,7 @@ def test_the_units_are_whole_and_exposed_little(machine: Machine) -> None:
         ("cilia-dns.service", 50),
         ("cilia-proxy.service", 55),
         ("cilia@.service", 15),
+        ("cilia-control-plane.service", 15),
         ("cilia-credentials@.service", 30),
     ):
         command = ["systemd-analyze", "security", "--offline=true", f"--threshold={most}", str(UNITS / unit)]

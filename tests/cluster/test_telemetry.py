@@ -193,7 +193,9 @@ def test_prometheus_has_data_for_every_panel_and_alert_and_keeps_exemplars(
 
     def note_selector(part: promql.Expr) -> None:
         selector = getattr(part, "vector_selector", part)
-        if isinstance(selector, promql.VectorSelector) and selector.name not in documented("kubernetes", "mesh"):
+        if isinstance(selector, promql.VectorSelector) and selector.name not in documented(
+            "kubernetes", "mesh", "cilia-control-plane"
+        ):
             queries.append(str(selector.name if "reason=" in str(selector) else selector))  # no such drops here
 
     for rule in RULES.values():

@@ -58,6 +58,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "entity": partial(check_scenarios, "api_entity"),
     "bgp": partial(check_scenarios, "bgp"),
     "faults": partial(check_scenarios, "control_plane api_faults nodes"),
+    "single": partial(check_scenarios, "single_process"),
     "maintenance": partial(check_scenarios, "maintenance"),
     "release": partial(check_scenarios, "release"),  # the last: it uninstalls
 }

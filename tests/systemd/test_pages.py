@@ -83,6 +83,17 @@ def test_the_members_authorities_can_be_replaced(site):
     assert site.run("cp1", show) != before
 
 
+def test_the_control_plane_switches_to_one_process_and_back(site):
+    merge, add_hubble, separate, separate_hubble = (step for step in blocks("sizing.md") if "cp1" in step[0])
+    site.follow([merge, add_hubble])
+    assert site.run("admin", HEALTHY).count("3 of 3 replicas") == 6
+    assert not site.run("cp1", "systemctl list-units --state=running --no-legend 'cilia@*'")
+    site.retry("admin", "cilia connectivity test")
+    site.retry("admin", "cilia at 2s identities")
+    site.follow([separate, separate_hubble])
+    assert site.run("admin", HEALTHY).count("3 of 3 replicas") == 6
+
+
 def test_upgrade_backup_restore_and_removal_work(site):
     site.run("admin", POLICY % "saved")
     for step in blocks("operations.md"):

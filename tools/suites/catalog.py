@@ -201,7 +201,7 @@ SUITES: Final = (
         "kubernetes",
         "two real Kubernetes nodes: workloads, upstream's specs, faults, an upgrade",
         "python -m tests.kubernetes --allow-skip "
-        "--only workloads rates upstream entity http dns bgp faults maintenance release",
+        "--only workloads rates upstream entity http dns bgp faults single maintenance release",
         minutes=60,
         in_ci=InCi.NEVER,
         tests=("tests/kubernetes/scenarios",),

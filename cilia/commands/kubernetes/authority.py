@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from cilia.commands.kubernetes.pods import ALL_COMPONENTS
+from cilia.commands.kubernetes.pods import ALL_COMPONENTS, shared_pods
 from cilia.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.commands.output import note, warn
 from cilia.contracts.installation import AUTHORITY_SECRET, TRUST_SECRET
@@ -60,8 +60,14 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
         raise WrongPhase(step, f"{error}; run the command again to continue") from error
     _replace(programs, secret, {key: value for key, value in secret.data.items() if key != PENDING})
     note(_DONE[step])
-    if step == "prepare" and "deployment.apps/cilia-mesh" in components:
+    if step == "prepare" and _runs_mesh(programs, components):
         warn("first run 'cilia mesh rotate CLUSTER --wait' for each remote cluster, or 'switch' disconnects it")
+
+
+def _runs_mesh(programs: Programs, deployments: list[str]) -> bool:
+    if "deployment.apps/cilia-control-plane" in deployments:
+        return bool(shared_pods(programs, "mesh"))
+    return "deployment.apps/cilia-mesh" in deployments
 
 
 def _replace(programs: Programs, secret: _Secret, data: Mapping[str, bytes]) -> _Secret:

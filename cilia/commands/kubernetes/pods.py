@@ -59,6 +59,11 @@ class Pod(_Part, frozen=True):
         """The environment variables of all its containers."""
         return {each.name: each.value for container in self.spec.containers for each in container.env}
 
+    def environment_of(self, component: str) -> dict[str, str]:
+        """Return the variables that apply to one component, named as in a pod of its own."""
+        prefix, shared = f"CILIA_{component.upper()}__", self.environment
+        return shared | {name.replace(prefix, "CILIA_"): shared[name] for name in shared if name.startswith(prefix)}
+
 
 def selector_of(component: str) -> str:
     """Return kubectl's option that selects a component's objects."""
@@ -68,6 +73,12 @@ def selector_of(component: str) -> str:
 def find_pods(programs: Programs, component: str) -> tuple[Pod, ...]:
     """Return all pods of a component."""
     return programs.get(Items[Pod], "pods", selector_of(component)).items
+
+
+def shared_pods(programs: Programs, component: str) -> list[Pod]:
+    """Return the pods of ``cilia-control-plane`` that run a component."""
+    pods = find_pods(programs, "control-plane")
+    return [pod for pod in pods if component in pod.environment.get("CILIA_COMPONENTS", "").split(",")]
 
 
 def ready_pods(programs: Programs, component: str) -> list[Pod]:

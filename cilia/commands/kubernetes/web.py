@@ -5,12 +5,12 @@ import subprocess
 from collections.abc import Callable
 from typing import Final
 
-from cilia.commands.kubernetes.pods import ready_pods
+from cilia.commands.kubernetes.pods import ready_pods, shared_pods
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs
 from cilia.errors import Unavailable
 
 _FORWARDING: Final = re.compile(r"Forwarding from (\S+) ->")
-_READ_TOKEN: Final = 'cat "${CILIA_WEB_TOKEN_FILE:-$(ls -t /tmp/hubble-*/token | head -n 1)}"'
+_READ_TOKEN: Final = 'cat "${CILIA_WEB_TOKEN_FILE:-${1:-$(ls -t /tmp/hubble-*/token | head -n 1)}}"'
 """By default, each hubble process writes its token into a new temporary directory."""
 
 
@@ -21,16 +21,17 @@ def forward_page(programs: Programs, port: int, show_link: Callable[[str], None]
         Unavailable: No pod serves the page.
         ProgramFailed: The port is in use, or the connection to the pod was lost.
     """
-    pods = ready_pods(programs, "hubble")
+    pods = ready_pods(programs, "hubble") or [pod for pod in shared_pods(programs, "hubble") if pod.is_ready]
     if not pods:
         advice = "'cilia upgrade --set services.hubble.enabled=true' starts hubble"
         raise Unavailable("the web UI", f"no hubble pod is ready in namespace {programs.namespace}; {advice}")
-    name, settings = pods[0].metadata.name, pods[0].environment
+    name, settings = pods[0].metadata.name, pods[0].environment_of("hubble")
     listen = settings.get("CILIA_WEB_LISTEN", "127.0.0.1:12000")
     host, _, remote = listen.rpartition(":")
     if host not in ("127.0.0.1", "localhost", "0.0.0.0", "[::]", "[::1]"):
         raise Unavailable("the web UI", f"hubble's web.listen is {listen!r}, but kubectl forwards only to localhost")
-    token = programs.kubectl("exec", name, "--", "sh", "-ec", _READ_TOKEN).strip()
+    token_file = settings.get("CILIA_WEB_TOKEN_FILE", "")
+    token = programs.kubectl("exec", name, "--", "sh", "-ec", _READ_TOKEN, "sh", token_file).strip()
     scheme = "https" if settings.get("CILIA_WEB_TLS") else "http"
     command = programs.command("kubectl", "port-forward", "--address=127.0.0.1", name, f"{port or ''}:{remote}")
     last = "port-forward ended"

@@ -159,6 +159,14 @@ bgp:
 # Replicas of each service, on different nodes of controlPlane; no more than it has.
 replicas: 2
 
+# Run all enabled services in one Deployment, which saves memory in small clusters (docs/sizing.md).
+singleProcess:
+  enabled: false
+  # Port of the combined /healthz and /metrics. Each service also keeps its own port.
+  port: 9970
+  # Replaces services.*.resources.
+  resources: {requests: {cpu: 100m, memory: 160Mi}}
+
 # Taints that the services tolerate: they run before the network does, and leave a node that is drained or dead.
 tolerations:
   - {key: node-role.kubernetes.io/control-plane, operator: Exists}

@@ -36,6 +36,7 @@ EVERYTHING = values(
     },
 )
 VARIANTS = {"one node": values(1), "usual": values(), "everything": EVERYTHING, "cleanup": values(cleanup=True)}
+VARIANTS["single process"] = EVERYTHING | {"singleProcess": {"enabled": True}}
 PROGRAMS = {
     **{f"{name}/{name}": f"services.{name}.__main__" for name in (*ELECTED, "hubble", "agent")},
     "dns/dns": "services.dns.__main__",

@@ -6,9 +6,12 @@ CiliaNoLeader:
   cilia_leading{job="a",instance="1"}: ["1+0x30", "0+0x30"]
   cilia_leading{job="a",instance="2"}: ["0+0x30", "0+0x30"]
   cilia_leading{job="b"}: ["1+0x30", "1+0x30"]
+  cilia_leading{job="a",component="policy"}: ["1+0x30", "1+0x30"]
 CiliaServiceDown:
   up{job="cilia-policy",instance="1"}: ["1+0x30", "0+0x30"]
   up{job="cilia-policy",instance="2"}: ["0+0x30", "0+0x30"]
+CiliaComponentFailing:
+  cilia_component_restarts_total{component="ipam"}: ["0+0x27 1 1 1", "0+3x30"]
 CiliaNodesSilent:
   cilia_nodes_stale: ["0+0x29 1", "1+0x30"]
 CiliaFindings:

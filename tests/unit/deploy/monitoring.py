@@ -35,6 +35,7 @@ SERIES = {"up": ("gauge", set[str]())} | {
     f"{name}_bucket" if kind == "histogram" else name: (kind, labels | {"le"} if kind == "histogram" else labels)
     for name, (kind, labels) in documented().items()
 }
+SERIES["cilia_leading"][1].add("component")  # cilia-control-plane adds this label
 
 
 def labels_of(expression: promql.Expr) -> set[str]:

@@ -7,6 +7,6 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "cilia.selector" "hubble" | nindent 4 }}
 spec:
-  selector: {{- include "cilia.selector" "hubble" | nindent 4 }}
+  selector: {{- include "cilia.selector" (ternary "hubble" "control-plane" (not (.Values.singleProcess).enabled)) | nindent 4 }}
   ports: [{name: grpc, port: 443, targetPort: {{ .Values.ports.hubble }}}]
 {{- end }}

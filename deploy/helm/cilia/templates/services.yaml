@@ -30,6 +30,9 @@
 {{- end }}
 {{- with .Values.policySecrets }}{{ $_ := set $special.kubernetes "policy_secrets" . }}{{ end }}
 {{- with .Values.policyCIDRMatchMode }}{{ $_ := set $special "identity" (dict "policy_cidr_match_mode" .) }}{{ end }}
+{{- if (.Values.singleProcess).enabled }}
+{{- include "cilia.singleProcess" (dict "root" . "replicas" $replicas "elected" $elected "special" $special) }}
+{{- else }}
 {{- range $name, $service := .Values.services }}
 {{- if dig "enabled" true $service }}
 ---
@@ -80,6 +83,7 @@ spec:
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "cilia.selector" $name | nindent 6 }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,0 +1,24 @@
+"""The example of docs/sizing.md works as printed."""
+
+import os
+
+import pytest
+
+from cilia.localcluster.cluster import remove
+from cilia.localcluster.layout import Layout
+from laboratory.command_line import cilia
+from tools.tree import ROOT
+
+
+@pytest.mark.cluster
+def test_the_local_example_runs():
+    section = (ROOT / "docs/sizing.md").read_text().partition("### On a local cluster")[2]
+    name, printed = f"small-{os.getpid()}", ""
+    try:
+        for line in section.split("```")[1].replace("small", name).splitlines()[1:]:
+            done = cilia(*line.split()[1:], timeout_seconds=180)
+            assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+            printed += done.stdout
+    finally:
+        remove(Layout(name))
+    assert "info policy cilia.settings: settings changed" in printed

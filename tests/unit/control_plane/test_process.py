@@ -1,0 +1,72 @@
+"""Components of one process fail, log and stop independently."""
+
+import asyncio
+import io
+import logging
+
+import pytest
+
+from cilia import logs
+from cilia.errors import BadConfig, BadInput
+from cilia.hosting import open_stop_event, report_started
+from cilia.metrics import Metrics, measure_process
+from laboratory.wait import wait_until
+from services.control_plane.__main__ import run
+from services.control_plane.config import Config
+from services.control_plane.health import CombinedMetrics, find_problems
+from services.control_plane.runner import Runner
+from services.control_plane.settings import Component
+
+log = logging.getLogger(__name__)
+
+
+@pytest.fixture(autouse=True)
+def output(monkeypatch):
+    root, level = logging.getLogger(), logging.getLogger().level
+    monkeypatch.setattr(logs, "_logs", {})
+    monkeypatch.setattr(root, "handlers", [])
+    monkeypatch.setattr("services.control_plane.runner.FIRST_PAUSE_SECONDS", 0.001)
+    logs.open_logs(logs.LogConfig(), "control-plane", stream := io.StringIO())
+    yield stream
+    root.setLevel(level)
+
+
+async def serve(_):
+    measure_process(metrics := Metrics())
+    metrics.gauge("leading", "leads", lambda: 1)
+    async with open_stop_event() as stop:
+        report_started(metrics, lambda: "")
+        log.debug("serving")
+        await stop.wait()
+    log.info("flushed")
+
+
+async def test_a_bug_restarts_only_its_component(output):
+    async def crash(_):
+        log.debug("hidden")
+        raise KeyError("bug")
+
+    stop, verbose = asyncio.Event(), Config(log=logs.LogConfig(level="debug"))
+    runners = [Runner(Component("ipam", serve, verbose), stop), Runner(Component("policy", crash, Config()), stop)]
+    running = asyncio.gather(*(each.run() for each in runners))
+    await wait_until(lambda: runners[1].restarts > 1)
+    problems, metrics = find_problems(runners), CombinedMetrics(runners).prometheus().decode()
+    stop.set()
+    await running
+    assert problems == "policy: failed: KeyError('bug')"
+    assert 'cilia_leading{component="ipam"} 1' in metrics
+    assert 'cilia_component_up{component="policy"} 0' in metrics
+    assert metrics.count("\ncilium_process_resident_memory_bytes") == 1
+    assert output.getvalue().count(f"debug ipam {__name__}: serving") == 1
+    assert "Traceback" in output.getvalue()
+    assert "hidden" not in output.getvalue()
+
+
+async def test_a_refused_setting_stops_running_and_connecting_components(output):
+    async def refuse(_):
+        raise BadConfig("pools", "x", source="flag", reason="not a pool")
+
+    entry_points = {"policy": serve, "identity": lambda _: asyncio.Event().wait(), "ipam": refuse}
+    with pytest.raises(BadInput, match="ipam: setting 'pools'"):
+        await run(Config(), [Component(name, each, Config()) for name, each in entry_points.items()])
+    assert f"policy {__name__}: flushed" in output.getvalue()
