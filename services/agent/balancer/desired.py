@@ -1,6 +1,6 @@
 """Computes a Service's desired map entries on one node (bpf/maps/service.h). Stateless, no I/O.
 
-Per-backend entries are packed directly with their struct formats, which saves a sixth of the time.
+Most entries are packed directly with their struct formats, which saves a sixth of the time.
 """
 
 from array import array
@@ -117,15 +117,17 @@ class _Draft:
 
     def add_address(self, address: str, *, is_external: bool) -> None:
         """Add the entry by which packets to an address's other ports are dropped."""
-        key = structs.FrontendKey(parse_packed(address), port=0, protocol=0, is_external=is_external)
-        self._parts[FRONTENDS][key.pack()] = structs.Frontend(self._id, 0, 0, 0, 0, 0, 0).pack()
+        key = structs.FRONTEND_KEY_FORMAT.pack(parse_packed(address), 0, 0, is_external)
+        self._parts[FRONTENDS][key] = structs.FRONTEND_FORMAT.pack(self._id, 0, 0, 0, 0, 0, 0)
 
     def _add_frontend(self, frontend: Frontend, protocol: int, name: int, count: int) -> None:
-        key = structs.FrontendKey(parse_packed(frontend.address), frontend.port, protocol, frontend.is_external)
+        address = parse_packed(frontend.address)
+        key = structs.FRONTEND_KEY_FORMAT.pack(address, htons(frontend.port), protocol, frontend.is_external)
         ranges = self._ranges if frontend.checks_source else 0
         flags = _frontend_flags(frontend, protocol, self._balancing)
-        value = structs.Frontend(self._id, self._maglev, name, ranges, self._balancing.affinity_seconds, count, flags)
-        self._parts[FRONTENDS][key.pack()] = value.pack()
+        self._parts[FRONTENDS][key] = structs.FRONTEND_FORMAT.pack(
+            self._id, self._maglev, name, ranges, self._balancing.affinity_seconds, count, flags
+        )
 
     def _add_set(self, eligible: Targets, maglev: int) -> int:
         targets = sorted(eligible)

@@ -11,6 +11,7 @@ from struct import iter_unpack
 from typing import Final
 
 from cilia.abi.structs import FrontendKey
+from cilia.pace import Pace
 from services.agent.address import text, unpacked
 from services.agent.balancer.entries import FRONTENDS, LAYOUTS, NO_ENTRIES, Entries, parts_of, service_of, split_pairs
 from services.agent.balancer.maps import ServiceMaps
@@ -18,7 +19,7 @@ from services.agent.balancer.reconciler import ServiceReconciler
 from services.agent.drift.rationed import ENTRIES_PER_LOOK
 from services.agent.drift.reporter import Drift, some_of
 
-FRONTENDS_PER_READ: Final = 256
+STEP: Final = 256
 
 
 class ServiceDrift:
@@ -30,9 +31,13 @@ class ServiceDrift:
 
     async def look(self) -> list[Drift]:
         """Go on with the round; if anything differs, all is read and written anew."""
-        if self._maps.is_stale:
-            return []
-        steps = list(islice(self._round, ENTRIES_PER_LOOK))
+        steps, pace = list[str](), Pace()
+        for step in islice(self._round, ENTRIES_PER_LOOK):
+            if self._maps.is_stale:
+                return []
+            steps.append(step)
+            if not len(steps) % STEP:
+                await pace.keep()
         if wrong := list(filter(None, steps)):
             self._maps.is_stale = True
             self._reconciler.wake()
@@ -44,7 +49,7 @@ class ServiceDrift:
         """Yield for each entry how it differs, or an empty string."""
         for service in list(self._maps.held):
             yield from self._compare_service(service)
-        for keys, _ in self._maps.maps[FRONTENDS].batches(FRONTENDS_PER_READ):
+        for keys, _ in self._maps.maps[FRONTENDS].batches(STEP):
             for (key,) in iter_unpack(f"{LAYOUTS[FRONTENDS].key.size}s", keys):
                 yield self._compare_frontend(key)
 

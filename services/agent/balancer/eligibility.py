@@ -67,6 +67,8 @@ def _of_affinity(backends: Targets, affinity: Affinity) -> Targets:
 def _hinted(active: Targets, here: Place) -> Targets:
     """Return what hints give this node. Remote backends have none, and join ours of their zone."""
     hinted, own = {}, {target: each for target, each in active.items() if not each.cluster}
+    if (first := next(iter(own.values()), None)) and not (first.for_nodes or first.for_zones):
+        return {}
     if all(each.for_nodes for each in own.values()):
         hinted = {target: each for target, each in own.items() if here.node in each.for_nodes}
     if not hinted and all(each.for_zones for each in own.values()):

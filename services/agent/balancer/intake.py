@@ -4,14 +4,14 @@ The reconciler takes only as many steps as it can program, so few rows are decod
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
+from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Final, TypeVar
 
 from cilia.contracts.services import Backend, BackendKey, Service, shard_of
 from cilia.table.shard import Change
 from services.agent.balancer.directory import ServiceDirectory
-from services.agent.heap import trim_heap
 
+NAMES_PER_STEP: Final = 4096
 K = TypeVar("K")
 V = TypeVar("V")
 Decode = Callable[[tuple[bytes, ...]], Iterable[Iterable[tuple[K, V]]]]
@@ -22,7 +22,8 @@ class Intake:
 
     def __init__(self, directory: ServiceDirectory) -> None:
         self._directory = directory
-        self._queue = deque[Iterator[None]]()
+        self._queue = deque[Iterator[bool | None]]()
+        """Each step yields True if it took long enough to end the turn."""
 
     @property
     def is_busy(self) -> bool:
@@ -45,12 +46,10 @@ class Intake:
         """Pass on up to ``steps`` Services of a snapshot, or queued changes."""
         for _ in range(steps if self._queue else 0):
             try:
-                next(self._queue[0])
+                if next(self._queue[0]):
+                    return
             except StopIteration:
                 self._queue.popleft()
-                if not self._queue:
-                    trim_heap()
-                    return
 
     def _put(self, feed: Callable[[dict[K, V], Iterable[K]], None], upserts: dict[K, V], removes: Iterable[K]) -> None:
         if self._queue:
@@ -58,26 +57,31 @@ class Intake:
         else:
             feed(upserts, removes)
 
-    def _names_in(self, shard: str) -> set[str]:
-        return {name for name in self._directory.names() if shard_of(name) == shard}
+    def _names_in(self, shard: str) -> Generator[bool, None, set[str]]:
+        names, found = self._directory.names(), set[str]()
+        for first in range(0, len(names), NAMES_PER_STEP):
+            found.update(name for name in names[first : first + NAMES_PER_STEP] if shard_of(name) == shard)
+            yield len(names) > NAMES_PER_STEP
+        return found
 
-    def _replace_services(self, shard: str, blocks: Iterable[Iterable[tuple[str, Service]]]) -> Iterator[None]:
-        gone = self._names_in(shard)
+    def _replace_services(self, shard: str, blocks: Iterable[Iterable[tuple[str, Service]]]) -> Iterator[bool]:
+        gone = yield from self._names_in(shard)
         for block in blocks:
             for name, service in block:
                 gone.discard(name)
                 self._directory.feed_services({name: service}, ())
-                yield
+                yield False
         for name in gone:
             self._directory.feed_services({}, [name])
-            yield
+            yield False
 
-    def _replace_backends(self, shard: str, blocks: Iterable[Iterable[tuple[BackendKey, Backend]]]) -> Iterator[None]:
-        services = defaultdict[str, dict[BackendKey, Backend]](dict, {name: {} for name in self._names_in(shard)})
+    def _replace_backends(self, shard: str, blocks: Iterable[Iterable[tuple[BackendKey, Backend]]]) -> Iterator[bool]:
+        known = yield from self._names_in(shard)
+        services = defaultdict[str, dict[BackendKey, Backend]](dict, {name: {} for name in known})
         for block in blocks:
             for key, backend in block:
                 services[key.service][key] = backend
-            yield
+            yield True
         while services:
             self._directory.replace_backends(*services.popitem())
-            yield
+            yield False

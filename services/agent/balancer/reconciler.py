@@ -23,7 +23,6 @@ from services.agent.balancer.eligibility import Place
 from services.agent.balancer.entries import BACKENDS, NO_ENTRIES, Entries
 from services.agent.balancer.intake import Intake
 from services.agent.balancer.maps import ServiceMaps
-from services.agent.heap import trim_heap
 
 log = logging.getLogger(__name__)
 
@@ -130,13 +129,11 @@ class ServiceReconciler(Reconciler[int, Entries]):
         if self.plan.is_complete:
             wrong.update(service for service in applied if service not in self._wanted)
         self.plan.touch(wrong - self.plan.unapplied())
-        trim_heap()
 
     async def _wait_whole(self) -> None:
         await self._wait_tables()
         await self._wait_past(lambda: {*self._directory.changed, *self._directory.torn})
         self._inherited = dict.fromkeys(list(self._inherited))  # a smaller hash table
-        trim_heap()
 
     async def _wait_past(self, behind: Callable[[], set[str]]) -> None:
         """Wait until each service that is behind now has once not been; others may be by then."""
@@ -152,7 +149,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
         await self.written.wait_until(have_passed)
 
     def _settle(self) -> Iterable[int]:
-        self.intake.advance(BATCH - len(self._directory.changed))
+        self.intake.advance(BATCH // 2 - len(self._directory.changed))
         self._directory.settle(BATCH)
         for name, service in list(self._displaced.items()):
             if service not in self.names:
@@ -200,6 +197,8 @@ class ServiceReconciler(Reconciler[int, Entries]):
         Raises:
             ValueError: Its backends have more ports than cilia_backends has entries.
         """
+        if len(view.backends) * len(view.service.ports) <= self._max_targets:
+            return
         targets = sum(len(key.ports) - key.ports.count(0) for key in view.backends)
         if view.service.cluster_ips and targets > self._max_targets:
             raise ValueError(
