@@ -11,6 +11,7 @@ The delta buffer handles this race::
     deltas                 42      43      44     arrive first: buffered, then 44 applies to 43
 """
 
+from collections.abc import Container, Mapping
 from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
@@ -104,7 +105,7 @@ class SubscribedShard(Generic[K, V]):
     @property
     def unproven(self) -> bool:
         """Tell whether somebody should be asked now and then whether that is so."""
-        return self.reached > self.sequence
+        return self._assumed > self.sequence
 
     @property
     def wanted(self) -> int:
@@ -160,6 +161,34 @@ class SubscribedShard(Generic[K, V]):
         else:
             self.sequence = max(self.sequence, beacon.sequence)
             self.suspect = self.suspect and self._heard > self.position
+
+    @staticmethod
+    def advance_unchanged(
+        shards: "Mapping[str, SubscribedShard[K, V]]", beacon: Beacon, stale: Container[str]
+    ) -> "list[SubscribedShard[K, V]]":
+        """Apply a beacon to the shards that it merely advances, and return all other shards.
+
+        This is the common case of :meth:`feed_beacon` without its calls, because an agent may have
+        a thousand shards and receive ten beacons a second.
+        """
+        epoch, since, sequence, heads = beacon.epoch, beacon.since, beacon.sequence, beacon.heads
+        others, named = [], heads or ()
+        for name, each in shards.items():
+            if (
+                each.epoch != epoch
+                or each.sequence > sequence
+                or each._beacons_behind
+                or name in stale
+                or name in named
+            ):
+                others.append(each)
+            elif heads is not None and each.sequence >= since:
+                each.sequence = sequence
+            elif each._assumed >= since or each.sequence >= since:
+                each._assumed = sequence
+            else:
+                others.append(each)
+        return others
 
     def feed_snapshot(self, snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
         """Take a snapshot; one older than the rows, or than an epoch heard of, changes nothing."""

@@ -8,6 +8,7 @@ that position when they first appear.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import chain
 from typing import Final, Generic, TypeVar
 
 from cilia.aliases import keep_old_names
@@ -49,31 +50,44 @@ class _RowsByShard(Generic[K, V]):
 
 
 class SubscribedShards(Generic[K, V]):
-    """Shards by name. ``every``: of all shards there are; otherwise of those that were added."""
+    """Shards by name. ``every``: of all shards there are; otherwise of those that were added.
+
+    Args:
+        count: Number of shards that the table can have. Once all are known, the rest is ignored.
+    """
 
     def __init__(
-        self, table: Table[K, V], *, every: bool, new_shard: Callable[[str], SubscribedShard[K, V]] = SubscribedShard
+        self,
+        table: Table[K, V],
+        *,
+        every: bool,
+        new_shard: Callable[[str], SubscribedShard[K, V]] = SubscribedShard,
+        count: int | None = None,
     ) -> None:
-        self._new_shard = new_shard
+        self._new_shard, self._count = new_shard, count
         self.table = table
         self.every = every
         self.shards: dict[str, SubscribedShard[K, V]] = {}
         self._rest: SubscribedShard[K, V] = SubscribedShard(EVERY_SHARD)
         self._asked: tuple[str, ...] = ()  # names in the last request for several shards
+        self._stale: dict[str, SubscribedShard[K, V]] = {}
+        """Shards that are behind or suspect, so that a delta does not cost a look at all."""
+        self._may_be_unproven = False
 
     def add(self, shard: str) -> None:
         """Begin to follow a shard."""
-        self.shards.setdefault(shard, self._new_shard(shard))
+        self._classify(self.shards.setdefault(shard, self._new_shard(shard)))
 
     def drop(self, shard: str) -> Change[K, V] | None:
         """Cease to follow a shard; return the change that removes its rows."""
+        self._stale.pop(shard, None)
         known = self.shards.pop(shard, None)
         return known.forget() if known is not None else None
 
     @property
     def complete(self) -> bool:
         """Tell whether every shard of interest is whole. It may still be behind."""
-        return (not self.every or self._rest.complete) and all(each.complete for each in self.shards.values())
+        return all(each.complete for each in chain(self._stale.values(), self._rests()))
 
     def sequence(self, shard: str) -> int:
         """Return the sequence up to which a shard is known; 0: not at all, or nobody follows it."""
@@ -83,7 +97,11 @@ class SubscribedShards(Generic[K, V]):
     def feed_delta(self, shard: str, delta: Delta[K, V], traceparent: str = "") -> list[Change[K, V]]:
         """Take a shard's delta."""
         known = self._named(shard)
-        return known.feed_delta(delta, traceparent) if known is not None else []
+        if known is None:
+            return []
+        changes = known.feed_delta(delta, traceparent)
+        self._classify(known)
+        return changes
 
     def feed_beacon(self, beacon: Beacon) -> None:
         """Take the table's beacon."""
@@ -91,14 +109,16 @@ class SubscribedShards(Generic[K, V]):
             for shard in beacon.heads or ():
                 self._named(shard)
             self._rest.feed_beacon(beacon)
-        for known in self.shards.values():
+        self._may_be_unproven |= beacon.heads is None
+        for known in SubscribedShard.advance_unchanged(self.shards, beacon, self._stale):
             known.feed_beacon(beacon)
+            self._classify(known)
 
     def feed_snapshot(self, shard: str, snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
         """Take a snapshot of ``shard``; of EVERY_SHARD: of all, or of those last asked for."""
         if shard != EVERY_SHARD:
             known = self.shards.get(shard)
-            return known.feed_snapshot(snapshot) if known is not None else []
+            return self._feed_snapshot(known, snapshot) if known is not None else []
         parts = self._by_shard(snapshot)
         changes: list[Change[K, V]] = []
         for name in dict.fromkeys((*self.shards, *parts.upserts)) if self.every else self._asked:
@@ -107,7 +127,7 @@ class SubscribedShards(Generic[K, V]):
                 continue  # dropped meanwhile
             upserts, removes = parts.upserts.get(name, {}), tuple(parts.removes.get(name, ()))
             part = Snapshot(snapshot.epoch, snapshot.sequence, snapshot.since, upserts, removes)
-            changes += known.feed_snapshot(part)
+            changes += self._feed_snapshot(known, part)
         self._rest.feed_snapshot(Snapshot(snapshot.epoch, snapshot.sequence, snapshot.since, {}))
         return changes
 
@@ -115,13 +135,16 @@ class SubscribedShards(Generic[K, V]):
         """Note that messages may have been missed, such as while the connection was away."""
         for known in self._all():
             known.suspect = True
+        self._stale = dict(self.shards)
 
     def stale(self) -> dict[str, ResyncReason]:
         """Return the snapshots to request, and why: of shards, or of EVERY_SHARD for many."""
-        stale = {known.shard: _reason(known) for known in self._all() if known.behind or known.suspect}
+        candidates = chain(self._stale.values(), self._rests())
+        stale = {known.shard: _reason(known) for known in candidates if known.behind or known.suspect}
         if EVERY_SHARD in stale or len(stale) > REQUEST_EVERY:
             return {EVERY_SHARD: min(stale.values(), key=lambda reason: reason.value)}
-        if any(known.unproven for known in self._all()):
+        self._may_be_unproven = self._may_be_unproven and any(known.unproven for known in self._all())
+        if self._may_be_unproven:
             # Whoever follows a single shard may not be permitted to ask for others.
             name = next(iter(self.shards)) if len(self.shards) == 1 and not self.every else EVERY_SHARD
             stale.setdefault(name, ResyncReason.UNPROVEN)
@@ -149,7 +172,22 @@ class SubscribedShards(Generic[K, V]):
         return [each for each in known if each.unproven][:MAX_REQUESTED]
 
     def _all(self) -> Iterable[SubscribedShard[K, V]]:
-        return (*self.shards.values(), self._rest) if self.every else self.shards.values()
+        return chain(self.shards.values(), self._rests())
+
+    def _rests(self) -> tuple[SubscribedShard[K, V], ...]:
+        """Return the rest, if it may stand for a shard."""
+        return (self._rest,) if self.every and len(self.shards) != self._count else ()
+
+    def _feed_snapshot(self, known: SubscribedShard[K, V], snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
+        changes = known.feed_snapshot(snapshot)
+        self._classify(known)
+        return changes
+
+    def _classify(self, known: SubscribedShard[K, V]) -> None:
+        if known.behind or known.suspect:
+            self._stale[known.shard] = known
+        else:
+            self._stale.pop(known.shard, None)
 
     def _named(self, shard: str) -> SubscribedShard[K, V] | None:
         known = self.shards.get(shard)
@@ -157,6 +195,7 @@ class SubscribedShards(Generic[K, V]):
             known = self.shards[shard] = self._new_shard(shard)
             if self._rest.complete:
                 known.start(self._rest)
+            self._classify(known)
         return known
 
     def _by_shard(self, snapshot: Snapshot[K, V]) -> _RowsByShard[K, V]:

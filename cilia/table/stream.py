@@ -4,9 +4,10 @@ Decoded rows take five times the memory of encoded ones, and Python rarely retur
 the system. A full snapshot therefore stays compressed until the reader decodes it, block by block.
 """
 
+import time
 import zlib
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from random import Random
 from typing import Any, NamedTuple, TypeVar
@@ -32,12 +33,17 @@ class TableStream(TableSubscriber[K, V]):
 
     If a change has ``blocks``, the reader first replaces the shard's rows by :meth:`decode`.
     A change may repeat a row that the reader has, or remove one that it lacks.
+
+    Args:
+        shards: Number of shards that the table can have.
     """
 
-    def __init__(self, bus: Bus, table: Table[K, V]) -> None:
-        super().__init__(bus, table, ALL)
+    def __init__(
+        self, bus: Bus, table: Table[K, V], shards: int, *, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        super().__init__(bus, table, ALL, clock=clock)
         with_blocks = replace(table, shard=lambda key: key.shard if isinstance(key, _BlockKey) else table.shard(key))
-        self._shards = SubscribedShards(with_blocks, every=True, new_shard=_RowlessShard)
+        self._shards = SubscribedShards(with_blocks, every=True, new_shard=_RowlessShard, count=shards)
         self._requests = _CompressingRequests(table, self.counters)
 
     def decode(self, blocks: tuple[bytes, ...]) -> Iterator[tuple[tuple[K, V], ...]]:

@@ -11,18 +11,20 @@ from cilia.contracts.services import Backend, BackendKey, Service, shard_of
 from cilia.table.shard import Change
 from services.agent.balancer.directory import ServiceDirectory
 
+ROWS_AT_ONCE: Final = 64
 NAMES_PER_STEP: Final = 4096
 K = TypeVar("K")
 V = TypeVar("V")
 Decode = Callable[[tuple[bytes, ...]], Iterable[Iterable[tuple[K, V]]]]
+Feed = Callable[[dict[K, V], Iterable[K]], None]
 
 
 class Intake:
-    """Queue of the changes that wait behind a snapshot. Other changes pass immediately."""
+    """Queue of snapshots, large changes and the changes behind them. Others pass immediately."""
 
     def __init__(self, directory: ServiceDirectory) -> None:
         self._directory = directory
-        self._queue = deque[Iterator[bool | None]]()
+        self._queue = deque[Iterator[bool]]()
         """Each step yields True if it took long enough to end the turn."""
 
     @property
@@ -34,28 +36,30 @@ class Intake:
         """Add a change of the services table."""
         if change.blocks is not None:
             self._queue.append(self._replace_services(change.shard, decode(change.blocks)))
-        self._put(self._directory.feed_services, change.upserts, change.removes)
+        self._put(self._directory.feed_services, change, str)
 
     def put_backends(self, change: Change[BackendKey, Backend], decode: Decode[BackendKey, Backend]) -> None:
         """Add a change of the backends table."""
         if change.blocks is not None:
             self._queue.append(self._replace_backends(change.shard, decode(change.blocks)))
-        self._put(self._directory.feed_backends, change.upserts, change.removes)
+        self._put(self._directory.feed_backends, change, lambda key: key.service)
 
     def advance(self, steps: int) -> None:
-        """Pass on up to ``steps`` Services of a snapshot, or queued changes."""
-        for _ in range(steps if self._queue else 0):
+        """Pass on up to ``steps`` Services."""
+        for _ in range(steps):
+            if not self._queue:
+                return
             try:
                 if next(self._queue[0]):
                     return
             except StopIteration:
                 self._queue.popleft()
 
-    def _put(self, feed: Callable[[dict[K, V], Iterable[K]], None], upserts: dict[K, V], removes: Iterable[K]) -> None:
-        if self._queue:
-            self._queue.append(map(feed, [upserts], [removes]))  # lazy: one step
+    def _put(self, feed: Feed[K, V], change: Change[K, V], name_of: Callable[[K], str]) -> None:
+        if self._queue or len(change.upserts) + len(change.removes) > ROWS_AT_ONCE:
+            self._queue.append(_feed_by_service(feed, change, name_of))
         else:
-            feed(upserts, removes)
+            feed(change.upserts, change.removes)
 
     def _names_in(self, shard: str) -> Generator[bool, None, set[str]]:
         names, found = self._directory.names(), set[str]()
@@ -85,3 +89,13 @@ class Intake:
         while services:
             self._directory.replace_backends(*services.popitem())
             yield False
+
+
+def _feed_by_service(feed: Feed[K, V], change: Change[K, V], name_of: Callable[[K], str]) -> Iterator[bool]:
+    """Pass on all rows of one Service in each step, because they change atomically."""
+    services = defaultdict[str, list[K]](list)
+    for key in (*change.upserts, *change.removes):
+        services[name_of(key)].append(key)
+    for keys in services.values():
+        feed({key: change.upserts[key] for key in keys if key in change.upserts}, change.removes.intersection(keys))
+        yield False

@@ -15,7 +15,7 @@ from cilia.abi.structs import FrontendKey
 from cilia.calls import Calls
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
-from cilia.contracts.services import BACKENDS, SERVICES, ZONE_LABEL
+from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL
 from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.lifecycle import Loop
@@ -23,6 +23,7 @@ from cilia.metrics import Metrics
 from cilia.pace import in_steps
 from cilia.table.shard import Change
 from cilia.table.stream import TableStream
+from services.agent.balancer.churn import Churn
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.balancer.drift import ServiceDrift
 from services.agent.balancer.eligibility import Place
@@ -57,8 +58,8 @@ class BalancerSubsystem(Subsystem):
         labels = dict(label.partition("=")[::2] for label in config.labels)
         here = Place(config.node, labels.get(ZONE_LABEL, ""))
         self._kernel, self._nodes, self._count_endpoints = kernel, node.tables.nodes, count_endpoints
-        self._services = TableStream(node.bus, SERVICES)
-        self._backends = TableStream(node.bus, BACKENDS)
+        self._services = TableStream(node.bus, SERVICES, SHARDS)
+        self._backends = TableStream(node.bus, BACKENDS, SHARDS)
         self.directory = ServiceDirectory()
         self.barriers: list[Callable[[], Awaitable[None]]] = []
         """Waits of other subsystems, which come between a write and its acknowledgement."""
@@ -154,8 +155,11 @@ class BalancerSubsystem(Subsystem):
         return any(address in (node.ipv4, node.ipv6, *node.addresses) for node in nodes)
 
     async def _watch(self, table: TableStream[Any, Any]) -> None:
+        churn, clock = Churn(), asyncio.get_running_loop().time
         async for changes in table.changes():
             self._feed(table, changes)
+            if pause := churn.pause_after(len(changes), clock()):
+                await asyncio.sleep(pause)
 
     def _feed(self, table: TableStream[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
         for change in changes:

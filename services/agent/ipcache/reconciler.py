@@ -27,7 +27,7 @@ from services.agent.node.feed import NodeFeed
 
 log = logging.getLogger(__name__)
 
-BATCH: Final = 1024
+BATCH: Final = 512
 RETRY_SECONDS: Final = 5.0
 """Longest pause after which a full map is tried again."""
 PREFIXES_SECONDS: Final = 5.0
@@ -126,9 +126,13 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
 
     async def put_pods(self, upserts: Mapping[PodKey, PodAddresses]) -> None:
         """Write pods of other nodes; return once the kernel has them, or has no room."""
-        self._ipcache.feed_pods(upserts, ())
         await self._sources.node_feed.wait_idle()  # a pod has no entry before its node
-        await self.write_all()
+        rows = list(upserts.items())
+        for first in range(0, len(rows) or 1, BATCH):
+            self._ipcache.feed_pods(dict(rows[first : first + BATCH]), ())
+            await self.write_all()
+            if len(rows) > BATCH:
+                await asyncio.sleep(0)
         self.wake()
 
     def remove_pods(self, keys: Iterable[PodKey]) -> None:

@@ -9,7 +9,7 @@ from cilia.contracts.tables import Node
 from cilia.notify import Broadcast
 from cilia.table.shard import Change
 
-SLICE: Final = 64
+SLICE: Final = 32
 FeedNodes = Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]
 """Takes changes of the table of nodes: upserts and removes."""
 
