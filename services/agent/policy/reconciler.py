@@ -347,7 +347,7 @@ class PolicyReconciler:
             return
         sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
         free = self._maps.capacity - self._entries - self.cleanups.entries
-        refused: list[Refusal] = [*filter(None, map(self._refusal, sequences))]
+        refused: list[Refusal] = [found for each in sequences if (found := self._refusal(each))]
         changes = [each for each in changes if not self._refusal(each.identity)]
         steps = plan(
             changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
