@@ -6,7 +6,7 @@ key. Two leaders can overlap; each leader loop documents why that is safe.
 
 A single or starved replica takes a long lease (:mod:`cilia.tempo`). A healthy standby that finds
 such a lease moves the key to a short one. A live leader adopts that lease, and a dead leader loses
-the key when it expires. A long lease therefore does not delay a fail-over or a restart.
+the key when it expires. A long lease therefore does not delay a fail-over.
 """
 
 import asyncio
@@ -112,17 +112,19 @@ class Election:
     async def _stand_by(self, holder: Record, revision: int) -> None:
         """Wait until the key that was read at ``revision`` changes, or its watch breaks."""
         is_long = not _was_moved(holder) and await self._etcd.time_to_live(holder.lease) > self._ttl_seconds
-        if is_long and self._may_shorten(holder):
+        if is_long and holder.value == self._name.encode() and self._lease in (0, holder.lease):
+            await self._etcd.revoke(holder.lease)  # left by this replica's last run or last term
+            return
+        if is_long and self._may_shorten():
             lease = await self._etcd.grant(self._ttl_seconds)
             move = put(self._key, holder.value, lease)
             await self._etcd.txn(Txn((unchanged(self._key, holder.mod_revision),), (move,)))
             return
-        await self._wait_for_change(revision, lambda: is_long and self._may_shorten(holder))
+        await self._wait_for_change(revision, lambda: is_long and self._may_shorten())
 
-    def _may_shorten(self, holder: Record) -> bool:
+    def _may_shorten(self) -> bool:
         """Return False in a starved standby, which would not lead any better than the holder."""
-        is_leftover = self._prefers_long_lease or holder.value == self._name.encode()
-        return is_leftover or not self._tempo.is_starved
+        return self._prefers_long_lease or not self._tempo.is_starved
 
     async def _stand(self) -> None:
         """Try to win, and lead until the lease is lost or this replica isn't fit."""

@@ -74,3 +74,11 @@ async def test_a_starved_standby_shortens_the_lease_only_after_it_has_recovered(
         await asyncio.sleep(3)
         assert await seconds_left(etcd) <= 2
         assert a.leading
+
+
+@in_fake_time
+async def test_a_replica_that_restarts_under_its_name_leads_at_once() -> None:
+    etcd = FakeEtcd(now)
+    await etcd.put("leader", b"a", await etcd.grant(LONG_LEASE_SECONDS))
+    async with candidate(etcd, "a") as a:
+        assert a.leading
