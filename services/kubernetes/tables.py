@@ -7,9 +7,9 @@ from typing import Generic, TypeVar
 from cilia.bus import Bus
 from cilia.contracts.tables import Table
 from cilia.pace import Pace
+from cilia.split_dict import SplitDict
 from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
-from services.kubernetes.api.namespaced import Namespaced
 from services.kubernetes.api.store import Store
 
 K = TypeVar("K")
@@ -30,8 +30,12 @@ class TableStore(Store[V], Generic[K, V]):
         """Set once the whole table is here."""
         self._subscriber = TableSubscriber(bus, table, ALL)
         self._key_of = key_of
-        self._keys: dict[K, str] = {}
-        self._rows = Namespaced[tuple[tuple[K, V], ...]]()
+        self._keys = SplitDict[K, str]()
+        self._rows = SplitDict[str, tuple[tuple[K, V], ...]]()
+
+    def rows_in(self, shard: str) -> Iterable[V]:
+        """Return the rows of one of the table's shards."""
+        return self._subscriber.rows(shard).values()
 
     async def run(self) -> None:
         """Follow until cancelled."""
@@ -52,9 +56,9 @@ class TableStore(Store[V], Generic[K, V]):
                 await pace.keep()
 
     def _take_row(self, own: K, row: V | None) -> None:
-        before, after = self._keys.pop(own, ""), "" if row is None else self._key_of(own, row)
+        before, after = self._keys.take(own) or "", "" if row is None else self._key_of(own, row)
         for key in {before, after} - {""}:
-            rows = tuple(each for each in self._rows.pop(key, ()) if each[0] != own)
+            rows = tuple(each for each in self._rows.take(key) or () if each[0] != own)
             if row is not None and key == after:
                 rows, self._keys[own] = (*rows, (own, row)), key
             if rows:

@@ -7,8 +7,8 @@ from typing import Final
 
 from cilia.backoff import Backoff
 from cilia.errors import Refused, Unavailable
+from cilia.split_dict import SplitDict
 from services.kubernetes.api.errors import Conflict
-from services.kubernetes.api.namespaced import Namespaced
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ class WorkQueue:
         self._longest = longest_pause_seconds
         self._loop = asyncio.get_running_loop()
         self._queue: asyncio.Queue[str] = asyncio.Queue()
-        self._waiting = Namespaced[None]()
+        self._waiting = SplitDict[str, None]()
         self._taken: set[str] = set()
         self._retries: dict[str, tuple[Backoff, asyncio.TimerHandle]] = {}
         self._quiet_until = 0.0

@@ -21,9 +21,9 @@ from msgspec import Raw
 from cilia.backoff import Backoff
 from cilia.errors import Unavailable
 from cilia.pace import Pace
+from cilia.split_dict import SplitDict
 from services.kubernetes.api.client import JSON, Client, Request
 from services.kubernetes.api.errors import Away, Cut, Expired, NotFound, error_of
-from services.kubernetes.api.namespaced import Namespaced
 from services.kubernetes.api.objects import Metadata, Object, Page, Part, Status, WatchEvent
 from services.kubernetes.api.resources import Resource
 from services.kubernetes.api.store import Store
@@ -121,7 +121,7 @@ class Reflector(Store[T]):
 
     async def _list(self) -> None:
         self._version, self._is_short = "", False
-        missing, query, pace = Namespaced[None](), {"limit": str(self._client.config.page_objects)}, Pace()
+        missing, query, pace = SplitDict[str, None](), {"limit": str(self._client.config.page_objects)}, Pace()
         for key in self.objects:
             missing[key] = None
             await pace.keep()
@@ -129,7 +129,7 @@ class Reflector(Store[T]):
             page = await self._client.call(self._request(query, "List"), Page)
             for item in page.items or ():
                 key = _metadata(item).key
-                missing.pop(key, None)
+                missing.take(key)
                 self._take(key, item)
                 await pace.keep()
             if not page.metadata.rest:

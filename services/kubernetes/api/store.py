@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Generic, TypeVar
 
-from services.kubernetes.api.namespaced import Namespaced
+from cilia.split_dict import SplitDict
 
 T = TypeVar("T")
 
@@ -13,7 +13,7 @@ class Store(Generic[T]):
     """Objects by key; its reflector is the only writer."""
 
     def __init__(self) -> None:
-        self._objects = Namespaced[T]()
+        self._objects = SplitDict[str, T]()
         self._subscribers: list[Callable[[str], None]] = []
 
     @property
@@ -23,10 +23,6 @@ class Store(Generic[T]):
         An iteration over its keys may pause, even if objects change meanwhile.
         """
         return self._objects
-
-    def keys_in(self, namespace: str) -> list[str]:
-        """Return the keys that have this text before their first slash."""
-        return self._objects.keys_in(namespace)
 
     @contextmanager
     def subscribe(self, changed: Callable[[str], None], *, from_now: bool = False) -> Iterator[None]:

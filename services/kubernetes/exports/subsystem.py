@@ -114,8 +114,8 @@ class Exports:
         if after is not None:
             known[name] = after
         if before and after and before.ipv4 != after.ipv4:
-            for key in self._endpoints.keys_in(name):
-                endpoints.add(key.partition("/")[2])
+            for row in self._endpoints.rows_in(name):
+                endpoints.add(f"{row.namespace}/{row.name}")
 
     def _endpoint(self, key: str) -> Body | None:
         pod = self._pods.objects.get(key)

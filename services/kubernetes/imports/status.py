@@ -92,7 +92,7 @@ class StatusWriter:
             return patch_service(found, self._addresses(key), now)
         if kind not in SURVEYED:
             valid = conditions.refused(refusal.problem) if refusal else ACCEPTED
-            return patch_conditions(found, {VALID: valid, **conditions.of_derived(self._derived.get(key, ()))}, now)
+            return patch_conditions(found, {VALID: valid, **conditions.of_derived(self._derived.get(key) or ())}, now)
         if refusal:
             wanted = conditions.of_refused_policy(refusal.problem, has_former=key in self._inventory.stored)
             return patch_conditions(found, wanted, now)
