@@ -7,10 +7,11 @@ leader's first delta for a shard repeats the recent changes, which the old leade
 
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
 from itertools import groupby, islice, repeat, takewhile
 from operator import itemgetter
 from typing import Final, Generic, TypeVar
+
+from msgspec import Struct, field
 
 from cilia.contracts.distribution import Beacon, Delta
 from cilia.contracts.tables import Table
@@ -24,12 +25,13 @@ V = TypeVar("V")
 
 LOG_LIMIT: Final = 65_536
 """Changes of rows that the log holds."""
+MANY_SHARDS: Final = 4096
+"""Packed changes of so many shards bypass the log. Subscribers that miss them need snapshots."""
 Rows = Collection[tuple[K, V | None]] | Packed[tuple[K, V | None]]
 """Keys with their rows; None stands for a removed one."""
 
 
-@dataclass(frozen=True, slots=True)
-class Outgoing(Generic[K, V]):
+class Outgoing(Struct, Generic[K, V], frozen=True, gc=False):
     """A delta on its way, with the trace context of the newest commit in it.
 
     Attributes:
@@ -46,8 +48,7 @@ class Outgoing(Generic[K, V]):
         return encode_delta(self.delta) if self.packed is None else encode_packed(self.delta, self.packed)
 
 
-@dataclass(slots=True)
-class _Pending(Generic[K, V]):
+class _Pending(Struct, Generic[K, V], gc=False):
     """Changes of a shard since ``previous`` to publish; None stands for a removed row."""
 
     previous: int
@@ -182,6 +183,9 @@ class Changelog(Generic[K, V]):
         shards = map(self.table.shard, (key for key, _ in changed))
         for shard, rows in groupby(zip(shards, changed, strict=True), itemgetter(0)):
             self._change(shard, [row for _, row in rows], traceparent)
+        if packed and len(packed) >= MANY_SHARDS:
+            self._change_unlogged(packed, traceparent)
+            return
         for shard, some in (packed or {}).items():
             self._change(shard, some, traceparent)
         while self._logged > self._log_limit:
@@ -204,6 +208,18 @@ class Changelog(Generic[K, V]):
                 pending = self._pending[shard] = _Pending(before)
             pending.add(rows)
             pending.traceparent = traceparent or pending.traceparent
+
+    def _change_unlogged(self, packed: Mapping[str, Packed[tuple[K, V | None]]], traceparent: str) -> None:
+        self._log.clear()
+        self._order.clear()
+        self._logged, self.log_start = 0, self.sequence
+        for shard, rows in packed.items():
+            self._versions[shard] = self.sequence
+            before = self.heads.move(shard, self.sequence)
+            if shard in self._pending:
+                self._pending[shard].add(rows)
+            elif self.leading:
+                self._pending[shard] = _Pending(before, {}, traceparent, rows)
 
     def _store(self, shard: str, changes: Iterable[tuple[K, V | None]]) -> None:
         if shard in self._lent:
@@ -266,8 +282,10 @@ class Changelog(Generic[K, V]):
         together, self._together = self._together and len(pending) > 1, False
         outgoing = []
         for shard, each in pending.items():
-            upserts = tuple([(key, row) for key, row in each.changes.items() if row is not None])
-            removes = tuple([key for key, row in each.changes.items() if row is None])
+            upserts = (
+                tuple([(key, row) for key, row in each.changes.items() if row is not None]) if each.changes else ()
+            )
+            removes = tuple([key for key, row in each.changes.items() if row is None]) if each.changes else ()
             delta = Delta(self.epoch, each.previous, self.sequence, upserts, removes, together=together)
             outgoing.append(Outgoing(shard, delta, each.traceparent, each.packed))
         return outgoing

@@ -49,6 +49,14 @@ class Difference:
         for peers, match, entry in self.matches():
             yield from ((key_of(peer, match), entry) for peer in peers)
 
+    def revert(self, state: dict[PolicyKey, PolicyEntry]) -> None:
+        """Turn the state after this difference into the state before it."""
+        for each in self.changes:
+            for peer in each.peers:
+                for match in each.now:
+                    state.pop(key_of(peer, match), None)
+                state.update((key_of(peer, match), entry) for match, entry in each.before.items())
+
     def matches(self) -> Iterator[tuple[Collection[Identity], Match, PolicyEntry | None]]:
         """Yield what changed by match, for all peers for whom it did alike; None: it is gone."""
         for change in self.changes:

@@ -8,7 +8,6 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, MutableSequence, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address
-from socket import AF_INET, AF_INET6, inet_pton
 from typing import Final
 
 from cilia.policy.engine.rules import AddressList, Block, Prefix
@@ -38,11 +37,7 @@ class PodAddresses(Collection[Prefix]):
                 held.insert(place, address)
 
     def _find(self, text: str) -> tuple[MutableSequence[int], int]:
-        held, family = (self._ipv6, AF_INET6) if ":" in text else (self._ipv4, AF_INET)
-        try:
-            return held, int.from_bytes(inet_pton(family, text))
-        except OSError:  # the slower parser accepts a zone, and names the text in its error
-            return held, int(ip_address(text))
+        return self._ipv6 if ":" in text else self._ipv4, parse_address(text)
 
     def lie_in(self, block: Block) -> bool:
         """Tell whether a block holds all addresses of its family, and there is one."""
@@ -79,6 +74,13 @@ class PodAddresses(Collection[Prefix]):
 
     def __len__(self) -> int:
         return len(self._ipv4) + len(self._ipv6)
+
+
+def parse_address(text: str) -> int:
+    """Return an address as a number; for IPv4, several times faster than ``ip_address``."""
+    if ":" not in text and len(octets := text.split(".")) == 4:
+        return int.from_bytes(map(int, octets))
+    return int(ip_address(text))
 
 
 def are_listed(addresses: Collection[Prefix], listed: AddressList) -> bool:

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cache, partial
-from itertools import repeat
+from operator import itemgetter
 from typing import Final
 
 from cilia.abi.enums import PolicyLimit
@@ -71,15 +71,19 @@ def needs_of(
     nodes = set[NodeName]()
     for subject in sizes.after:
         nodes.update(identity_nodes.counts.get(subject, ()))
-    needs, size_of = {}, cache(size)
-    sets_of = cache(sizes.sets_of) if sizes.sets_of else None
+
+    @cache
+    def need_of(subject: Identity) -> tuple[int, int, int, tuple[Identity, ...]]:
+        sets = sizes.sets_of(subject) if sizes.sets_of else ()
+        return size(subject), sizes.before.get(subject, 0), sizes.after.get(subject, 0), sets
+
+    needs = {}
     for node in nodes:
-        here = identity_nodes.on(node)
-        if sets_of:
-            here |= {number for numbers in set(map(sets_of, here)) for number in numbers}
-        afterwards = sum(map(size_of, here))
-        peak = afterwards + sum(map(sizes.before.get, here, repeat(0)))
-        needs[node] = EntriesNeeded(peak - sum(map(sizes.after.get, here, repeat(0))), afterwards, peak)
+        here = list(map(need_of, identity_nodes.on(node)))
+        if sizes.sets_of:
+            here += map(need_of, {number for sets in set(map(itemgetter(3), here)) for number in sets})
+        afterwards, old, new = (sum(map(itemgetter(column), here)) for column in range(3))
+        needs[node] = EntriesNeeded(afterwards + old - new, afterwards, afterwards + old)
     return needs
 
 

@@ -32,9 +32,7 @@ from cilia.contracts.inspection import (
     Spread,
 )
 from cilia.contracts.messages import Empty
-from cilia.contracts.realisation import WaitRealised
 from cilia.contracts.tables import PolicyObject
-from cilia.errors import Unavailable
 from cilia.pace import Pace
 from cilia.policy.engine.rules import Clusters, Selector, ServiceReference
 from cilia.policy.engine.service_peers import peers_of
@@ -230,10 +228,7 @@ class Inspector:
         return max((stored[each].revision for each in (key, ENFORCEMENT_KEY) if each in stored), default=Revision(0))
 
     async def _stragglers(self) -> tuple[NodeName, ...]:
-        try:
-            return (await self._waiter.wait(WaitRealised(Revision(0), PROOF_SECONDS))).stragglers
-        except Unavailable:  # etcd, which is asked only once no node is late
-            return ()
+        return await self._waiter.stragglers(PROOF_SECONDS)
 
     def _enforcement(self) -> Enforcement:
         stored = self._informer.stored.get(ENFORCEMENT_KEY)

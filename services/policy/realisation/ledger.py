@@ -188,7 +188,7 @@ class RealisationLedger:
         """Return how far the nodes are with ``revision`` and all before it; where it is forgotten
         whom it concerned, all are.
         """
-        late = yield from self._find_late(revision)
+        late = yield from self.find_late(revision)
         changed = self._changes.get(revision) or Changed(Subjects(self._places.counts), 0)
         return (yield from self._progress(revision, changed, late))
 
@@ -231,7 +231,7 @@ class RealisationLedger:
         storing = max(0, changed.stored_ns - since) / 1e6 if since else 0.0
         return Realised(revision, not late, tuple(nodes), tuple(sorted(late)), storing)
 
-    def _find_late(self, revision: Revision) -> Steps[set[NodeName]]:
+    def find_late(self, revision: Revision) -> Steps[set[NodeName]]:
         """Return the nodes that lack a change up to ``revision``, and forget what is settled."""
         due = {subject: _newest_until(revision, changes) for subject, changes in self._unsettled.items()}
         late, lagging = set[NodeName](), set[Identity]()

@@ -70,6 +70,19 @@ class RevisionWaiter:
             progress = replace(await self.progress(revision), complete=False)
         return progress
 
+    async def stragglers(self, timeout_seconds: float) -> tuple[NodeName, ...]:
+        """Return the nodes that lack the newest revision after a wait."""
+        ledger, deadline = self.ledger, asyncio.get_running_loop().time() + timeout_seconds
+        revision, pace = ledger.newest, Pace()
+        late = sorted(await in_steps(ledger.find_late(revision)) | ledger.unproven)
+        is_proven = partial(ledger.is_proven, revision=revision)
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline):
+                while not await self._some_progress(late, is_proven, 0 if ledger.unproven else ASK_AFTER_SECONDS):
+                    await self._ask(late, revision)
+        await _remove_done(late, is_proven, pace)
+        return tuple(late)
+
     async def _is_current(self) -> bool:
         """Tell whether what this replica knows is of the etcd that there is."""
         try:
@@ -126,10 +139,7 @@ class RevisionWaiter:
                         await self.progressed.wait_until(lambda: is_done(late[-1]))
                         late.pop()
                         await pace.keep()
-            for place in reversed(range(len(late))):
-                if is_done(late[place]):
-                    del late[place]
-                await pace.keep()
+            await _remove_done(late, is_done, pace)
             if not MANY_NODES < len(late) < count:
                 return not late
 
@@ -148,3 +158,10 @@ class RevisionWaiter:
         request = AwaitPolicy(revision, ASK_TIMEOUT_SECONDS - ASK_AFTER_SECONDS)
         await Fanout(self.bus, "policy-wait", request, Empty).stream(nodes, ASK_TIMEOUT_SECONDS, report)
         await asyncio.sleep(pause_seconds)
+
+
+async def _remove_done(late: list[NodeName], is_done: Callable[[NodeName], bool], pace: Pace) -> None:
+    for place in reversed(range(len(late))):
+        if is_done(late[place]):
+            del late[place]
+        await pace.keep()

@@ -73,28 +73,34 @@ class Trial:
 
 @dataclass(frozen=True, slots=True)
 class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
-    """Rows of RESOLVED by shard, of the engine's state of now.
+    """Rows of RESOLVED by shard, as of etcd's state.
 
-    Attributes:
-        current: Gives the engine; a trial may be under way.
-        settled: Gives it without a trial that concerns a subject.
+    The differences of trials are subtracted from the rows. Rolling the trials back instead could
+    take seconds, and every new pod may request a snapshot.
     """
 
     current: Callable[[], Engine]
-    settled: Callable[[Identity], Engine]
+    trials: Callable[[], Sequence[Trial]]
 
     def __getitem__(self, shard: str) -> Mapping[SubjectKey, PolicyEntry]:
         if not shard.isdecimal():
             raise KeyError(shard)
         subject = Identity(int(shard))
-        return {SubjectKey(subject, key): entry for key, entry in self.settled(subject).map_state(subject).items()}
+        tried = [trial.differences[subject] for trial in self.trials() if subject in trial.differences]
+        state = {} if tried and not self.current().size(subject) else self.current().map_state(subject)
+        for difference in reversed(tried):
+            difference.revert(state)
+        return {SubjectKey(subject, key): entry for key, entry in state.items()}
 
     def __iter__(self) -> Iterator[str]:
-        current = self.current()
-        return map(str, [*current.subjects, *current.shared_sets.numbers])  # to read a subject may take trials back
+        return map(str, self._subjects())
 
     def __len__(self) -> int:
-        return len(self.current().subjects) + len(self.current().shared_sets.numbers)
+        return len(self._subjects())
+
+    def _subjects(self) -> set[Identity]:
+        current = self.current()
+        return {*current.subjects, *current.shared_sets.numbers}.union(*(each.differences for each in self.trials()))
 
 
 class EngineResolver:
@@ -130,7 +136,7 @@ class EngineResolver:
         """Resolved policy by shard, made when it is asked for: subjects under the same rules share
         what it is of.
         """
-        return Rows(self.current, self._settle_subject)
+        return Rows(self.current, lambda: self._trials)
 
     def current(self) -> Engine:
         """Return the engine, to look at; changes that are about to be stored are in it."""
@@ -260,10 +266,6 @@ class EngineResolver:
             wanted = (labels_of_prefix(parse_prefix(prefix)) for prefix in prefixes)
             missing = (labels for labels in wanted if labels not in there)
             yield from map(engine.IdentityPut, map(Identity, count(PROVISIONAL_SCOPE)), missing)
-
-    def _settle_subject(self, subject: Identity) -> Engine:
-        """Return the engine with a subject as etcd has it."""
-        return self._settle() if any(subject in trial.differences for trial in self._trials) else self._engine
 
     def _settle(self) -> Engine:
         """Return the engine as etcd has it: what is on trial is taken back."""

@@ -14,6 +14,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, SubjectKey
 from cilia.policy.engine.differences import Difference, key_of
 from cilia.policy.engine.mapstate import Match
+from cilia.table.changelog import MANY_SHARDS
 from cilia.table.wire import BLOCK_ROWS, EMPTY, Block, Packed, encode, merge
 
 ANYBODY: Final = Identity(0xF1E2D3C4B5A69788)
@@ -49,19 +50,15 @@ class ResolvedChanges:
 NO_CHANGES: Final = ResolvedChanges()
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(frozen=True, slots=True, eq=False)
 class SubjectChanges(Packed[tuple[SubjectKey, PolicyEntry | None]]):
     """Changes of one subject."""
 
     subject: Identity
     difference: Difference
-    _size: int = field(init=False)
-
-    def __post_init__(self) -> None:
-        self._size = sum(len(each.before) + len(each.now) for each in self.difference.changes)
 
     def __len__(self) -> int:
-        return self._size
+        return sum(len(each.before) + len(each.now) for each in self.difference.changes)
 
     def __iter__(self) -> Iterator[tuple[SubjectKey, PolicyEntry | None]]:
         for key, entry in self.difference.rows.items():
@@ -94,7 +91,7 @@ def resolved_changes(differences: Differences) -> ResolvedChanges:
     subjects = frozenset(differences)
     shared = {id(each): each for each in differences.values()}
     counts = {name: each.count for name, each in shared.items()}
-    if sum(counts[id(each)] for each in differences.values()) >= MANY:
+    if len(subjects) >= MANY_SHARDS or sum(counts[id(each)] for each in differences.values()) >= MANY:
         packed = {str(subject): SubjectChanges(subject, each) for subject, each in differences.items()}
         return ResolvedChanges(subjects, packed=packed)
     rows = {name: each.rows for name, each in shared.items()}

@@ -2,8 +2,7 @@
 
 import json
 from collections import Counter
-from ipaddress import ip_network
-from socket import inet_pton
+from ipaddress import ip_address, ip_network
 
 import pytest
 
@@ -347,11 +346,11 @@ def test_a_pod_that_comes_or_goes_is_all_that_is_read_of_its_identity(monkeypatc
     engine = engine_with(policy(f"{DB_ONLY}, ingress: [{{}}]"))
     parsed = Counter[str]()
 
-    def parse(family: int, address: str) -> bytes:
+    def parse(address: str) -> int:
         parsed[address] += 1
-        return inet_pton(family, address)
+        return int(ip_address(address))
 
-    monkeypatch.setattr("cilia.policy.engine.pod_addresses.inet_pton", parse)
+    monkeypatch.setattr("cilia.policy.engine.pod_addresses.parse_address", parse)
     for number in range(100):
         engine.apply([pods(added=f"10.0.0.{number}")])
     for number in range(50):

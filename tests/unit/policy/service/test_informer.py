@@ -134,6 +134,7 @@ async def test_a_change_without_room_is_refused_and_leaves_no_trace() -> None:
         with pytest.raises(Refused, match="policy map entries"):
             await one.store.apply([policy("db", "db", 80, 443)])
         assert one.rows() == before
+        await one.informer.turns.run(lambda: None)  # the next turn drops the trial
         assert one.counts() == (1, 0, 1)
         assert etcd.keys(KEYS.policies) == []
 

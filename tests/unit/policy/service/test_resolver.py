@@ -245,7 +245,7 @@ def test_readers_never_see_a_trial(resolver: EngineResolver) -> None:
     resolver.try_sizes(CHANGE)
     explained = resolver.explain(ExplainFlow(PeerSelector(str(WEB)), PeerSelector(str(DB)), "80/TCP"))
     assert explained.allowed
-    assert resolver.counters.trials_dropped == 2
+    assert resolver.counters.trials_dropped == 1  # only by the explanation
 
 
 def test_a_transaction_that_was_lost_is_tried_again_on_what_came_instead(resolver: EngineResolver) -> None:

@@ -5,9 +5,10 @@ import pytest
 
 from cilia.contracts.distribution import Delta
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import PolicyEntry, SubjectKey
+from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
 from cilia.policy.engine.differences import Difference, PeersChanged
 from cilia.policy.engine.mapstate import ALLOW, Match
+from cilia.table.changelog import MANY_SHARDS, Changelog
 from cilia.table.wire import BLOCK_ROWS, encode_packed
 from services.policy.resolution import subject_changes
 from services.policy.resolution.subject_changes import SubjectChanges, resolved_changes
@@ -45,3 +46,15 @@ def test_few_are_rows_and_many_are_not_made(monkeypatch: pytest.MonkeyPatch) -> 
     assert not made.packed
     assert made.subjects == {WEB, ONE}
     assert made.rows == {key: row for changes in few.packed.values() for key, row in changes}
+
+
+def test_a_change_of_many_subjects_is_published_and_a_subscriber_that_missed_it_needs_a_snapshot() -> None:
+    changelog, difference = Changelog(RESOLVED, computed={}), Difference(DIFFERENCE.changes[:1])
+    changelog.reset({}, 1, 1)
+    changelog.lead(0)
+    changelog.commit(2, {}, resolved_changes({WEB: Difference(DIFFERENCE.changes[2:])}).rows)
+    changelog.commit(3, {}, packed=resolved_changes(dict.fromkeys(MANY[:MANY_SHARDS], difference)).packed)
+    merged, *others = changelog.take_pending()
+    assert (len(merged.delta.removes), len(merged.delta.upserts), len(others)) == (2, 1, MANY_SHARDS - 1)
+    assert all(each.packed and (each.delta.previous, each.delta.sequence) == (1, 3) for each in others)
+    assert (changelog.changes(str(WEB), 2), changelog.changes(str(ONE), 2)) == (None, {})

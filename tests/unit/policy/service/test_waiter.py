@@ -202,3 +202,14 @@ async def test_nothing_is_said_to_be_in_force_by_a_replica_that_knows_an_etcd_of
     waits.is_restored = False
     await answer(waits.bus, waits.bus.subjects.node(N1, "policy-wait"), AwaitPolicy, lambda _: Empty())
     assert (await waiting).complete
+
+
+@in_fake_time
+async def test_a_node_whose_acknowledgement_was_lost_is_asked_despite_constant_news() -> None:
+    waits = Waits(N1, N2)
+    await answer(waits.bus, waits.bus.subjects.node(N1, "policy-wait"), AwaitPolicy, lambda _: Empty())
+    waiting = asyncio.create_task(waits.waiter.stragglers(2))
+    while not waiting.done():
+        waits.progressed.notify()
+        await asyncio.sleep(0.1)
+    assert waiting.result() == (N2,)
