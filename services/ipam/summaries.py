@@ -34,7 +34,8 @@ class Summaries:
 
     def forget(self, node: NodeName) -> None:
         """Drop the state of a removed node."""
-        for kept in (self._heard, *self._by_call.values()):
+        self._heard.pop(node, None)
+        for kept in self._by_call.values():
             kept.pop(node, None)
 
     def page(
