@@ -71,8 +71,8 @@ class FlowStore:
                 summary = unreadable.guard(each.key, partial(_SUMMARY.decode, each.value), summary)
         table = FlowTable(limit, since_ns=summary.since_ns)
         table.evicted = summary.evicted
-        decoded = (unreadable.guard(each.key, partial(read_flows, each.value), ()) for each in pieces)
-        await in_steps(step for flows in decoded for step in table.restore(flows))
+        decoded = (unreadable.guard(each.key, partial(read_flows, each.value), None) for each in pieces)
+        await in_steps(step for flows in decoded for step in table.restore(flows or ()))
         self._pieces = [record.key for record in pieces]
         times = (int(key.removeprefix(self._keys.flows).partition("-")[0]) for key in self._pieces)
         self._newest_ns = max(times, default=0)

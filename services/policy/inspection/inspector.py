@@ -169,7 +169,7 @@ class Inspector:
             await pace.keep()
         return states
 
-    async def _count_conditions(self, policies: Sequence[Traits]) -> Counter[Condition]:
+    async def _count_conditions(self, policies: Sequence[Traits]) -> Counter[str]:
         informer, cluster = self._informer, self._enforcement()
 
         def find(traits: Traits) -> tuple[Condition, ...]:
