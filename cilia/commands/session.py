@@ -6,10 +6,9 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
-from nats.aio.msg import Msg
 
 from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.bus.payload import read_reply
@@ -33,6 +32,9 @@ from cilia.netns import enter
 from cilia.relay.live import meanwhile, observe
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import BLOCK_ROWS
+
+if TYPE_CHECKING:  # cilia.bus must import nats first, to leave out aiohttp
+    from nats.aio.msg import Msg
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -167,7 +169,7 @@ class Session:
         """
         answers: asyncio.Queue[bytes] = asyncio.Queue()
 
-        async def deliver(message: Msg) -> None:
+        async def deliver(message: "Msg") -> None:
             answers.put_nowait(message.data)
 
         def patience() -> float:
@@ -197,7 +199,7 @@ class Session:
         arrived: asyncio.Queue[R] = asyncio.Queue(_PENDING)
         read = msgspec.json.Decoder(kind).decode
 
-        async def deliver(message: Msg) -> None:
+        async def deliver(message: "Msg") -> None:
             found = read(message.data)
             if "*" in subject and getattr(found, "node", None) not in message.subject.split("."):
                 return  # a node that speaks for another
