@@ -7,6 +7,7 @@ describes the figures and what the simulation leaves out.
 """
 
 import argparse
+import os
 import signal
 import sys
 from pathlib import Path
@@ -66,6 +67,7 @@ def main() -> int:
     """Measure and report. The exit code is 1 if a phase failed."""
     arguments = parse_arguments()
     phases = Phases(lambda figure: report([figure], as_json=arguments.json))
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installation does not compile at each start
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         require_root("bench.scale")

@@ -67,6 +67,7 @@ class Acknowledgements:
             await self.acknowledge(node, {Identity(int(shard)): Revision(each.sequence) for shard, each in deltas})
 
     async def _handle_beacon(self, _: Msg) -> None:
+        await asyncio.sleep(0)  # the task of the deltas first empties its queue
         changed, self._collected = self._collected, {}
         await self._acknowledge_everywhere(changed)
 

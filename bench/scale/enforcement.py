@@ -3,42 +3,72 @@
 import asyncio
 import math
 import time
-from collections import defaultdict
+import zlib
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from itertools import count
-from typing import Final
+from typing import Any, Final
+
+from msgspec import msgpack
+from nats.aio.msg import Msg
 
 from bench.scale.churn import SPARE_IDS, Churn
 from bench.scale.cluster import NODES, Cluster, PhaseFailed
 from bench.scale.phases import Figures, figure
-from bench.scale.population import PROBES, probe
+from bench.scale.population import PROBES, node_name, probe
 from bench.scale.rows import address_of
-from bench.scale.workload import REAL_NODES
+from bench.scale.workload import NAMESPACE_LABEL, REAL_NODES
 from cilia.contracts.agent import AwaitAddresses
+from cilia.contracts.distribution import SnapshotChunk, SnapshotRequest
+from cilia.contracts.identity_service import WithdrawEndpoint
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import workload
-from cilia.contracts.messages import Empty
+from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
+from cilia.contracts.subjects import EVERY_SHARD
+from cilia.contracts.tables import RESOLVED
 
 WAIT_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 0.3
+CLIENTS: Final = "clients"
+"""Namespace of the new pods."""
 NEW_PODS: Final = 20
 _ports = count(10_000)
 
 
-def policy(namespace: str, *, section: str = "ingress") -> str:
-    """Return a policy for all pods of a namespace, or of the cluster, with a new port each time."""
-    kind = "CiliumNetworkPolicy" if namespace else "CiliumClusterwideNetworkPolicy"
-    scope = f", namespace: {namespace}" if namespace else ""
-    peers = f"fromEndpoints: [{{matchLabels: {{k8s:io.kubernetes.pod.namespace: {PROBES}, app: client}}}}]"
-    ports = f", toPorts: [{{ports: [{{port: '{next(_ports)}', protocol: TCP}}]}}]"
-    if section == "ingressDeny":
-        peers, ports = "fromEndpoints: [{matchLabels: {k8s:io.kubernetes.pod.namespace: team-2}}]", ""
+def policy(namespace: str) -> str:
+    """Return a policy that opens a new port of all pods in a namespace to the clients."""
+    return _allow("CiliumNetworkPolicy", f", namespace: {namespace}", f"matchLabels: {{{NAMESPACE_LABEL}: {CLIENTS}}}")
+
+
+def cluster_wide_policy() -> str:
+    """Return a policy that opens a new port of all pods to all pods."""
+    return _allow("CiliumClusterwideNetworkPolicy", "", "")
+
+
+def _allow(kind: str, scope: str, peers: str) -> str:
+    ports = f"toPorts: [{{ports: [{{port: '{next(_ports)}', protocol: TCP}}]}}]"
     return (
-        f"apiVersion: cilium.io/v2\nkind: {kind}\nmetadata: {{name: bench-{section.lower()}{scope}}}\n"
-        f"spec: {{endpointSelector: {{}}, {section}: [{{{peers}{ports}}}]}}\n"
+        f"apiVersion: cilium.io/v2\nkind: {kind}\nmetadata: {{name: bench{scope}}}\n"
+        f"spec: {{endpointSelector: {{}}, ingress: [{{fromEndpoints: [{{{peers}}}], {ports}}}]}}\n"
     )
+
+
+async def subject_entries(cluster: Cluster, name: str) -> Figures:
+    """Count the resolved entries of each identity on a real node."""
+    bus, chunks, entries = cluster.bus, asyncio.Queue[Msg](), Counter[int]()
+    request, inbox = SnapshotRequest(shards=tuple(map(str, cluster.workload.identities_on(0)))), bus.new_inbox()
+    subscription = await bus.subscribe(inbox, chunks.put)
+    await bus.publish(bus.subjects.snapshot(RESOLVED, EVERY_SHARD), msgpack.encode(request), reply=inbox)
+    while True:
+        chunk = msgpack.decode((await chunks.get()).data, type=SnapshotChunk[Any, Any])
+        rows = msgpack.decode(zlib.decompress(chunk.packed)) if chunk.packed else chunk.upserts
+        entries.update(key[0] for key, _ in rows)
+        if chunk.last:
+            break
+    await bus.unsubscribe(subscription)
+    yield figure(name, "entries", list(entries.values()))
 
 
 async def change_policies(cluster: Cluster, name: str, documents: Sequence[str]) -> Figures:
@@ -79,12 +109,13 @@ def ordinary_policies(cluster: Cluster, changes: int) -> list[str]:
 
 async def new_pods(cluster: Cluster, churn: Churn) -> Figures:
     """Publish pods that the DaemonSet's policy selects, until the real kernels have them."""
-    bus, labels, samples = cluster.bus, workload(PROBES, {"app": "client"}), list[float]()
+    bus, labels, samples = cluster.bus, workload(CLIENTS, {"app": "client"}), list[float]()
     first, *pods = (
-        probe(node)._replace(id=EndpointId(SPARE_IDS.stop), name=f"client-{node}", labels=labels)
-        for node in range(REAL_NODES, REAL_NODES + NEW_PODS + 1)
+        probe(node)._replace(id=EndpointId(SPARE_IDS.stop), name=f"client-{node}", namespace=CLIENTS, labels=labels)
+        for node in (0, *range(REAL_NODES, REAL_NODES + NEW_PODS))
     )
-    identity = (await churn.publish(first)).endpoint.identity
+    await cluster.create_pod(first)
+    identity = cluster.pods[first.node, first.id].endpoint.identity
     async for each in change_policies(cluster, "policy_realised.first_after_start", [policy(PROBES)]):
         yield each
     for pod in pods:
@@ -92,6 +123,10 @@ async def new_pods(cluster: Cluster, churn: Churn) -> Figures:
         waits = (bus.request(bus.subjects.node(node, "addresses-wait"), request, Empty) for node in NODES)
         await asyncio.gather(churn.publish(pod), *waits)
         samples.append((time.monotonic() - began) * 1e3)
+    for pod in pods:  # no simulated agent acknowledges their identity
+        await bus.request(
+            bus.subjects.request("identity", "withdraw"), WithdrawEndpoint(node_name(pod.node), pod.id), Revised
+        )
     yield figure("pod_known.p99_ms", "ms", percentile(samples, 99), f"the slowest of {NEW_PODS} pods, on real nodes")
 
 

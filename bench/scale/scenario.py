@@ -12,7 +12,14 @@ from bench.scale.blocks import longest_blocks
 from bench.scale.churn import Churn
 from bench.scale.cluster import Cluster
 from bench.scale.costs import Costs, memory, servers
-from bench.scale.enforcement import change_policies, new_pods, ordinary_policies, policy
+from bench.scale.enforcement import (
+    change_policies,
+    cluster_wide_policy,
+    new_pods,
+    ordinary_policies,
+    policy,
+    subject_entries,
+)
 from bench.scale.failover import fail_over, unplanned_elections
 from bench.scale.pacing import running
 from bench.scale.phases import Figures, Phases
@@ -22,7 +29,7 @@ from cilia.localcluster.processes import SERVICES
 
 PARTS: Final = ("policy", "commands", "churn", "restart", "faults", "all-pods")
 SETUP_SECONDS: Final = 900.0
-FAILOVER_SECONDS: Final = 30.0
+SHORT_SECONDS: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +92,7 @@ class Scenario:
         _, revision = await cluster.kvstore.range(cluster.keys.leader("ipam"))
         await run("quiet", costs.quiet())
         await run("new_pods", new_pods(cluster, self._churn))
+        await run("entries", subject_entries(cluster, "subject.entries"), SHORT_SECONDS)
         if "policy" in self._parts:
             await run("policies", self._change_policies("policy_realised"))
             await run("policies_under_churn", self._change_policies_under_churn())
@@ -109,12 +117,12 @@ class Scenario:
         if "faults" in self._parts:
             await run("node_loss", costs.node_loss(self._agents))
             for component in SERVICES:
-                await run(f"failover_{component}", fail_over(cluster, component), FAILOVER_SECONDS)
+                await run(f"failover_{component}", fail_over(cluster, component), SHORT_SECONDS)
             await run("service_after_failover", commands.apply_service("service_apply_wait.after_failover"))
             await self._change_policy("after_failover", policy(PROBES))
         if "all-pods" in self._parts:
-            await self._change_policy("all_pods", policy(""))
-            await self._change_policy("all_pods_denial", policy("", section="ingressDeny"))
+            await self._change_policy("all_pods", cluster_wide_policy())
+            await run("entries_all_pods", subject_entries(cluster, "subject.all_pods.entries"), SHORT_SECONDS)
         await run("memory_at_end", memory(cluster, "at_end."))
 
     async def _change_policy(self, name: str, document: str) -> None:

@@ -25,6 +25,15 @@ POD_LIFE_SECONDS: Final = 3600.0
 BACKENDS: Final = dict.fromkeys(("db", "dns", "auth", "queue", "search"), 5)
 """Deployment that has a Service -> number of its pods."""
 DEPLOYMENTS: Final = {"web": 100, "api": 60, "worker": 40, "cache": 25, **BACKENDS}
+NAMESPACE_LABEL: Final = "k8s:io.kubernetes.pod.namespace"
+DENIAL: Final = f"""apiVersion: cilium.io/v2
+kind: CiliumClusterwideNetworkPolicy
+metadata: {{name: quarantine}}
+spec:
+  endpointSelector: {{}}
+  ingressDeny: [{{fromEndpoints: [{{matchLabels: {{{NAMESPACE_LABEL}: team-2}}}}]}}]
+"""
+"""An administrator's denial. A quarter of the namespaces also have a rule that allows all pods."""
 _APPS: Final = tuple((index, app) for index, (app, pods) in enumerate(DEPLOYMENTS.items()) for _ in range(pods))
 
 
@@ -58,7 +67,8 @@ class Workload:
 
     def policies(self) -> Iterator[str]:
         """Yield the YAML documents of all policies."""
-        return policies(self.nodes * POLICIES_PER_NODE, self.pods)
+        yield from policies(self.nodes * POLICIES_PER_NODE - 1, self.pods)
+        yield DENIAL
 
     def services(self) -> Iterator[str]:
         """Yield the YAML documents of all Services."""

@@ -2,9 +2,9 @@
 
 from collections import Counter
 
-from bench.scale.enforcement import policy
+from bench.scale.enforcement import cluster_wide_policy, policy
 from bench.scale.rows import address_of
-from bench.scale.workload import BACKENDS, Workload, namespace_identities
+from bench.scale.workload import BACKENDS, DENIAL, Workload, namespace_identities
 from cilia.policy.language.parse import parse_policies
 
 WORKLOAD = Workload(5)
@@ -27,5 +27,5 @@ def test_identities_match_label_sets_nodes_and_namespaces() -> None:
 
 
 def test_each_measured_policy_is_an_enforced_change() -> None:
-    documents = {policy("team-1"), policy("team-1"), policy(""), policy("", section="ingressDeny")}
+    documents = {policy("team-1"), policy("team-1"), cluster_wide_policy(), DENIAL}
     assert [bool(parse_policies(each)[0].unenforced) for each in documents] == [False] * 4
