@@ -3,14 +3,10 @@
 import asyncio
 import math
 import time
-import zlib
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Sequence
 from itertools import count
-from typing import Any, Final
-
-from msgspec import msgpack
-from nats.aio.msg import Msg
+from typing import Final
 
 from bench.scale.churn import SPARE_IDS, Churn
 from bench.scale.cluster import NODES, Cluster, PhaseFailed
@@ -18,21 +14,19 @@ from bench.scale.phases import Figures, figure
 from bench.scale.population import PROBES, node_name, probe
 from bench.scale.rows import address_of
 from bench.scale.workload import NAMESPACE_LABEL, REAL_NODES
-from cilia.contracts.agent import AwaitAddresses
-from cilia.contracts.distribution import SnapshotChunk, SnapshotRequest
+from cilia.contracts.agent import AwaitAddresses, EndpointPolicy
 from cilia.contracts.identity_service import WithdrawEndpoint
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import workload
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
-from cilia.contracts.subjects import EVERY_SHARD
-from cilia.contracts.tables import RESOLVED
 
 WAIT_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 0.3
 CLIENTS: Final = "clients"
 """Namespace of the new pods."""
+SAMPLED_PODS: Final = 40
 NEW_PODS: Final = 20
 _ports = count(10_000)
 
@@ -56,19 +50,12 @@ def _allow(kind: str, scope: str, peers: str) -> str:
 
 
 async def subject_entries(cluster: Cluster, name: str) -> Figures:
-    """Count the resolved entries of each identity on a real node."""
-    bus, chunks, entries = cluster.bus, asyncio.Queue[Msg](), Counter[int]()
-    request, inbox = SnapshotRequest(shards=tuple(map(str, cluster.workload.identities_on(0)))), bus.new_inbox()
-    subscription = await bus.subscribe(inbox, chunks.put)
-    await bus.publish(bus.subjects.snapshot(RESOLVED, EVERY_SHARD), msgpack.encode(request), reply=inbox)
-    while True:
-        chunk = msgpack.decode((await chunks.get()).data, type=SnapshotChunk[Any, Any])
-        rows = msgpack.decode(zlib.decompress(chunk.packed)) if chunk.packed else chunk.upserts
-        entries.update(key[0] for key, _ in rows)
-        if chunk.last:
-            break
-    await bus.unsubscribe(subscription)
-    yield figure(name, "entries", list(entries.values()))
+    """Count the entries that a real node's kernel has for a sample of its pods."""
+    bus, pods = cluster.bus, [pod for pod in cluster.pods.values() if pod.node == NODES[0]][:SAMPLED_PODS]
+    subject = bus.subjects.node(NODES[0], "policy-get")
+    yield figure(
+        name, "entries", [len((await bus.request(subject, pod.reference, EndpointPolicy)).rules) for pod in pods]
+    )
 
 
 async def change_policies(cluster: Cluster, name: str, documents: Sequence[str]) -> Figures:
