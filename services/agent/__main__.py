@@ -47,6 +47,7 @@ from services.agent.health.link import HealthLink
 from services.agent.health.node_port import HealthPort
 from services.agent.health.subsystem import HealthSubsystem
 from services.agent.host.subsystem import HostSubsystem
+from services.agent.ipcache.maps import read_ipcache
 from services.agent.ipcache.subsystem import IpcacheSubsystem
 from services.agent.kernel import Kernel, open_kernel
 from services.agent.lock import lock_node
@@ -121,7 +122,10 @@ async def _open_core(config: Config, kernel: Kernel, bus: Bus, store: PodStore, 
     node = opened(NodeSubsystem(config, kernel, bus))
     policy = opened(PolicySubsystem(config, kernel, bus, node.tables, store.count))
     conntrack = opened(ConntrackSubsystem(config, kernel))
-    ipcache = opened(IpcacheSubsystem(config, kernel, node, policy.reconciler, lambda: conntrack.gc.peers))
+    entries = await kernel.readers.run(read_ipcache, kernel.objects)
+    ipcache = opened(
+        IpcacheSubsystem(config, kernel, node, policy.reconciler, lambda: conntrack.gc.peers, inherited=entries)
+    )
     host = opened(await HostSubsystem.open(kernel, node, ipcache.revisions.renew))
     host.tell(lambda: ipcache.reconciler.set_host_addresses(host.addresses.own))
     policy.peers = ipcache.peers

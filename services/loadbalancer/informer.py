@@ -19,6 +19,7 @@ from cilia.notify import Broadcast
 from cilia.owner.informer import commit_step, install
 from cilia.owner.mirror import Mirror
 from cilia.pace import in_steps
+from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload
 from services.loadbalancer.advertising.publication import Publication
@@ -42,7 +43,7 @@ class Informer:
         self.cache = Cache(keys)
         self.publishers: tuple[TablePublisher[Any, Any], ...] = (
             TablePublisher(bus, SERVICES),
-            TablePublisher(bus, BACKENDS),
+            ChurnPublisher(bus, BACKENDS),
         )
         self.publication = Publication(bus)
         self.turn = asyncio.Lock()

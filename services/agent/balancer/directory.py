@@ -149,7 +149,7 @@ class ServiceDirectory:
         """Tell the listeners of up to ``limit`` services that changed, the earliest first."""
         for name in list(islice(self.changed, limit)):
             del self.changed[name]
-            self._settle(name, self._open.pop(name, None) or self._read(name))
+            self._settle(name, self._open.pop(name) if name in self._open else self._read(name))
         for each in (self.changed, self.torn, self._open, self._unmatched):
             if not each:
                 each.clear()  # frees the hash table, which removals never shrink

@@ -23,7 +23,6 @@ from cilia.metrics import Metrics
 from cilia.pace import in_steps
 from cilia.table.shard import Change
 from cilia.table.stream import TableStream
-from services.agent.balancer.churn import Churn
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.balancer.drift import ServiceDrift
 from services.agent.balancer.eligibility import Place
@@ -155,11 +154,8 @@ class BalancerSubsystem(Subsystem):
         return any(address in (node.ipv4, node.ipv6, *node.addresses) for node in nodes)
 
     async def _watch(self, table: TableStream[Any, Any]) -> None:
-        churn, clock = Churn(), asyncio.get_running_loop().time
         async for changes in table.changes():
             self._feed(table, changes)
-            if pause := churn.pause_after(len(changes), clock()):
-                await asyncio.sleep(pause)
 
     def _feed(self, table: TableStream[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
         for change in changes:

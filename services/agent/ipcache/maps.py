@@ -12,6 +12,7 @@ from cilia.abi import maps
 from cilia.abi.structs import IpcacheEntry, IpcacheKey
 from cilia.datapath.errors import MapFull
 from cilia.datapath.objects import LoadedObject
+from cilia.datapath.raw_map import RawMap
 from cilia.reconcile.plan import Differences, WriteResult
 from services.agent.address import Prefix, packed, unpacked
 from services.agent.ipcache.location import Location
@@ -27,10 +28,12 @@ class IpcacheMap:
     kernel's side computes outside of Python and ours keeps up with each write.
     """
 
-    def __init__(self, objects: LoadedObject, revisions: AddressRevisions) -> None:
+    def __init__(
+        self, objects: LoadedObject, revisions: AddressRevisions, entries: dict[Prefix, Location] | None = None
+    ) -> None:
         self._map, self._read_map = objects.map(maps.IPCACHE), objects.map(maps.IPCACHE)
         self._revisions = revisions
-        self.entries: Final = self.read()
+        self.entries: Final = self.read() if entries is None else entries
         """Entries that it held at first; the reconciler's plan keeps them up to date."""
         self.digest = self.read_digest()
         """Digest of the entries as written."""
@@ -44,11 +47,7 @@ class IpcacheMap:
 
     def read(self) -> dict[Prefix, Location]:
         """Return the entries in the kernel."""
-        entries = {}
-        for key_bytes, value in self._read_map.pairs():
-            key = IpcacheKey.unpack(key_bytes)
-            entries[Prefix(unpacked(key.address), key.prefixlen)] = Location(*IpcacheEntry.unpack(value))
-        return entries
+        return _entries_in(self._read_map)
 
     def read_digest(self) -> int:
         """Return the digest of the entries in the kernel."""
@@ -83,6 +82,17 @@ class IpcacheMap:
 
     def _digest_of(self, entries: Mapping[Prefix, Location]) -> int:
         return self._map.digest_of(map(_element, entries.items()))
+
+
+def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:
+    """Return the entries in the kernel. For a large cluster, call it in a worker thread."""
+    with objects.map(maps.IPCACHE) as ipcache:
+        return _entries_in(ipcache)
+
+
+def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
+    pairs = ((IpcacheKey.unpack(key), IpcacheEntry.unpack(value)) for key, value in ipcache.pairs())
+    return {Prefix(unpacked(key.address), key.prefixlen): Location(*value) for key, value in pairs}
 
 
 def _key(prefix: Prefix) -> IpcacheKey:

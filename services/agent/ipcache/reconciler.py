@@ -131,8 +131,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         for first in range(0, len(rows) or 1, BATCH):
             self._ipcache.feed_pods(dict(rows[first : first + BATCH]), ())
             await self.write_all()
-            if len(rows) > BATCH:
-                await asyncio.sleep(0)
+            await asyncio.sleep(0)  # after a restart, write_all has no work and never yields
         self.wake()
 
     def remove_pods(self, keys: Iterable[PodKey]) -> None:

@@ -8,12 +8,13 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
-from services.agent.address import number
+from services.agent.address import Prefix, number
 from services.agent.config import Config
 from services.agent.drift.loop import Look
 from services.agent.drift.rationed import ration
 from services.agent.ipcache.desired import Ipcache
 from services.agent.ipcache.drift import IpcacheDrift
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.maps import IpcacheMap
 from services.agent.ipcache.owners import FlowOwners
 from services.agent.ipcache.peers import PeerAddresses
@@ -36,11 +37,14 @@ class IpcacheSubsystem(Subsystem):
         node: NodeSubsystem,
         policy: PolicyReconciler,
         flow_peers: Callable[[], Set[int]],
+        *,
+        inherited: dict[Prefix, Location],
     ) -> None:
         """Open the maps.
 
         Args:
             flow_peers: Gives the addresses of other nodes' pods that there are flows with.
+            inherited: Entries that the previous agent left.
         """
         tables = node.tables
         own = filter(None, (config.ipv4, config.ipv6))
@@ -48,7 +52,7 @@ class IpcacheSubsystem(Subsystem):
         for address in config.barred:
             self.desired.bar(number(address))
         self.revisions = AddressRevisions(kernel.objects)
-        self._map = IpcacheMap(kernel.objects, self.revisions)
+        self._map = IpcacheMap(kernel.objects, self.revisions, inherited)
         self.reconciler = IpcacheReconciler(
             self.desired,
             self._map,

@@ -8,7 +8,6 @@ from cilia.contracts.services import BACKENDS, SERVICES, SHARDS
 from cilia.table.publisher import TablePublisher
 from cilia.table.stream import TableStream
 from laboratory.service_maps import service_view
-from services.agent.balancer.churn import BURST, Churn
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.balancer.intake import Intake
 from tests.fakes.bus import Broker
@@ -77,11 +76,3 @@ async def test_a_delta_applies_after_the_snapshot_that_the_reader_has_not_taken_
         moved = service_view(["10.1.0.3"], "a/1")
         tables.backends.commit(6, moved.backends, tuple(VIEWS["a/1"].backends))
         assert await tables.sync() == VIEWS | {"a/1": moved}
-
-
-def test_only_sustained_churn_is_batched() -> None:
-    churn = Churn()
-    assert not any(churn.pause_after(1, tick / 10) for tick in range(1000))
-    assert not any(churn.pause_after(1, 200) for _ in range(BURST))
-    assert all(churn.pause_after(10, 200 + tick / 5) for tick in range(100))
-    assert not churn.pause_after(1, 222)

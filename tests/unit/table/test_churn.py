@@ -1,0 +1,38 @@
+"""Batching of a busy table's deltas, in fake time."""
+
+import asyncio
+
+from cilia.table.churn import ChurnPublisher
+from cilia.table.subscriber import ALL, TableSubscriber
+from tests.fakes.bus import Broker
+from tests.fakes.clock import in_fake_time, now
+from tests.unit.table.test_over_a_fake_bus import SINGLE, running
+
+
+@in_fake_time
+async def test_only_sustained_churn_is_batched_and_it_causes_no_resync() -> None:
+    broker = Broker()
+    owner, reader = (
+        ChurnPublisher(broker.bus(), SINGLE, clock=now),
+        TableSubscriber(broker.bus(), SINGLE, ALL, clock=now),
+    )
+    owner.reset({}, 1, 1)
+    owner.lead()
+
+    async def count_batches(changes: int) -> int:
+        before = owner.counters.batches
+        for _ in range(changes):
+            sequence = owner.changelog.sequence + 1
+            owner.commit(sequence, {sequence % 16: sequence})
+            await asyncio.sleep(0.02)
+        return owner.counters.batches - before
+
+    async with running(owner, reader):
+        await reader.wait_complete()
+        requests = reader.counters.requests
+        assert await count_batches(300) == 300
+        await count_batches(100)
+        assert await count_batches(100) <= 8
+        await asyncio.sleep(2)
+        assert await count_batches(5) == 5
+        assert (reader.rows("10"), reader.counters.requests) == ({10: 506}, requests)
