@@ -125,10 +125,7 @@ class LocalCluster:
             BadNodeCount, BadReplicaCount, NoSeat: A number is out of range.
             NotHealthy, ProgramMissing, NetworkFailed, CannotEncrypt: It can't be started.
         """
-        check_replicas(replicas)
-        check_programs()
-        if encrypt:
-            require_wireguard(name)
+        _check_requirements(name, replicas, encrypt=encrypt)
         cluster = cls(_plan(name, nodes, beside), forks=forks)
         layout, members = cluster.layout, cluster.state.nodes
         agent_settings = families.pools | (_barred(layout) if bars_hub else {}) | dict(agent_settings)
@@ -389,6 +386,13 @@ def hubble_with_history(name: str) -> dict[str, str]:
     """Return the settings of hubble in a cluster for people; its directory may be in memory."""
     sizes = {"history-flows-mebibytes": "64", "history-timeline-mebibytes": "16"}
     return {"history-directory": str(Layout(name).directory / "history"), **sizes}
+
+
+def _check_requirements(name: str, replicas: int, *, encrypt: bool) -> None:
+    check_replicas(replicas)
+    check_programs()
+    if encrypt:
+        require_wireguard(name)
 
 
 def _barred(layout: Layout, flag: str = "barred") -> dict[str, str]:
