@@ -197,6 +197,8 @@ services:
 etcd:
   # Directory of its data, on its nodes.
   path: /var/lib/cilia-etcd
+  # Maximum size of the database. 0 keeps etcd's default of 2 GiB; a large mesh needs more (docs/etcd.md).
+  quotaBytes: 0
   resources: {requests: {cpu: 100m, memory: 64Mi}}
 
 nats:

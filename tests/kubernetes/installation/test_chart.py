@@ -20,6 +20,7 @@ EVERYTHING = values(
     images={"cilia": "example.com:5000/cilia", "etcd": "etcd@sha256:00", "pullSecrets": ["registry"]},
     ipam={"mode": "kubernetes", "ipv6": "fd00:244::/48/64"},
     serviceNetworks=["10.96.0.0/16", "fd00:96::/112"],
+    etcd={"quotaBytes": 8 << 30},
     hubbleExport={"enabled": True},
     policySecrets=["default/a", "kube-public/*"],
     settings={"log.level": "debug"},

@@ -77,6 +77,9 @@ spec:
             - --peer-key-file=/peers/tls.key
             - --max-txn-ops=10000
             - --max-request-bytes=10485760
+            {{- with .Values.etcd.quotaBytes }}
+            - --quota-backend-bytes={{ int64 . }}
+            {{- end }}
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=10m
           env: {{- include "cilia.environment" list | nindent 12 }}

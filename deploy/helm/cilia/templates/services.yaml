@@ -10,6 +10,7 @@
   "etcd.max_txn_ops" 10000
   "etcd.max_request_bytes" 10485760
 }}
+{{- with .Values.etcd.quotaBytes }}{{ $_ := set $elected "etcd.quota_bytes" (int64 .) }}{{ end }}
 {{- $wireguard := (.Values.encryption).port | default 51871 | int }}
 {{- /* The setting's own ports, and ours. */}}
 {{- $reserved := concat (list 22 2379 2380 4240 6443 8472 10250 $wireguard (add1 $wireguard)) (values .Values.ports) | sortAlpha }}
