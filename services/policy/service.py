@@ -4,6 +4,7 @@ It writes the tables policies and resolved. All state is in etcd, so any number 
 and each can be killed at any time.
 """
 
+import time
 from collections.abc import Iterable
 from functools import partial
 
@@ -90,13 +91,13 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
                 "inspection": inspector.read_ahead,
                 "newest revision": newest.follow,
                 "secrets": lambda: run_while_elected(resources.election, secrets.announce),
-                "layout": lambda: run_while_elected(resources.election, partial(record_layout, etcd, keys, config)),
                 "history": lambda: history.prune_while(lambda: resources.election.leading),
             },
             ready=informer.ready,
             metrics=metrics,
             warnings=lambda: secrets.warnings,
         )
+        await record_layout(etcd, keys, config, time.time())
         await owner.run()
 
 

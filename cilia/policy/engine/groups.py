@@ -241,7 +241,9 @@ class Group:
         entries, shared = self._merge_entries(PeerClass(every_pod, frozenset(), is_pod=True)), {}
         for egress in {match.egress for match in entries}:
             denied = frozenset(self._find_denied(every_pod, egress=egress))
-            if denied & every_pod:  # denied by a port's name, so no selector describes the others
+            # A set's members must depend on labels alone, not on port names or addresses. Otherwise
+            # a running pod could leave the set before a node has that pod's own entries.
+            if denied & every_pod or any(each.selector.is_by_address for each in denied):
                 entries = in_direction(entries, egress=not egress)
             elif denied:
                 number = FIRST_PEER_SET | hash_selectors(each.selector for each in denied)

@@ -22,12 +22,8 @@ def hash_peers(rule: Rule, port_name: str) -> int:
 
 def hash_selectors(selectors: Iterable[Selector]) -> int:
     """Return a 31-bit hash of some selectors, in any order."""
-    text = json.dumps(sorted((_describe(each), _listed(each)) for each in selectors))
+    text = json.dumps(sorted(map(_describe, selectors)))
     return int.from_bytes(blake2b(text.encode(), digest_size=4).digest(), "big") >> 1
-
-
-def _listed(selector: Selector) -> list[list[int]]:
-    return [sorted(selector.listed.ipv4), sorted(selector.listed.ipv6)] if selector.listed else []
 
 
 def _describe(selector: Selector) -> str:

@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
+from cilia.contracts.shared_sets import is_shared_set
 from cilia.pace import Steps
 from services.policy.realisation.sequences import Sequences, Subjects
 from services.policy.realisation.shared_sets import SetHolders
@@ -121,6 +122,7 @@ class RealisationLedger:
         self._newest = newest
         self._started = revision
         self._unproven = set(nodes)
+        self.set_holders.unknown = set(nodes)
 
     def change(
         self,
@@ -179,7 +181,7 @@ class RealisationLedger:
     def forget_node(self, node: NodeName) -> None:
         """Forget the acknowledgements of a node that has no endpoint any more."""
         self._nodes.pop(node, None)
-        self.set_holders.nodes.pop(node, None)
+        self.set_holders.forget(node)
         self._unproven.discard(node)
         for times in self._times.values():
             times.pop(node, None)
@@ -208,7 +210,8 @@ class RealisationLedger:
         """
         revision, changed = self._identities.get(identity, UNCHANGED)
         subjects, holders = frozenset(changed.subjects), self.set_holders
-        late = {node for node in holders.nodes if holders.is_behind(node, changed.subjects, revision)}
+        candidates = holders.candidates if is_shared_set(changed.subjects.highest) else ()
+        late = {node for node in candidates if holders.is_behind(node, changed.subjects, revision)}
         for node in (yield from self._nodes_of(subjects)):
             if self._behind(node, subjects, revision):
                 late.add(node)

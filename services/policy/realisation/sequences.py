@@ -21,6 +21,11 @@ class Subjects:
     def __init__(self, subjects: Iterable[Identity] = ()) -> None:
         self._sorted = array("I", sorted(subjects))
 
+    @property
+    def highest(self) -> int:
+        """The highest subject; 0 if there is none."""
+        return self._sorted[-1] if self._sorted else 0
+
     def __contains__(self, subject: Identity) -> bool:
         place = bisect_left(self._sorted, subject)
         return place < len(self._sorted) and self._sorted[place] == subject

@@ -1,7 +1,7 @@
 """Tracks which nodes have each shared peer set, and at which sequence. No I/O.
 
 A set has no endpoints, so only acknowledgements show where it is. Agents of earlier releases send
-none, and are therefore never waited for.
+none. A new replica has missed some, so it waits for every node once.
 """
 
 from collections.abc import Mapping
@@ -16,10 +16,23 @@ class SetHolders:
 
     def __init__(self) -> None:
         self.nodes: dict[NodeName, dict[Identity, Revision]] = {}
+        self.unknown: set[NodeName] = set()
+        """Nodes that may have sets from before this replica started."""
+
+    @property
+    def candidates(self) -> set[NodeName]:
+        """The nodes that have or may have any set."""
+        return self.unknown.union(self.nodes)
+
+    def forget(self, node: NodeName) -> None:
+        """Remove a node that has no endpoints."""
+        self.nodes.pop(node, None)
+        self.unknown.discard(node)
 
     def acknowledge(self, node: NodeName, sequences: Mapping[Identity, Revision]) -> None:
         """Record the sets in an acknowledgement. Sequence 0 means that the node has dropped one."""
         if is_shared_set(max(sequences, default=0)):
+            self.unknown.discard(node)
             held = self.nodes.pop(node, {}) | {each: sequences[each] for each in filter(is_shared_set, sequences)}
             if held := {number: sequence for number, sequence in held.items() if sequence}:
                 self.nodes[node] = held
@@ -29,5 +42,7 @@ class SetHolders:
         self.acknowledge(node, {number: max(each, revision) for number, each in self.nodes.get(node, {}).items()})
 
     def is_behind(self, node: NodeName, changed: Subjects, revision: Revision) -> bool:
-        """Return True if a node has one of some sets at an earlier revision."""
+        """Return True if a node may have one of some sets at an earlier revision."""
+        if node in self.unknown:
+            return is_shared_set(changed.highest)
         return any(each < revision and number in changed for number, each in self.nodes.get(node, {}).items())

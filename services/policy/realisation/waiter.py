@@ -104,7 +104,8 @@ class RevisionWaiter:
                 while not (progress := await self._progress_of(request.identity)).complete:
                     late = list(progress.stragglers)
                     await self._some_progress(late, knows_identity, ASK_AFTER_SECONDS)
-                    if holders := self.ledger.set_holders.nodes.keys() & late:  # they may have dropped the set
+                    if holders := self.ledger.set_holders.candidates.intersection(late):
+                        self.ledger.set_holders.unknown -= holders  # a silent node delays one wait, not all
                         await self._ask(list(holders), progress.revision)
         except TimeoutError:
             progress = await self._progress_of(request.identity)

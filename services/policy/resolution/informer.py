@@ -272,7 +272,7 @@ class PolicyInformer:
         elif resolved.subjects:
             self.ledger.change_identities(revision, identities_of(events), resolved.subjects, stored_ns)
         await pace.keep()
-        if self.stored and LayoutEvent() in events:
+        if LayoutEvent() in events:
             self.resolved.reset({}, revision, self.mirror.epoch)
         outside = any(map(_is_outside, events))
         self.resolved.commit(

@@ -1,30 +1,44 @@
-"""Makes agents reload resolved policy when a leader resolves differently than its predecessor.
+"""Makes agents reload resolved policy when the replicas start to resolve it differently.
 
 Resolved policy depends on the release and on some settings, not only on etcd. After a rolling
-restart, deltas would therefore be applied to rows that they do not fit. The leader records what it
-resolves with, and every replica discards its changelog at the revision of that write.
+restart, deltas would therefore be applied to rows that they do not fit. A starting replica records
+what it resolves with, and every replica discards its changelog at the revision of that write.
+
+An old replica may still answer the reload. Each replica that starts during the rollout therefore
+repeats the write, and the last one starts when no old replica is left.
 """
 
-import asyncio
-import json
 from typing import Final
 
 from cilia.contracts.keys import Keys
-from cilia.kvstore import Etcd, Txn, put, value_is
+from cilia.kvstore import Etcd, Txn, get, put
 from services.policy.config import Config
 
 LAYOUT_VERSION: Final = 1
 """Raise it when the engine computes other entries from the same policies."""
+ROLLOUT_SECONDS: Final = 24 * 3600
+UNCHANGED: Final = b"0"
+"""The time in the record of a cluster that has had no policies with any other layout."""
 
 
 def layout_key(keys: Keys) -> str:
-    """Return the etcd key of the record. The roles of format version 2 permit its prefix."""
+    """Return the key of the record ``<time> <layout>``, which format version 2's roles permit."""
     return f"{keys.progress('policy')}/layout"
 
 
-async def record_layout(etcd: Etcd, keys: Keys, config: Config) -> None:
-    """Write the record unless it is current, and then wait until cancelled."""
+def requires_reload(record: bytes | None) -> bool:
+    """Return True if agents may have rows of another layout when this record is written."""
+    return record is not None and record.partition(b" ")[0] != UNCHANGED
+
+
+async def record_layout(etcd: Etcd, keys: Keys, config: Config, now_seconds: float) -> None:
+    """Write the record if this replica's layout is new, or is still being rolled out."""
     key = layout_key(keys)
-    value = json.dumps((LAYOUT_VERSION, config.probes_pass, sorted(config.shared_secret_namespaces))).encode()
-    await etcd.txn(Txn((value_is(key, value),), (), (put(key, value),)))
-    await asyncio.Event().wait()
+    layout = f"{LAYOUT_VERSION} {config.probes_pass} {','.join(sorted(config.shared_secret_namespaces))}".encode()
+    found = {each.key: each.value for each in (await etcd.txn(Txn((), (get(key), get(keys.policy_cause))))).records}
+    since, _, recorded = found.get(key, b"").partition(b" ")
+    if recorded != layout or not since.isdigit():
+        since = b"%d" % now_seconds if keys.policy_cause in found else UNCHANGED
+    elif since == UNCHANGED or now_seconds > int(since) + ROLLOUT_SECONDS:
+        return
+    await etcd.txn(Txn((), (put(key, since + b" " + layout),)))

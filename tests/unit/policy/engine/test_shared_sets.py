@@ -6,7 +6,6 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import is_member
 from cilia.policy.engine import groups
 from cilia.policy.engine.events import IdentityPut, IdentityRemoved, PolicyRemoved
-from cilia.policy.engine.rules import AddressList, Selector
 from cilia.policy.engine.verdict import StateLookup
 from services.agent.policy.peers import RESERVED_PODS, peers_told_apart
 from tests.unit.policy.engine.test_engine import DB, OTHER, WEB, app, engine_with, policy
@@ -79,9 +78,3 @@ def test_sets_with_equal_hashes_change_no_verdict(monkeypatch):
     engine = engine_with(allowance(), *denials, IdentityPut(NEW, app("new", "z")))
     assert len(engine.shared_sets.numbers) == 1
     assert [passes(engine, subject, peer) for subject in (DB, WEB) for peer in (OTHER, NEW)] == [0, 1, 1, 0]
-
-
-def test_denials_of_different_service_backends_have_different_sets():
-    selectors = (Selector(listed=AddressList(frozenset({each}), frozenset(), one_suffices=True)) for each in (1, 2, 1))
-    first, second, third = (groups.hash_selectors([each]) for each in selectors)
-    assert first == third != second

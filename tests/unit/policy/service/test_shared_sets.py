@@ -1,6 +1,5 @@
 """Waiting for the nodes that have a shared peer set, and reloading after a change of layout."""
 
-import asyncio
 
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.tables import FIRST_PEER_SET
@@ -9,9 +8,8 @@ from services.policy.changes.capacity import EntriesNeeded, needs_of
 from services.policy.config import Config
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.resolution.identity_nodes import IdentityNodes
-from services.policy.resolution.layout import record_layout
+from services.policy.resolution.layout import ROLLOUT_SECONDS, record_layout
 from services.policy.resolution.trial import Sizes
-from tests.unit.agent.tables import turns
 from tests.unit.policy.service.replica import KEYS, replica, small_cluster
 
 SET = FIRST_PEER_SET + 7
@@ -37,13 +35,24 @@ async def test_the_forecast_counts_a_set_once_per_node():
     assert needs == {"n1": EntriesNeeded(before=2, afterwards=58, peak=60)}
 
 
-async def test_only_a_leader_that_resolves_differently_discards_the_changelog():
-    etcd, starts = small_cluster(), []
-    etcd.set(f"{KEYS.policies}CiliumNetworkPolicy/x/p", b"{}")
+async def test_a_new_replica_waits_for_nodes_whose_sets_it_does_not_know():
+    ledger = RealisationLedger(IdentityNodes())
+    ledger.start(5, newest=5, nodes={"a", "b"})
+    ledger.change_identities(6, [300], frozenset({SET}), 0)
+    ledger.change_identities(7, [301], frozenset({301}), 0)
+    ledger.acknowledge(Acknowledgement("a", {SET: 6}, 0, 0))
+    assert (await in_steps(ledger.progress_of_identity(300))).stragglers == ("b",)
+    assert (await in_steps(ledger.progress_of_identity(301))).complete
+
+
+async def test_agents_reload_at_each_start_of_a_replica_only_while_a_layout_is_rolled_out():
+    etcd, other = small_cluster(), Config(probes_pass=True)
+    starts = [(Config(), 1), (Config(), 2), (other, 3), (other, 4), (other, 4 + ROLLOUT_SECONDS)]
     async with replica(etcd) as one:
-        for config in (Config(), Config(), Config(probes_pass=True)):
-            leader = asyncio.create_task(record_layout(etcd, KEYS, config))
-            await turns(100)
-            assert leader.cancel()
-            starts.append(one.informer.resolved.changelog.log_start)
-    assert starts[0] == starts[1] < starts[2]
+        changelog, reloads = one.informer.resolved.changelog, []
+        for config, now in starts:
+            before = changelog.log_start
+            await record_layout(etcd, KEYS, config, now)
+            await one.informer.reach(etcd.set(KEYS.policy_cause, b"{}"))
+            reloads.append(changelog.log_start > before)
+    assert reloads == [False, False, True, True, False]
