@@ -215,11 +215,15 @@ class PolicyInformer:
 
         async with self.turns.lock:
             await self.turns.work(load)
+            pace = Pace()
             self.nodes.replace(nodes)
+            await pace.keep()
             self.stored.clear()
             self.stored.update(stored)
             self.journal.reset(self.stored)
+            await pace.keep()
             self.policies.reset({key: each.row for key, each in stored.items()}, step.revision, self.mirror.epoch)
+            await pace.keep()
             self.resolved.reset({}, step.revision, self.mirror.epoch)
             newest = max((each.revision for each in stored.values()), default=Revision(0))
             self.ledger.start(Revision(step.revision), newest=newest, nodes=self.nodes.nodes)
