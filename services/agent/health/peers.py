@@ -98,6 +98,12 @@ class Peers:
         """Return the next of the round; None if there are no peers."""
         return next(self._visits)
 
+    def cycle(self) -> Iterator[Member]:
+        """Yield all peers in a fixed order of this node's own, repeatedly, while there are any."""
+        while self._turns:
+            order = sorted(self._turns, key=lambda peer: hash((self._node, peer.row.name)))
+            yield from filter(self.__contains__, order)
+
     def _plan_visits(self) -> Iterator[Member | None]:
         while True:
             if len(self) > VISITS_PER_ROUND:

@@ -2,6 +2,9 @@
 
 One loop probes healthy nodes and another rechecks unhealthy ones. Each updates only its own nodes.
 Dead nodes therefore do not delay a round, and a recovery is detected without waiting for one.
+
+In a large cluster, a third loop *scans* all peers with a few cheap probes, because the rounds take
+hours to reach them all. A lost probe leads to a visit, which alone decides the peer's health.
 """
 
 import asyncio
@@ -10,6 +13,7 @@ import random
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -25,6 +29,10 @@ log = logging.getLogger(__name__)
 
 SHORT_PERIOD_SECONDS: Final = 10.0
 """Upper limit of the period for new and failing peers, whose results users wait for."""
+SCANS_PER_PERIOD: Final = 60
+MIN_SCAN_PERIOD_SECONDS: Final = 60.0
+SCANS_AT_ONCE: Final = 6
+"""Peers that share one wake-up, which costs more than a probe."""
 ATTEMPTS: Final = 3
 """Outcomes in a row by which a probe comes to count as failing, or as answered again."""
 RECOVERY_SECONDS: Final = 0.05
@@ -77,7 +85,7 @@ class Prober:
         self._tell = tell
         self._unsendable: set[str] = set()
         self._short_seconds = min(config.health.period_seconds, SHORT_PERIOD_SECONDS)
-        self._joined, self._failed = Wakeup(), Wakeup()
+        self._joined, self._failed, self._grown = Wakeup(), Wakeup(), Wakeup()
         self.counters = ProbeCounters()
 
     @property
@@ -86,9 +94,11 @@ class Prober:
         return self._config.period_seconds * self._peers.rounds_for_all
 
     def peers_changed(self) -> None:
-        """End a long pause if a node has joined a small cluster."""
+        """End a long pause if a node has joined a small cluster, or start the scans."""
         if self._peers.has_blank_cells:
             self._joined.set()
+        if len(self._peers) > VISITS_PER_ROUND:
+            self._grown.set()
 
     async def run_rounds(self) -> None:
         """Visit the peers that are well, until cancelled; jitter keeps agents apart."""
@@ -100,8 +110,21 @@ class Prober:
                 continue
             if (peer := self._peers.take_turn()) and not peer.health.failing:
                 await self._visit(peer)
-                if peer.health.failing:
-                    self._failed.set()
+
+    async def run_scans(self) -> None:
+        """Scan the peers while one round cannot visit them all, until cancelled."""
+        clock, period = asyncio.get_running_loop().time, max(self._config.period_seconds, MIN_SCAN_PERIOD_SECONDS)
+        while True:
+            await self._grown.wait()
+            await asyncio.sleep(random.uniform(0.1, 0.2) * period)
+            order = self._peers.cycle()
+            while len(self._peers) > VISITS_PER_ROUND:
+                due = clock() + period * SCANS_AT_ONCE / min(len(self._peers), SCANS_PER_PERIOD)
+                some = [peer for peer in islice(order, SCANS_AT_ONCE) if not peer.health.failing]
+                for peer, is_suspect in zip(some, await asyncio.gather(*map(self._scan, some)), strict=True):
+                    if is_suspect:
+                        await self._visit(peer)
+                await asyncio.sleep(due - clock())
 
     async def run_rechecks(self) -> None:
         """Visit the peers that ail, until cancelled."""
@@ -114,17 +137,37 @@ class Prober:
                 await self._visit(peer)
                 await asyncio.sleep(pause if peer.health.failing else RECOVERY_SECONDS)
 
+    def _is_new(self, own: Member, peer: Member) -> bool:
+        """Return true if the peer's programs may not know this node yet, and would report drops."""
+        return max(own.known_since, peer.known_since) > asyncio.get_running_loop().time() - self._short_seconds / 2
+
+    async def _scan(self, peer: Member) -> bool:
+        """Send one SYN on each path between the hosts; return true if one is lost."""
+        own = self._peers.own
+        if own is None or self._is_new(own, peer):
+            return False
+        for probe in (each for each in plan_probes(own.row, peer.row) if each.protocol == "tcp"):
+            try:
+                if await self._sender.send(probe) is None:
+                    self.counters.unanswered += 1
+                    return True
+                self.counters.answered += 1
+            except OSError as error:
+                self._note_unsent(probe, error)
+        return False
+
     async def _visit(self, peer: Member) -> None:
         own, before = self._peers.own, peer.health
-        settled = asyncio.get_running_loop().time() - self._short_seconds / 2
-        if own is None or max(own.known_since, peer.known_since) > settled:
-            return  # the other's programs may not know this node yet, and would report a stranger
+        if own is None or self._is_new(own, peer):
+            return
         probes = plan_probes(own.row, peer.row)
         answers = await self._ask(probes, before)
         further = plan_endpoint_probes(own.row, peer.row, node_port_from=self._node_port_from)
         gateways = [each for each in probes if (each.path, each.protocol) == ("pods", "tcp")]
         for some in await asyncio.gather(*(self._ask_endpoints(each, answers, further, before) for each in gateways)):
             answers |= some
+        if peer.health.failing != before.failing:
+            return  # another loop has visited the peer in the meantime
         if answers and peer in self._peers and own in self._peers:
             after = judge(before.node, answers, time.time_ns())
             if after.failing != before.failing:
@@ -134,6 +177,8 @@ class Prober:
             elif after.failing and not answers.keys() >= {*probes}:  # those that prove a path may be unsent
                 after = replace(after, state=before.state, detail=before.detail)
             self._peers.record(peer, after)
+            if after.failing and not before.failing:
+                self._failed.set()
 
     async def _ask(
         self, probes: Sequence[Probe], before: PeerHealth, gateways: Probe | None = None

@@ -50,6 +50,7 @@ class HealthSubsystem(Subsystem):
     def loops(self) -> dict[str, Loop]:
         """Return the loops that probe, and the loop that keeps the health endpoint."""
         loops: dict[str, Loop] = {"peer rounds": self._prober.run_rounds, "peer rechecks": self._prober.run_rechecks}
+        loops["peer scans"] = self._prober.run_scans
         if self._has_endpoint:
             loops["health endpoint"] = self._endpoint.run
         return loops if self._is_on else {}

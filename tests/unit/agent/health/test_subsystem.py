@@ -71,8 +71,10 @@ async def cluster_of(size: int, **settings: Any) -> AsyncIterator[Network]:
 @in_fake_time
 async def test_the_period_grows_so_that_the_pace_does_not(size: int, period: int, pause: int) -> None:
     async with cluster_of(size) as network:
+        echoes: list[float] = []  # scans send none
+        network.loses = lambda probe: probe.protocol == "icmp" and bool(echoes.append(now()))
         await sleep(100)
-    pauses = [later - earlier for earlier, later in pairwise(network.times[::8])]
+    pauses = [later - earlier for earlier, later in pairwise(echoes[::4])]
     assert 0.8 * pause <= min(pauses) < max(pauses) <= 1.21 * pause
     row = network.subsystem.summarize()
     assert row
@@ -161,7 +163,7 @@ async def test_a_node_that_was_cut_off_from_5000_sends_no_storm_and_recovers_wit
         network.loses = lambda _: True
         await sleep(500)
         assert network.counts["unreachable"] > 100
-        assert len(network.times) < 500 * 16
+        assert len(network.times) < 500 * 24
         network.loses = lambda _: False
         await sleep(60)
     assert "unreachable" not in network.counts
@@ -237,3 +239,16 @@ async def test_an_agent_that_restarts_between_the_first_and_the_last_attempt_rai
         network.loses, network.has_endpoints = loses, lambda: not first or now() > first[0] + 2.5
         await sleep(60)
     assert (network.told, network.counts, now() > first[0] + 2.5) == ([], {"reachable": 1}, True)
+
+
+@pytest.mark.parametrize("path", ["node", "pods"])
+@in_fake_time
+async def test_scans_find_faults_of_single_pairs_at_one_peer_per_second(path: str) -> None:
+    probes = (probe for number in range(50, 301, 50) for probe in plan_probes(node(1), node(number)))
+    lost = {probe for probe in probes if (probe.path, probe.family) == (path, "ipv6")}
+    async with cluster_of(301, period_seconds=HealthConfig().period_seconds) as network:
+        await sleep(100)
+        assert len(network.times) < 100 * 6
+        network.loses = lost.__contains__
+        await sleep(320)
+    assert len(network.told) == 6
