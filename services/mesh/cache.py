@@ -1,7 +1,8 @@
 """The mesh component's etcd cache: the local cluster, its connections, and the imported rows."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from itertools import chain
+from typing import NamedTuple, Self, TypeVar
 
 import msgspec
 
@@ -36,6 +37,7 @@ class MeshCache:
 
     def __init__(self, keys: Keys, config: Config) -> None:
         self._keys = keys
+        self._config = config
         self._own = OwnMembership(config.cluster, config.node_networks)
         self._tables = ClusterRows()
         self._folds: dict[str, Callable[[str, bytes | None], Iterable[Change]]] = {
@@ -86,6 +88,19 @@ class MeshCache:
         self._tables = ClusterRows()
         self.claimed_at = Revision(0)
         self._claim()
+
+    def blank(self) -> Self:
+        """Return an empty cache with the same settings."""
+        return type(self)(self._keys, self._config)
+
+    def adopt(self, loaded: Self) -> Iterable[None]:
+        """Take over the state of a loaded cache now; return the steps that update the export."""
+        freeing = self.imported.drain()
+        self._own, self._tables, self._revision = loaded._own, loaded._tables, loaded._revision
+        self.remotes, self.imported = loaded.remotes, loaded.imported
+        self.membership, self.claimed_at = loaded.membership, loaded.claimed_at
+        self.changed.notify()
+        return chain(self.choice.adopt(loaded.choice, self.membership), freeing)
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
         """Fold a written key in; return the changes of tables that it means."""

@@ -18,6 +18,7 @@ class Backlog:
 
     Attributes:
         on_change: Is called when there is something to write.
+        is_held: The wanted rows are a mix of two revisions, so none may be written.
     """
 
     def __init__(self, keys: ExportKeys) -> None:
@@ -41,6 +42,7 @@ class Backlog:
         self._stored: SplitDict[str, bytes] | None = None
         self._sizes: Counter[str] = Counter()
         self.wanted = SplitDict[str, bytes]()
+        self.is_held = False
         self.on_change: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -85,6 +87,8 @@ class Backlog:
         """Return the next writes, one at least if there is any, and count them as done. If they
         fail, :meth:`begin` anew.
         """
+        if self.is_held:
+            return []
         writes: list[Write] = []
         for key in chain.from_iterable(self._queues.values()):
             value = self.wanted.get(key)

@@ -7,7 +7,7 @@ The cost of a change is proportional to the number of affected rows.
 from collections import Counter
 from collections.abc import Collection, Mapping
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import Final, Self
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label, from_canonical
 from cilia.contracts.mesh import Membership
 from cilia.contracts.tables import Endpoint, Node
+from cilia.pace import Steps, drain
 from cilia.split_dict import SplitDict
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog
@@ -69,6 +70,34 @@ class Choice:
         for name in list(self._nodes):
             self.set_node(name, None)
         self.set_encryption(Progress())
+
+    def adopt(self, loaded: Self, claims: Membership) -> Steps[None]:
+        """Hold the backlog now; return the steps that take over the rows of ``loaded``."""
+        self.backlog.is_held = True
+        return self._move_rows(loaded, claims)
+
+    def _move_rows(self, loaded: Self, claims: Membership) -> Steps[None]:
+        self.set_membership(claims)
+        for key in (self._keys.encryption, *(self._keys.nodes + name for name in self._nodes | loaded._nodes)):
+            self.backlog.want(key, loaded.backlog.wanted.get(key))
+            yield
+        self._nodes = loaded._nodes
+        for identity in self.identities.keys() | loaded.identities.keys():
+            self.set_identity(identity, loaded.identities.get(identity))
+            yield
+        for name in self._pods:
+            if name not in loaded._pods:
+                self.set_endpoint(name, None)
+            yield
+        for name, pod in loaded._pods.items():
+            if self._pods.get(name) != pod:
+                self.set_endpoint(name, pod.value)
+            yield
+        self.backlog.is_held = False
+        self.backlog.on_change()
+        yield from drain(loaded._bearers)
+        yield from loaded.backlog.wanted.drain()
+        yield from loaded._pods.drain()
 
     def set_encryption(self, progress: Progress) -> None:
         """Export the cluster's encryption progress, unless encryption is off."""

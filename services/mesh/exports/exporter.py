@@ -110,7 +110,7 @@ class Exporter:
             while self.etcd.history == history and self.is_numbered():
                 writes = self._take()
                 self.counters.writes += len(writes)
-                if not self.backlog and clock() >= due and self.is_current():
+                if not self.backlog and not self.backlog.is_held and clock() >= due and self.is_current():
                     if not writes and not pulse.count % LEVEL_PULSES:
                         writes.append((self.keys.progress(Role.MESH), b""))
                     writes.append((self.keys.export.pulse, msgspec.json.encode(pulse)))

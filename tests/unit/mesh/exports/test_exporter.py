@@ -184,3 +184,21 @@ async def test_a_process_that_starts_on_a_restored_etcd_waits_as_well() -> None:
         assert pulse(etcd) == last
         await asyncio.sleep(5)
         assert pulse(etcd).epoch == 2
+
+
+@in_fake_time
+async def test_a_reload_in_steps_exports_only_the_difference_and_nothing_before_it_is_complete() -> None:
+    etcd = populated()
+    async with replica(etcd) as one:
+        rows = {key: record.value for key, record in etcd.records.items() if key.startswith(tuple(one.cache.prefixes))}
+        del rows[KEYS.endpoints + "n1/2"]
+        rows[KEYS.endpoints + "n1/3"] = endpoint(3, WEB)
+        loaded, kept, revision = one.cache.blank(), etcd.records[PODS + "1"], etcd.revision
+        for key, value in rows.items():
+            loaded.put(key, value, revision)
+        wanted = dict(loaded.choice.backlog.wanted)
+        for _ in one.cache.adopt(loaded):
+            await asyncio.sleep(1)
+            assert etcd.revision == revision or exported(etcd, PODS) == {"1", "3"}
+        assert dict(one.cache.choice.backlog.wanted) == wanted
+        assert (exported(etcd, PODS), etcd.records[PODS + "1"]) == ({"1", "3"}, kept)
