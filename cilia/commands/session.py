@@ -285,6 +285,15 @@ class Session:
         rows = (row for row in found if of_mesh or not cluster_of(row.node))
         return sorted(rows, key=lambda row: (cluster_of(row.node), row.namespace, row.name, row.node))
 
+    async def endpoints_in(self, namespaces: Collection[str]) -> list[Endpoint]:
+        """Return the endpoints of any cluster in some namespaces; reads the table at most once."""
+        rows: list[Endpoint] = []
+        for namespace in namespaces:
+            if (found := await self._search(EndpointSearch(namespace, ""))) is None:
+                return [row for row in (await self.read(ENDPOINTS)).values() if row.namespace in namespaces]
+            rows += found
+        return rows
+
     async def _search(self, search: EndpointSearch) -> list[Endpoint] | None:
         """Return all pages of a search; None if the table must be read instead."""
         found: list[Endpoint] = []

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec import structs
@@ -15,11 +16,13 @@ from cilia.contracts.flow_events import HTTP, TLS, DnsDetails, Flow, FlowKind, H
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.ids import NodeName
-from cilia.contracts.tables import ENDPOINTS, IDENTITIES
+from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE
+from cilia.contracts.tables import ENDPOINTS, IDENTITIES, Endpoint
 from cilia.errors import Unavailable
 from cilia.policy.observed.proposal import collapse
 
 PAGE: Final = 1000
+MAX_SEARCHES: Final = 200
 TAKE_OVER_SECONDS: Final = 10.0
 
 
@@ -86,10 +89,12 @@ async def fetch_flows(session: Session, query: ListFlows, *, quietly: bool = Fal
 
 async def add_addresses(session: Session, flows: list[RecordedFlow]) -> list[RecordedFlow]:
     """Return flows with the addresses of all pods that have a peer's labels, for an ``ipBlock``."""
-    labels = {identity: row.labels for identity, row in (await session.read(IDENTITIES)).items()}
+    peers = {peer.labels for flow in flows for peer in (flow.source, flow.destination)}
+    labels = {identity: row.labels for identity, row in (await session.read(IDENTITIES)).items() if row.labels in peers}
     addresses: defaultdict[tuple[str, ...], set[str]] = defaultdict(set)
-    for row in (await session.read(ENDPOINTS)).values():
-        addresses[labels.get(row.identity, ())].update(filter(None, (row.ipv4, row.ipv6)))
+    for row in await _read_candidates(session, labels.values()):
+        if row.identity in labels:
+            addresses[labels[row.identity]].update(filter(None, (row.ipv4, row.ipv6)))
     prefixes = {key: tuple(map(str, collapse(some))) for key, some in addresses.items() if key}
 
     def completed(peer: RecordedPeer) -> RecordedPeer:
@@ -98,6 +103,15 @@ async def add_addresses(session: Session, flows: list[RecordedFlow]) -> list[Rec
     return [
         structs.replace(flow, source=completed(flow.source), destination=completed(flow.destination)) for flow in flows
     ]
+
+
+async def _read_candidates(session: Session, peers: Iterable[tuple[str, ...]]) -> Iterable[Endpoint]:
+    """Return the endpoints in the peers' namespaces, or all if those are many or unknown."""
+    prefix = f"{DEFAULT_SOURCE}:{NAMESPACE}="
+    namespaces = {next((each.removeprefix(prefix) for each in peer if each.startswith(prefix)), "") for peer in peers}
+    if "" in namespaces or len(namespaces) > MAX_SEARCHES:
+        return (await session.read(ENDPOINTS)).values()
+    return await session.endpoints_in(namespaces)
 
 
 async def _ask(session: Session, query: ListFlows) -> FlowPage:
