@@ -259,6 +259,10 @@ class Keys:
         """Key that a component writes in order to create a newer revision under the root."""
         return self.all_progress + service
 
+    def restore_lock(self, service: str) -> str:
+        """Key that exists while a component writes its rows back to a restored etcd."""
+        return f"{self.progress(service)}/restoring"
+
     def format_version(self, service: str) -> str:
         """Key of the format version of a component's keys (:mod:`cilia.formats`).
 

@@ -4,6 +4,7 @@
 config         settings common to these components
 resources      connections, which are opened first and closed last
 mirror         watches etcd, and handles a restore from a backup
+restore_lock   held by the replica that writes rows again after a restore
 survivors      rows that are written again after a restore
 vitals         checks the replica's connections to etcd and the bus
 cache          interface between the informer and a component's cache

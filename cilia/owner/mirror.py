@@ -21,6 +21,7 @@ from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Record, Reset, Restored, RestoreDetector, replicate
 from cilia.owner.formats import check_formats, format_keys, upgrade_format
+from cilia.owner.restore_lock import try_lock
 from cilia.owner.survivors import Survivors, write_survivors
 
 log = logging.getLogger(__name__)
@@ -28,7 +29,7 @@ log = logging.getLogger(__name__)
 OWNERS: Final = ("ipam", "identity")
 """Services whose rows exist by themselves; in a cluster that has remotes, mesh is one, too."""
 OWNERS_SECONDS: Final = 5.0
-"""Time that they are given to write them again."""
+"""Time that they are given to start writing them again, or to take over from a failed replica."""
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 0.5
 
@@ -93,6 +94,8 @@ class Mirror:
         keys, backoff = self._keys, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             try:
+                if await self._is_being_restored():
+                    await self._wait_for_owners()
                 await self._enter_newest_history()
                 self._detector = RestoreDetector()
                 told = replicate(self._etcd, keys.root, (*prefixes, keys.histories, *format_keys(keys)), self._detector)
@@ -162,22 +165,51 @@ class Mirror:
     async def _carry_over(self, survivors: Survivors | None) -> None:
         """Write down what survives, and the number of the history; wait until all owners have."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
-        until = self._clock() + OWNERS_SECONDS
         while True:
             try:
                 await self._enter_newest_history()
-                begun, owners, history = await self._histories(), await self._owners(), self._etcd.history
-                if begun.get(self._service, 0) < history:  # else another replica did it
-                    await upgrade_format(self._etcd, self._keys, self._service)  # of the backup
-                    if survivors is not None:
-                        await write_survivors(self._etcd, survivors)
-                    await self._etcd.put(self._keys.history(self._service), str(history).encode())
-                elif self._clock() > until or all(begun.get(owner, 0) >= history for owner in owners):
-                    return
+                if await self._is_written() or await self._write_back(survivors):
+                    await self._wait_for_owners()
+                    await self._enter_newest_history()
+                    if await self._is_written():  # else a newer history began during the wait
+                        return
             except Restored as error:
                 self._etcd.begin_history(max(self._etcd.history, history_of(error.known)) + 1)
             except Unavailable as error:
                 log.warning("failed to write rows back to the restored etcd, will retry: %s", error)
+            await backoff.pause()
+
+    async def _is_written(self) -> bool:
+        """Return true if a replica of this component has written its rows in this history."""
+        return (await self._histories()).get(self._service, 0) >= self._etcd.history
+
+    async def _write_back(self, survivors: Survivors | None) -> bool:
+        """Write the rows and the history number; return false if another replica is doing so."""
+        async with try_lock(self._etcd, self._keys.restore_lock(self._service)) as is_held:
+            if is_held and not await self._is_written():
+                await upgrade_format(self._etcd, self._keys, self._service)  # of the backup
+                if survivors is not None:
+                    await write_survivors(self._etcd, survivors)
+                await self._etcd.put(self._keys.history(self._service), str(self._etcd.history).encode())
+            return is_held
+
+    async def _is_being_restored(self) -> bool:
+        locks = {self._keys.restore_lock(owner) for owner in (*OWNERS, Role.MESH)}
+        records, _ = await self._etcd.range(self._keys.all_progress, keys_only=True)
+        return any(record.key in locks for record in records)
+
+    async def _wait_for_owners(self) -> None:
+        """Wait until all owners have written their rows, or none has been writing for a while."""
+        log.info("waiting for nodes and endpoints to be written back to the restored etcd")
+        backoff, until = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), self._clock() + OWNERS_SECONDS
+        while True:
+            if await self._is_being_restored():
+                until = self._clock() + OWNERS_SECONDS
+            else:
+                begun, owners = await self._histories(), await self._owners()
+                history = self._etcd.history or max((1, *begun.values()))
+                if self._clock() > until or all(begun.get(owner, 0) >= history for owner in owners):
+                    return
             await backoff.pause()
 
 

@@ -10,9 +10,10 @@ import pytest
 
 from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
-from cilia.kvstore import Record, Reset, Restored
+from cilia.kvstore import Record, Reset, Restored, Txn, put
 from cilia.owner.mirror import OWNERS_SECONDS, Mirror
-from cilia.owner.survivors import Survivors
+from cilia.owner.restore_lock import LOCK_SECONDS
+from cilia.owner.survivors import Survivors, write_survivors
 from tests.fakes.clock import end, in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
 
@@ -204,3 +205,42 @@ async def test_a_history_that_began_between_the_first_look_and_the_first_read_is
         await asyncio.sleep(OWNERS_SECONDS)
         assert (etcd.history, follower.mirror.epoch) == (1, 2)
         assert [*map(history_of, follower.revisions)] == [1] * len(follower.revisions)
+
+
+@in_fake_time
+async def test_a_slow_write_back_is_awaited_by_a_component_that_starts_during_it() -> None:
+    async def write_slowly(etcd: FakeEtcd, survivors: Survivors) -> None:
+        await asyncio.sleep(60)
+        await write_survivors(etcd, survivors)
+
+    etcd = populated()
+    backup = etcd.back_up()
+    etcd.set(POD, b"new")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("cilia.owner.mirror.write_survivors", write_slowly)
+        async with following(etcd):
+            etcd.restore(backup)
+            await asyncio.sleep(2)
+            async with following(etcd, "policy") as late:
+                await asyncio.sleep(55)
+                assert not late.revisions
+                await asyncio.sleep(3 * OWNERS_SECONDS)
+                assert late.rows[POD] == b"new"
+
+
+@pytest.mark.parametrize("service", ["identity", "ipam"])
+@in_fake_time
+async def test_a_replica_waits_for_a_write_back_until_the_writer_dies(service: str) -> None:
+    etcd = populated()
+    backup = etcd.back_up()
+    etcd.set(POD, b"new")
+    async with following(etcd, service) as follower:
+        etcd.restore(backup)
+        lease = await etcd.grant(LOCK_SECONDS)
+        etcd.apply(Txn((), (put(KEYS.restore_lock("identity"), b"", lease),)))
+        for _ in range(30):
+            await asyncio.sleep(2)
+            await etcd.keep_alive(lease)
+        assert (history_of(follower.revisions[-1]), etcd.value(KEYS.history("identity"))) == (0, None)
+        await asyncio.sleep(LOCK_SECONDS + OWNERS_SECONDS + 2)
+        assert (history_of(follower.revisions[-1]), follower.rows[POD]) == (1, b"new")
