@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
 from typing import Final, assert_never
 
-from cilia.contracts.identities import Reserved, is_reserved
+from cilia.contracts.identities import Reserved, is_any_pod, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, Label, Labels
 from cilia.contracts.shared_sets import is_shared_set
@@ -27,7 +27,7 @@ from cilia.policy.engine.events import (
     PolicyRemoved,
     ServiceChanged,
 )
-from cilia.policy.engine.groups import Group, GroupKey
+from cilia.policy.engine.groups import Group, GroupKey, Merges
 from cilia.policy.engine.layer7 import Listeners
 from cilia.policy.engine.names import NameLists
 from cilia.policy.engine.options import Mode, Options
@@ -61,6 +61,7 @@ class Engine:
         self._ports: dict[Identity, frozenset[ContainerPort]] = {}
         self._specs = BoundSpecs(self._index)
         self.shared_sets = SharedSets(self._index)
+        self._merges: Merges = {}
         self._idle_groups: set[Group] = set()
         self._groups: dict[GroupKey, Group] = {}
         self._classes: dict[Criteria, PeerClasses] = {}
@@ -422,9 +423,11 @@ class Engine:
     def _group_for(self, key: GroupKey) -> Group:
         group = self._groups.get(key)
         if group is None:
-            group = self._groups[key] = Group(key)
+            group = self._groups[key] = Group(key, self._merges)
             group.classes = self._classes_by(group.criteria)
             self._sharing[group.classes].add(group)
+            if group.classes.ordinary and group.has_rows(group.classes.ordinary):
+                group.classes.ordinary = None
         return group
 
     def _classes_by(self, criteria: Criteria) -> PeerClasses:
@@ -432,6 +435,8 @@ class Engine:
         if classes is None:
             members = criteria.find_members(self._index)
             classes = self._classes[criteria] = PeerClasses(criteria, {each: len(members[each]) for each in members})
+            if not criteria.by_ports:
+                classes.ordinary = criteria.classify(ANY_POD, self._index.seen(ANY_POD))
             for selection in criteria.selections:
                 self._using[selection].add(classes)
         return classes
@@ -471,10 +476,21 @@ class Engine:
         """Count peers in the classes that they are in now; return the classes that there were."""
         present: dict[PeerClasses, tuple[PeerClass, ...]] = {}
         for identity, (before, now) in moves.items():
-            for classes in {each for selection in _concerned(before, now) for each in self._using.get(selection, ())}:
+            concerned = _concerned(before, now)
+            users, seen = self._users_of(concerned), before or now
+            if seen and not (before and now) and not seen.remoteness and is_any_pod(identity):
+                # Thousands of groups may allow all pods. For most of them, only a count changes.
+                for classes in users - self._users_of(concerned - self._index.selecting(ANY_POD)):
+                    if classes.ordinary:
+                        classes.sizes[classes.ordinary] += 1 if now else -1
+                        users.remove(classes)
+            for classes in users:
                 present.setdefault(classes, classes.present)
                 classes.move(classes.criteria.classify(identity, before), classes.criteria.classify(identity, now))
         return present
+
+    def _users_of(self, selections: Iterable[Selection]) -> set[PeerClasses]:
+        return set[PeerClasses]().union(*(self._using.get(each, ()) for each in selections))
 
     def _compare(
         self, groups_before: Mapping[Identity, Group | None], comparison: Comparison

@@ -6,7 +6,7 @@ those entries on the bus and in the kernel (cilia/policy/engine/peersets.py). 10
 cost 10,000 references and a few entry sets, and a new identity costs one lookup per affected group.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -43,6 +43,7 @@ from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, Sel
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
 """Entry that allows all ingress at the rank of a denial, at which the search ends."""
+MAX_MERGES = 1024
 BY_DEFAULT = "\U0010ffff"
 """Key for entries of the enforcement mode, after every policy's, so that a policy's wins."""
 
@@ -87,6 +88,10 @@ class SharedSet(NamedTuple):
     excluded: frozenset[Selection]
 
 
+Merges = dict[Hashable, PeerEntries]
+"""Entries of peer classes by all their inputs. A cluster-wide rule repeats them in many groups."""
+
+
 def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
     """Return a lookup among the ports of one identity."""
 
@@ -108,7 +113,8 @@ class Group:
         classes: Their classes, as the engine counts them.
     """
 
-    def __init__(self, key: GroupKey) -> None:
+    def __init__(self, key: GroupKey, merges: Merges | None = None) -> None:
+        self._merges = {} if merges is None else merges
         self.key = key
         self.subjects: set[Identity] = set()
         self._listed = {each for bound in key.specs for each in bound.listed}
@@ -261,19 +267,43 @@ class Group:
             if selection.may_select_our_pods and (by_number or by_name):
                 yield selection
 
+    def has_rows(self, peers: PeerClass) -> bool:
+        """Return True if each peer of a class needs entries of its own."""
+        return bool(self._merge(peers).parts)
+
     def _merge(self, peers: PeerClass) -> PeerEntries:
-        known = self._merged.get(peers)
-        if known is None:
-            entries, fallback = self._merge_entries(peers), self._fallback_of(peers)
-            listed = {egress for egress, selection in self._listed if selection in peers.selections}
-            listed.update(  # a pod outside the shared set cannot use the entries for every pod
-                egress
-                for egress, shared in self.shared_sets.items()
-                if peers.is_pod
-                and not shared.excluded.isdisjoint(peers.selections)
-                and in_direction(entries, egress=egress) == in_direction(fallback, egress=egress)
+        if (known := self._merged.get(peers)) is not None:
+            return known
+        listed = {egress for egress, selection in self._listed if selection in peers.selections}
+        excluded = [
+            egress for egress, each in self.shared_sets.items() if peers.is_pod and each.excluded & peers.selections
+        ]
+        fallback = self._fallback_of(peers)
+        inputs = (
+            (self.key.audited, self.key.admits_host, self.key.probes_pass, self._has_audit, self._has_auth),
+            (peers.is_host, peers.is_pod, peers.remoteness),
+            *map(
+                frozenset,
+                (
+                    self._rule_entries_of(peers),
+                    self._for_external,
+                    self._unmatched.items(),
+                    fallback.items(),
+                    listed,
+                    excluded,
+                ),
+            ),
+        )
+        if (known := self._merges.get(inputs)) is None:
+            entries = self._merge_entries(peers)
+            # A pod outside the shared set needs its own entries, even if they equal every pod's.
+            listed.update(
+                each for each in excluded if in_direction(entries, egress=each) == in_direction(fallback, egress=each)
             )
-            known = self._merged[peers] = split_by_direction(entries, fallback, peers.remoteness, listed=listed)
+            if len(self._merges) >= MAX_MERGES:
+                self._merges.clear()
+            known = self._merges[inputs] = split_by_direction(entries, fallback, peers.remoteness, listed=listed)
+        self._merged[peers] = known
         return known
 
     def _fallback_of(self, peers: PeerClass) -> Entries:

@@ -157,11 +157,14 @@ class PeerClasses:
 
     Attributes:
         present: The classes; another object whenever one appears or goes.
+        ordinary: The class of the local pods that only selectors of all pods select. It is None if
+            any group has entries for each of those pods.
     """
 
     criteria: Criteria
     sizes: dict[PeerClass, int]
     present: tuple[PeerClass, ...] = field(init=False)
+    ordinary: PeerClass | None = None
 
     def __post_init__(self) -> None:
         self.present = tuple(self.sizes)
