@@ -91,6 +91,7 @@ class TableSubscriber(Generic[K, V]):
         self._clock = clock
         self._shards = SubscribedShards(table, every=shards is ALL)
         self._interest: set[str] = {"*"} if shards is ALL else set(shards)
+        self._interest_changed = True
         self._subscriptions: dict[str, Subscription] = {}
         self._events: deque[tuple[Callable[[Msg], None], Msg]] = deque()
         self._wake = Wakeup()
@@ -165,11 +166,13 @@ class TableSubscriber(Generic[K, V]):
     def add_shard(self, shard: str) -> None:
         """Take interest in a shard; it is complete once its snapshot has come."""
         self._interest.add(shard)
+        self._interest_changed = True
         self._wake.set()
 
     def drop_shard(self, shard: str) -> None:
         """Lose interest in a shard; its rows are given as removed."""
         self._interest.discard(shard)
+        self._interest_changed = True
         self._wake.set()
 
     # the loop, the only writer of the shards
@@ -189,7 +192,9 @@ class TableSubscriber(Generic[K, V]):
             fixed.append(await self._bus.subscribe(subject, self._deliver(self._on_delta_batch)))
         try:
             while True:
-                await self._follow_interest()
+                if self._interest_changed:
+                    self._interest_changed = False
+                    await self._follow_interest()
                 self._take_events()
                 await self._request_snapshots(inbox)
                 if self._wake.is_set:
