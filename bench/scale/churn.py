@@ -4,6 +4,7 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from enum import Enum, auto
 from itertools import count
 from random import Random
 from typing import Final
@@ -16,7 +17,7 @@ from bench.scale.pacing import due
 from bench.scale.population import SimulatedPod, node_name
 from bench.scale.rows import endpoint_row
 from bench.scale.simulated_agents import ignore
-from bench.scale.workload import NODE_PODS, REAL_NODES, namespace_identities
+from bench.scale.workload import NODE_PODS, REAL_NODES, is_backend, namespace_identities
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
 from cilia.contracts.ids import EndpointId, Incarnation
@@ -32,6 +33,19 @@ SPARE_IDS: Final = range(NODE_PODS + 1, NODE_PODS + 9)
 """A new pod gets another endpoint ID, and so another address, than the pod that it replaces."""
 
 
+class Load(Enum):
+    """The requests that simulated agents make for replaced pods."""
+
+    WRITES = auto()
+    """They withdraw and publish endpoints."""
+    WRITES_AND_READS = auto()
+    """They also make the requests for an identity that is new on their node."""
+    AGENTS_SHARE = auto()
+    """They write only the pods that a measured agent may receive, and just count the others. A
+    small machine can then give these agents their deltas at the full rate.
+    """
+
+
 class Churn:
     """Counts the pods that were ``replaced``, and keeps the ``errors`` of the others."""
 
@@ -42,20 +56,16 @@ class Churn:
         self._spare = defaultdict[int, deque[int]](lambda: deque(SPARE_IDS))
         self._busy: set[int] = set()
         self._inbox = self._bus.new_inbox()
+        self._selected = cluster.workload.selected_namespaces(range(1, REAL_NODES))
         self.replaced = 0
         self.errors: list[str] = []
 
     @asynccontextmanager
-    async def running(self, per_second: float, *, with_reads: bool = False) -> AsyncIterator[None]:
-        """Replace pods during the block.
-
-        Args:
-            with_reads: Simulated agents also make the requests for an identity that is new on
-                their node. Without it, they only withdraw and publish endpoints.
-        """
+    async def running(self, per_second: float, load: Load = Load.WRITES) -> AsyncIterator[None]:
+        """Replace pods during the block."""
         responses = await self._bus.subscribe(self._inbox, ignore)
         async with asyncio.TaskGroup() as group:
-            schedule = group.create_task(self._schedule(group, per_second, with_reads=with_reads))
+            schedule = group.create_task(self._schedule(group, per_second, load))
             yield
             schedule.cancel()
         await self._bus.unsubscribe(responses)
@@ -65,21 +75,21 @@ class Churn:
         request = PublishEndpoint(endpoint_row(pod), tuple(map(str, pod.labels)), self._incarnations[pod.node])
         return await self._bus.request(self._bus.subjects.request("identity", "publish"), request, Published)
 
-    async def _schedule(self, group: asyncio.TaskGroup, per_second: float, *, with_reads: bool) -> None:
+    async def _schedule(self, group: asyncio.TaskGroup, per_second: float, load: Load) -> None:
         async for turn in due(per_second):
             node = turn % self._cluster.workload.nodes
             if node not in self._busy and (node < REAL_NODES or len(self._busy) < MAX_IN_FLIGHT):
                 self._busy.add(node)
-                group.create_task(self._replace(node, with_reads=with_reads))
+                group.create_task(self._replace(node, load))
 
-    async def _replace(self, node: int, *, with_reads: bool) -> None:
+    async def _replace(self, node: int, load: Load) -> None:
         pod = self._cluster.workload.pod(node, self._random.randrange(NODE_PODS), next(self._generations))
         try:
             if node < REAL_NODES:
                 await self._cluster.create_pod(pod)
-            else:
+            elif load is not Load.AGENTS_SHARE or is_backend(pod) or pod.namespace in self._selected:
                 published = await self._replace_row(pod)
-                if with_reads:
+                if load is Load.WRITES_AND_READS:
                     await self._read(pod, published)
             self.replaced += 1
         except Failure as error:

@@ -56,7 +56,7 @@ async def status_while_hanging(cluster: Cluster, agents: SimulatedAgents, moment
 def apply_service(name: str) -> Figures:
     """Change the port of a Service, and wait for all nodes."""
     documents = [service("team-1", "db", next(_ports)) for _ in range(RUNS)]
-    return time_command(name, ["service", "apply", "--wait", "-f", "-"], documents)
+    return time_command(name, ["service", "apply", "--wait", "--timeout", "50", "-f", "-"], documents)
 
 
 async def get_endpoint(cluster: Cluster) -> Figures:

@@ -11,7 +11,7 @@ from statistics import median
 from typing import Final
 
 from bench.report import Figure
-from bench.scale.churn import Churn
+from bench.scale.churn import Churn, Load
 from bench.scale.cluster import Cluster, by_program
 from bench.scale.phases import Figures, computed, figure
 from bench.scale.population import node_name
@@ -22,7 +22,7 @@ from cilia.contracts.messages import Revised
 LOST_NODES: Final = 8
 CARRIED_SHARE: Final = 0.95
 """A rate counts as carried if this share of it was reached."""
-READS_PER_SECOND: Final = 60.0
+READS_PER_SECOND: Final = 40.0
 
 
 @dataclass(slots=True)
@@ -66,24 +66,25 @@ class Costs:
 
     async def quiet(self) -> Figures:
         """Measure the cluster with heartbeats, but without changes."""
-        await asyncio.sleep(self._seconds / 4)
+        await asyncio.sleep(self._seconds / 2)
         async with self._usage() as self._quiet:
             await asyncio.sleep(self._seconds / 2)
         for each in _per_program("quiet.cpu_percent", "%", self._quiet.percent()):
             yield each
 
-    async def under_churn(self, moment: str = "", *, only: str = "") -> Figures:
+    async def under_churn(self, moment: str = "", load: Load = Load.WRITES) -> Figures:
         """Measure while pods are replaced at the rate at which each lives for an hour."""
         cluster, churn, wanted = self._cluster, self._churn, self._cluster.workload.churn_per_second
         before, replaced, errors = await cluster.monitor.traffic(), churn.replaced, len(churn.errors)
-        async with self._usage(only) as usage, churn.running(wanted):
+        only = "agent" if load is Load.AGENTS_SHARE else ""
+        async with self._usage(only) as usage, churn.running(wanted, load):
             await asyncio.sleep(self._seconds)
         replaced, failed = churn.replaced - replaced, churn.errors[errors:]
         yield figure(f"{moment}pods_replaced.per_s", "1/s", replaced / usage.seconds, f"wanted: {wanted:.1f}")
         yield figure(f"{moment}pods_failed", "pods", len(failed), "".join(failed[:1]))
         costs = usage.ms_per_event(replaced, self._quiet)
         figures = [
-            *_per_program(f"{moment}cpu_percent", "%", usage.percent()),
+            *_per_program(f"{moment}cpu_percent", "%", usage.percent(), f"at {replaced / usage.seconds:.0f} pods/s"),
             *_per_program(f"{moment}pod_replaced.cpu_ms", "ms", costs),
         ]
         if replaced / usage.seconds < wanted * CARRIED_SHARE:
@@ -100,7 +101,7 @@ class Costs:
     async def with_reads(self) -> Figures:
         """Measure the cost of a replaced pod whose identity is new on its node, at a lower rate."""
         churn, before = self._churn, self._churn.replaced
-        async with self._usage("service/") as usage, churn.running(READS_PER_SECOND, with_reads=True):
+        async with self._usage("service/") as usage, churn.running(READS_PER_SECOND, Load.WRITES_AND_READS):
             await asyncio.sleep(self._seconds / 4)
         costs = usage.ms_per_event(churn.replaced - before, self._quiet)
         for each in _per_program("pod_replaced_with_reads.cpu_ms", "ms", costs):
@@ -141,8 +142,8 @@ class Costs:
         usage.cpu = {name: used - before[name] for name, used in self._cluster.cpu().items() if name.startswith(only)}
 
 
-def _per_program(name: str, unit: str, values: dict[str, float]) -> Iterator[Figure]:
-    return (figure(f"{program}.{name}", unit, samples) for program, samples in by_program(values).items())
+def _per_program(name: str, unit: str, values: dict[str, float], note: str = "") -> Iterator[Figure]:
+    return (figure(f"{program}.{name}", unit, samples, note) for program, samples in by_program(values).items())
 
 
 def _read_status(pid: int) -> str:

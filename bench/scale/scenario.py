@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import os
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
@@ -9,7 +10,7 @@ from typing import Final
 from bench.scale import commands, startup
 from bench.scale.acknowledgements import Acknowledgements
 from bench.scale.blocks import longest_blocks
-from bench.scale.churn import Churn
+from bench.scale.churn import Churn, Load
 from bench.scale.cluster import Cluster
 from bench.scale.costs import Costs, memory, servers
 from bench.scale.enforcement import (
@@ -22,7 +23,7 @@ from bench.scale.enforcement import (
 )
 from bench.scale.failover import fail_over, unplanned_elections
 from bench.scale.pacing import running
-from bench.scale.phases import Figures, Phases
+from bench.scale.phases import Figures, Phases, figure
 from bench.scale.population import PROBES
 from bench.scale.simulated_agents import SimulatedAgents
 from cilia.localcluster.processes import SERVICES
@@ -30,6 +31,8 @@ from cilia.localcluster.processes import SERVICES
 PARTS: Final = ("policy", "commands", "churn", "restart", "faults", "all-pods")
 SETUP_SECONDS: Final = 900.0
 SHORT_SECONDS: Final = 30.0
+PODS_PER_CORE_SECOND: Final = 10
+"""Limit of the churn while latency is measured, so that the machine is not saturated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +48,7 @@ class Effort:
     """All components start together, so that a replica does not have a core to itself."""
 
 
-THOROUGH: Final = Effort(35.9, 7, (0, 15, 35))
+THOROUGH: Final = Effort(35.9, 5, (0, 15, 35))
 """Each real node replaces two pods. Hanging agents are first unnoticed, then late, then stale."""
 BRIEF: Final = Effort(8.0, 3, (0,), starts_at_once=True)
 
@@ -101,8 +104,10 @@ class Scenario:
             await run("service_apply", commands.apply_service("service_apply_wait"))
             await run("endpoint_get", commands.get_endpoint(cluster))
         if "churn" in self._parts:
-            await run("churn", costs.under_churn())
+            await run("churn_of_agents", costs.under_churn("own_share.", Load.AGENTS_SHARE))
             await run("churn_with_reads", costs.with_reads())
+            await run("churn", costs.under_churn())
+            await asyncio.sleep(self._effort.churn_seconds / 4)  # replicas may have a backlog
         await run("memory", memory(cluster))
         await run("servers", servers(cluster))
         if "commands" in self._parts:
@@ -111,7 +116,7 @@ class Scenario:
         if "restart" in self._parts:
             await run("restart_agents", startup.start_agents(cluster, "restart"))
             await asyncio.sleep(self._effort.churn_seconds / 6)
-            await run("churn_after_restart", costs.under_churn("restarted.", only="agent"))
+            await run("churn_after_restart", costs.under_churn("restarted.", Load.AGENTS_SHARE))
             await run("memory_after_restart", memory(cluster, "restarted.", only="agent"))
         await run("elections", unplanned_elections(cluster, revision))
         if "faults" in self._parts:
@@ -136,7 +141,9 @@ class Scenario:
             yield each
 
     async def _change_policies_under_churn(self) -> Figures:
-        async with self._churn.running(self._cluster.workload.churn_per_second):
+        rate = min(self._cluster.workload.churn_per_second, PODS_PER_CORE_SECOND * len(os.sched_getaffinity(0)))
+        yield figure("policy_realised.under_churn.pods.per_s", "1/s", rate)
+        async with self._churn.running(rate):
             figures = [each async for each in self._change_policies("policy_realised.under_churn")]
         for each in figures:
             yield each

@@ -65,6 +65,11 @@ class Workload:
         numbers = self._numbers[node * NODE_PODS : (node + 1) * NODE_PODS]
         return array("I", {*map(_identity, numbers), probe(node).identity})
 
+    def selected_namespaces(self, nodes: range) -> set[str]:
+        """Return the namespaces whose pods the policies on some nodes may select."""
+        named_in_policies = map(namespace_name, range(3))
+        return {pod.namespace for node in nodes for pod in self.pods_on(node)}.union(named_in_policies)
+
     def policies(self) -> Iterator[str]:
         """Yield the YAML documents of all policies."""
         yield from policies(self.nodes * POLICIES_PER_NODE - 1, self.pods)
@@ -81,6 +86,11 @@ def service(namespace: str, app: str, port: int) -> str:
         f"apiVersion: v1\nkind: Service\nmetadata: {{name: {app}, namespace: {namespace}}}\n"
         f"spec: {{selector: {{app: {app}}}, ports: [{{port: {port}, targetPort: 8080}}]}}\n"
     )
+
+
+def is_backend(pod: SimulatedPod) -> bool:
+    """Return whether a Service selects a pod."""
+    return pod.name.partition("-")[0] in BACKENDS
 
 
 def namespace_identities(identity: Identity) -> range:
