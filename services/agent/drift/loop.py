@@ -22,9 +22,6 @@ R = TypeVar("R")
 ATTEMPTS: Final = 5
 RETRY_SECONDS: Final = 5.0
 """Longest interval after a check that failed or found drift."""
-ROUND_CPU_SECONDS: Final = 0.03
-"""CPU time of a round above which the interval grows in proportion: 0.1 % of a core by default."""
-MAX_STRETCH: Final = 10
 REST: Final = 10
 """Least rest after a look, in lengths of that look: 100,000 entries take half a second to read."""
 
@@ -54,14 +51,12 @@ class DriftLoop:
         *,
         seconds: float,
         clock: Callable[[], float] = time.monotonic,
-        cpu_clock: Callable[[], float] = time.process_time,
         sleep: Sleep = asyncio.sleep,
     ) -> None:
         self._looks = looks
         self._reporter = reporter
         self._seconds = seconds
         self._clock = clock
-        self._cpu_clock = cpu_clock
         self._sleep = sleep
         self._failed: set[str] = set()
         self.errors: dict[str, str] = {}
@@ -72,11 +67,10 @@ class DriftLoop:
         seconds = self._seconds
         while True:
             await self._sleep(seconds)
-            began, cpu_began, found = self._clock(), self._cpu_clock(), self._reporter.counters.foreign
+            began, found = self._clock(), self._reporter.counters.foreign
             await self.look()
-            stretch = min(max((self._cpu_clock() - cpu_began) / ROUND_CPU_SECONDS, 1), MAX_STRETCH)
             has_problem = bool(self._failed) or self._reporter.counters.foreign != found
-            interval = check_interval(self._seconds, has_problem=True) if has_problem else self._seconds * stretch
+            interval = check_interval(self._seconds, has_problem=has_problem)
             seconds = max(interval, (self._clock() - began) * REST)
 
     async def look(self) -> None:

@@ -132,11 +132,11 @@ async def test_a_look_that_the_kernel_refuses_is_said_and_the_others_go_on(caplo
 
 
 @pytest.mark.parametrize(
-    ("length", "cpu_share", "found", "rest"),
-    [(0.5, 0, (), 30), (4, 0, (), 40), (0.06, 1, (), 60), (2, 1, (), 300), (0.06, 1, ("a",), 5)],
+    ("length", "found", "rest"),
+    [(0.5, (), 30), (4, (), 40), (0.1, ("a",), 5)],
 )
-async def test_the_interval_grows_after_a_costly_check_and_shrinks_after_drift(
-    length: float, cpu_share: float, found: tuple[str, ...], rest: float
+async def test_the_interval_grows_after_a_long_check_and_shrinks_after_drift(
+    length: float, found: tuple[str, ...], rest: float
 ) -> None:
     pauses, now = list[float](), [0.0]
     done = asyncio.Event()
@@ -156,7 +156,6 @@ async def test_the_interval_grows_after_a_costly_check_and_shrinks_after_drift(
         reporter_on(ScriptedBus()),
         seconds=30,
         clock=lambda: now[0],
-        cpu_clock=lambda: now[0] * cpu_share,
         sleep=sleep,
     )
     async with running(loop.run), asyncio.timeout(30):
