@@ -121,7 +121,8 @@ def test_an_ipsec_policy_applies_to_pods(site, firewall, undo):
         pytest.skip("the kernel has no IPsec policies")
     undo.callback(subprocess.run, [*policy, "flush"], check=True)
     block_until(lambda: failures([blocked], seconds=1))
-    assert failures(others) == {}
+    # The stack answers the first large IPv6 reply with "packet too big", so that reply is lost.
+    block_until(lambda: not failures(others, seconds=1))
     subprocess.run([*policy, "flush"], check=True)
     firewall(firewalls.USUAL)
     block_until(lambda: not failures([blocked], seconds=1))
