@@ -12,6 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from functools import lru_cache
 from typing import Final
 
+from msgspec.structs import force_setattr
+
 from cilia.abi.enums import IpcacheFlag
 from cilia.contracts.identities import NODE_SCOPE, Reserved, is_own_node, is_remote_node
 from cilia.contracts.ids import Identity, NodeName
@@ -31,7 +33,7 @@ WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
     Prefix(number("::"), 0): Location(Reserved.WORLD_IPV6),
 }
 """Entries that hold where no longer prefix does."""
-_tunnel_number = lru_cache(maxsize=16)(ipv4_number)
+_tunnel_number = lru_cache(maxsize=8192)(ipv4_number)
 """Gives the entries of one node the same object."""
 
 
@@ -214,6 +216,8 @@ class Ipcache:
             if cluster_of(key.node):
                 self._update_all(self._foreign.put_pod(key, row))
             elif key.node != self._node:
+                if (home := self._nodes.get(key.node)) and home.name == key.node:
+                    force_setattr(key, "node", home.name)  # frees the key's copy of the name
                 self._update_all(self._pods.put(key, row))
 
     def set_owners(self, numbers: Mapping[int, int]) -> None:

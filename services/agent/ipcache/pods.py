@@ -35,9 +35,10 @@ class RemotePods:
         before = self.remove(key)
         self._rows[key] = row
         self._by_node.add(key.node, key)
-        for address in _addresses(row):
+        addresses = _addresses(row)
+        for address in addresses:
             self._claims.add(address, key)
-        return before | _addresses(row)
+        return addresses | before
 
     def remove(self, key: PodKey) -> Set[int]:
         """Forget a pod; return the addresses that it had."""
