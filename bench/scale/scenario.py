@@ -115,7 +115,6 @@ class Scenario:
             await run("status_hanging", commands.status_while_hanging(cluster, self._agents, moments))
         if "restart" in self._parts:
             await run("restart_agents", startup.start_agents(cluster, "restart"))
-            await asyncio.sleep(self._effort.churn_seconds / 6)
             await run("churn_after_restart", costs.under_churn("restarted.", Load.AGENTS_SHARE))
             await run("memory_after_restart", memory(cluster, "restarted.", only="agent"))
         await run("elections", unplanned_elections(cluster, revision))

@@ -24,6 +24,10 @@ from cilia.errors import Failure
 DOCUMENTS_PER_CHANGE: Final = 500
 APPLY_SECONDS: Final = 60.0
 AGENT_SECONDS: Final = 180.0
+SETTLE_SECONDS: Final = 3.0
+SETTLE_ROUNDS: Final = 15
+SETTLED_SHARE: Final = 0.06
+"""Share of a core below which an agent has finished starting."""
 CREATORS: Final = 6
 """Number of pods that are created at once."""
 
@@ -89,6 +93,14 @@ async def start_agents(cluster: Cluster, event: str) -> Figures:
     wall, cpu = zip(*await asyncio.gather(*(cluster.start(name, AGENT_SECONDS) for name in AGENTS)), strict=True)
     yield figure(f"agent.{event}_s", "s", wall)
     yield figure(f"agent.{event}.cpu_s", "s", cpu)
+    for _ in range(SETTLE_ROUNDS):  # an agent still works for a while after it reports ready
+        before = cluster.cpu()
+        await asyncio.sleep(SETTLE_SECONDS)
+        after = cluster.cpu()
+        if all(after[name] - before[name] < SETTLED_SHARE * SETTLE_SECONDS for name in AGENTS):
+            yield figure(f"agent.{event}.until_quiet.cpu_s", "s", [before[name] for name in AGENTS])
+            return
+    raise PhaseFailed(f"the agents are still busy {SETTLE_ROUNDS * SETTLE_SECONDS:g} s after they became ready")
 
 
 async def create_pods(cluster: Cluster) -> Figures:
