@@ -145,6 +145,7 @@ class Group:
             for egress, each in self.shared_sets.items()
         } or NO_ENTRIES
         self._layout: tuple[tuple[PeerClass, ...], Layout[PeerClass]] = ((), lay_out({}))
+        self._size = -1, 0
         self._names: tuple[Layout[PeerClass] | None, NameLists] = (None, frozenset())
         self._listeners: tuple[Layout[PeerClass] | None, Listeners] = (None, frozenset())
 
@@ -166,9 +167,11 @@ class Group:
     @property
     def size(self) -> int:
         """Number of entries."""
-        layout, sizes = self.lay_out(self.classes.present), self.classes.sizes
-        shared = len(self.any_peer) + len(self.by_name) + len(self.references) + layout.shared
-        return shared + sum(len(rows) * sizes[each] for each, rows in layout.rows.items())
+        if self._size[0] != self.classes.moves:
+            layout, sizes = self.lay_out(self.classes.present), self.classes.sizes
+            shared = len(self.any_peer) + len(self.by_name) + len(self.references) + layout.shared
+            self._size = self.classes.moves, shared + sum(len(rows) * sizes[each] for each, rows in layout.rows.items())
+        return self._size[1]
 
     def lay_out(self, present: tuple[PeerClass, ...]) -> Layout[PeerClass]:
         """Return the entries by peer while there are peers of these classes."""

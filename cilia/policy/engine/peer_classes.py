@@ -165,12 +165,14 @@ class PeerClasses:
     sizes: dict[PeerClass, int]
     present: tuple[PeerClass, ...] = field(init=False)
     ordinary: PeerClass | None = None
+    moves: int = 0
 
     def __post_init__(self) -> None:
         self.present = tuple(self.sizes)
 
     def move(self, before: PeerClass | None, now: PeerClass | None) -> None:
         """Count a peer in another class; None: in none."""
+        self.moves += 1
         for each, step in ((before, -1), (now, 1)):
             if each is None:
                 continue

@@ -11,10 +11,10 @@ peak.
 """
 
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from functools import cache, partial
-from operator import itemgetter
+from functools import partial
 from typing import Final
 
 from cilia.abi.enums import PolicyLimit
@@ -35,6 +35,8 @@ from services.policy.resolution.turns import Turns
 log = logging.getLogger(__name__)
 
 ASK_SECONDS: Final = 1.0
+FEW_NODES: Final = 100
+"""For more nodes than this, reading the sizes of all identities is faster than listing theirs."""
 POLICY_MAP: Final = "cilia_policy"
 
 
@@ -71,20 +73,28 @@ def needs_of(
     nodes = set[NodeName]()
     for subject in sizes.after:
         nodes.update(identity_nodes.counts.get(subject, ()))
-
-    @cache
-    def need_of(subject: Identity) -> tuple[int, int, int, tuple[Identity, ...]]:
-        sets = sizes.sets_of(subject) if sizes.sets_of else ()
-        return size(subject), sizes.before.get(subject, 0), sizes.after.get(subject, 0), sets
-
-    needs = {}
-    for node in nodes:
-        here = list(map(need_of, identity_nodes.on(node)))
-        if sizes.sets_of:
-            here += map(need_of, {number for sets in set(map(itemgetter(3), here)) for number in sets})
-        afterwards, old, new = (sum(map(itemgetter(column), here)) for column in range(3))
-        needs[node] = EntriesNeeded(afterwards + old - new, afterwards, afterwards + old)
-    return needs
+    counts = identity_nodes.counts
+    present = counts.keys() if len(nodes) > FEW_NODES else set[Identity]().union(*map(identity_nodes.on, nodes))
+    totals = identity_nodes.weigh({each: size(each) for each in present})
+    afterwards, old, new = {node: totals[node] for node in nodes}, dict.fromkeys(nodes, 0), dict.fromkeys(nodes, 0)
+    holders = defaultdict[Identity, set[NodeName]](set)
+    if sizes.sets_of:
+        for subject in present:
+            for number in sizes.sets_of(subject):
+                if len(holders[number]) < len(nodes):
+                    holders[number] |= nodes.intersection(counts[subject])
+    for number, some in holders.items():
+        for node in some:
+            afterwards[node] += size(number)
+    for subject, after in sizes.after.items():
+        before = sizes.before.get(subject, 0)
+        for node in counts.get(subject) or holders.get(subject, ()):
+            old[node] += before
+            new[node] += after
+    return {
+        node: EntriesNeeded(total + old[node] - new[node], total, total + old[node])
+        for node, total in afterwards.items()
+    }
 
 
 @dataclass(slots=True)

@@ -29,6 +29,8 @@ TIMED_CHANGES: Final = 16
 MAX_LATE: Final = 256
 """Changes of one subject that may be late and are told apart: the first, and the newest."""
 
+FEW_SUBJECTS: Final = 32
+"""Up to this many subjects are looked up, instead of scanning all the endpoints of a node."""
 NOTHING: Final = Sequences()
 
 
@@ -168,7 +170,7 @@ class RealisationLedger:
         node = self._nodes.setdefault(ack.node, Sequences())
         node.latest_ns = max(node.latest_ns, ack.realised_ns)
         now = ack.subjects
-        before = node.advance(now, self._places.on(ack.node))
+        before = node.advance(now, lambda: self._places.on(ack.node))
         self.set_holders.acknowledge(ack.node, now)
         oldest = min(map(before.get, now, repeat(0)), default=0)
         for revision, subjects in reversed(self._timed_subjects.items()):
@@ -239,8 +241,8 @@ class RealisationLedger:
         due = {subject: _newest_until(revision, changes) for subject, changes in self._unsettled.items()}
         late, lagging = set[NodeName](), set[Identity]()
         for node in (yield from self._nodes_of(due)):
-            known = self._nodes.get(node, NOTHING).by_subject()
-            if lacking := [each for each in self._places.on(node) if each in due and known.get(each, 0) < due[each]]:
+            behind = self._behind(node, due.keys(), revision).items()
+            if lacking := [each for each, sequence in behind if sequence < due[each]]:
                 late.add(node)
                 lagging.update(lacking)
             yield
@@ -260,6 +262,10 @@ class RealisationLedger:
 
     def _behind(self, node: NodeName, subjects: Set[Identity], revision: Revision) -> dict[Identity, int]:
         """Return those of some subjects whose sequence on a node is below a revision, with it."""
+        if len(subjects) <= FEW_SUBJECTS:
+            sequences, counts = self._nodes.get(node, NOTHING), self._places.counts
+            here = (each for each in subjects if node in counts.get(each, ()))
+            return {each: sequence for each in here if (sequence := sequences.get(each)) < revision}
         known = self._nodes.get(node, NOTHING).by_subject()
         older = (each for each in self._places.on(node) if known.get(each, 0) < revision)
         return {each: known.get(each, 0) for each in older if each in subjects}

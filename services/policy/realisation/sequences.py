@@ -5,7 +5,7 @@
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from heapq import nlargest
 from typing import Final, cast
 
@@ -46,22 +46,31 @@ class Sequences:
         self._sequences = array("Q")
         self.latest_ns = 0
 
-    def advance(self, sequences: Mapping[Identity, Revision], present: Set[Identity]) -> dict[Identity, Revision]:
+    def advance(
+        self, sequences: Mapping[Identity, Revision], present: Callable[[], Set[Identity]]
+    ) -> dict[Identity, Revision]:
         """Store the sequences that are newer, and return all previous sequences.
 
         Args:
-            present: Subjects with endpoints on the node. Others are eventually forgotten.
+            present: Returns the subjects with endpoints on the node. Others are forgotten later.
 
         Raises:
             OverflowError: A number is out of range. Nothing was stored.
         """
         before = kept = self.by_subject()
-        if len(before) > len(present) + 2 * SPARE_SUBJECTS:
-            spare = nlargest(SPARE_SUBJECTS, before.keys() - present, key=before.__getitem__)
-            kept = {subject: before[subject] for subject in before.keys() & {*present, *spare, *sequences}}
+        if not before.keys() >= sequences.keys() and len(before) > len(here := present()) + 2 * SPARE_SUBJECTS:
+            spare = nlargest(SPARE_SUBJECTS, before.keys() - here, key=before.__getitem__)
+            kept = {subject: before[subject] for subject in before.keys() & {*here, *spare, *sequences}}
         now = kept | {subject: sequence for subject, sequence in sequences.items() if sequence > kept.get(subject, 0)}
         self._subjects, self._sequences = array("I", list(now)), array("Q", list(now.values()))
         return before
+
+    def get(self, subject: Identity) -> int:
+        """Return a subject's sequence, or 0. For many subjects, :meth:`by_subject` is faster."""
+        try:
+            return self._sequences[self._subjects.index(subject)]
+        except ValueError:
+            return 0
 
     def by_subject(self) -> dict[Identity, Revision]:
         """Return all sequences; a subject of which nothing was ever in force is not there."""

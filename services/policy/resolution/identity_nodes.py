@@ -16,6 +16,8 @@ class IdentityNodes:
         self._shared: dict[Identity, Identity] = {}
         """One integer object for all endpoints of an identity."""
         self._counts: dict[Identity, dict[NodeName, int]] = {}
+        self._weights: dict[Identity, int] = {}
+        self._totals = defaultdict[NodeName, int](int)
         self._on: defaultdict[NodeName, EndpointSlots[Identity]] = defaultdict(EndpointSlots)
 
     @property
@@ -38,9 +40,22 @@ class IdentityNodes:
         slots = self._on.get(node)
         return sum(map(identities.__contains__, slots.values)) if slots else 0
 
+    def weigh(self, weights: Mapping[Identity, int]) -> Mapping[NodeName, int]:
+        """Set the weights of some identities, and return the sum over each node's identities.
+
+        The sums are kept between calls, so only changed weights cost anything.
+        """
+        for identity, weight in weights.items():
+            if growth := weight - self._weights.get(identity, 0):
+                self._weights[identity] = weight
+                for node in self._counts[identity]:
+                    self._totals[node] += growth
+        return self._totals
+
     def replace(self, other: "IdentityNodes") -> None:
         """Take over the contents of another index. Views of the old contents stay valid."""
         self._shared, self._counts, self._on = other._shared, other._counts, other._on
+        self._weights, self._totals = other._weights, other._totals
 
     def take(self, event: EndpointEvent) -> bool:
         """Apply an endpoint's change. Return True if its node has no endpoints left."""
@@ -48,6 +63,8 @@ class IdentityNodes:
         if event.row is not None:
             identity = self._shared.setdefault(event.row.identity, event.row.identity)
             nodes = self._counts.setdefault(identity, {})
+            if node not in nodes:
+                self._totals[node] += self._weights.get(identity, 0)
             nodes[node] = nodes.get(node, 0) + 1
         slots = self._on[node]
         before = slots.exchange(event.key.id, identity)
@@ -55,6 +72,7 @@ class IdentityNodes:
             self._leave(before, node)
         if not slots.values:
             del self._on[node]
+            self._totals.pop(node, None)
         return not slots.values
 
     def _leave(self, identity: Identity, node: NodeName) -> None:
@@ -62,5 +80,7 @@ class IdentityNodes:
         nodes[node] -= 1
         if not nodes[node]:
             del nodes[node]
+            self._totals[node] -= self._weights.get(identity, 0)
         if not nodes:
             del self._counts[identity], self._shared[identity]
+            self._weights.pop(identity, None)

@@ -212,6 +212,7 @@ class PolicyInformer:
         def load() -> None:
             self.resolver.clear()
             self.resolver.load(read())
+            nodes.weigh({each: self.resolver.size(each) for each in nodes.counts})  # for the first forecast
 
         async with self.turns.lock:
             await self.turns.work(load)

@@ -18,7 +18,7 @@ def test_the_newest_sequence_of_each_subject_counts(
 ) -> None:
     kept, model = Sequences(), dict[Identity, Revision]()
     for subject, sequence in history:
-        assert kept.advance({subject: sequence}, set()) == model
+        assert kept.advance({subject: sequence}, set) == model
         model[subject] = max(sequence, model.get(subject, Revision(0)))
     assert kept.by_subject() == model
     assert set(Subjects(asked)) == asked
@@ -29,14 +29,14 @@ def test_the_newest_sequence_of_each_subject_counts(
 def test_what_is_no_identity_is_refused_and_leaves_no_trace(subject: int) -> None:
     kept = Sequences()
     with pytest.raises(OverflowError):
-        kept.advance({Identity(subject): Revision(1)}, set())
-    assert kept.advance({Identity(7): Revision(1)}, set()) == {}
+        kept.advance({Identity(subject): Revision(1)}, set)
+    assert kept.advance({Identity(7): Revision(1)}, set) == {}
     assert kept.by_subject() == {7: 1}
 
 
 def test_subjects_that_left_the_node_are_forgotten() -> None:
     kept = Sequences()
     for number in range(1, 1001):
-        kept.advance({Identity(number): Revision(number)}, {Identity(1)})
+        kept.advance({Identity(number): Revision(number)}, lambda: {Identity(1)})
     assert kept.by_subject().keys() >= {1, *range(1001 - SPARE_SUBJECTS, 1001)}
     assert len(kept.by_subject()) < 3 * SPARE_SUBJECTS

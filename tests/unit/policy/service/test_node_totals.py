@@ -1,0 +1,15 @@
+"""The sums of entries per node follow endpoints and policy."""
+
+from random import Random
+
+from services.policy.resolution.identity_nodes import IdentityNodes
+from tests.unit.policy.service.replica import endpoint
+
+
+def test_kept_sums_equal_new_ones_after_any_changes():
+    nodes, random = IdentityNodes(), Random(1)
+    for _ in range(500):
+        event = endpoint(random.choice("abc"), random.randint(1, 3), random.randint(300, 304))
+        nodes.take(event if random.random() < 0.5 else type(event)(event.key, None))
+        weights = {each: random.randrange(3) for each in nodes.counts}
+        assert nodes.weigh(weights) == {node: sum(map(weights.get, nodes.on(node))) for node in nodes.nodes}
