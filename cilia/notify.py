@@ -26,8 +26,11 @@ class Wakeup:
     async def wait(self, timeout_seconds: float | None = None) -> bool:
         """Wait until woken, or for so long; tell which. Another round needs another ``set``."""
         try:
-            async with asyncio.timeout(timeout_seconds):
+            if timeout_seconds is None:  # entering a timeout costs more than the wait
                 await self._event.wait()
+            else:
+                async with asyncio.timeout(timeout_seconds):
+                    await self._event.wait()
         except TimeoutError:
             return False
         self._event.clear()

@@ -1,8 +1,9 @@
-"""Publishes a busy table in batches, because waking up is half of an agent's cost for a delta."""
+"""Publishers that wake agents less often for a busy table. Waking is half of a message's cost."""
 
 import asyncio
 from typing import Final, TypeVar
 
+from cilia.table.beacons import BEACON_GAP_SECONDS, BEACON_SECONDS
 from cilia.table.publisher import TablePublisher
 
 K = TypeVar("K")
@@ -11,9 +12,27 @@ V = TypeVar("V")
 CALM_PER_SECOND: Final = 20
 BURST: Final = 200
 PAUSE_SECONDS: Final = 0.25
+BEACON_BURST: Final = 20
 
 
-class ChurnPublisher(TablePublisher[K, V]):
+class SparseBeaconPublisher(TablePublisher[K, V]):
+    """Sends one beacon a second after a burst of BEACON_BURST. Deltas are not delayed.
+
+    It suits tables whose readers do not urgently wait for the sequence of an unchanged shard.
+    """
+
+    _counted = 0
+    _calm_at = 0.0
+    """Time at which all beacons so far would have been sent at one a second (a leaky bucket)."""
+
+    def _beacon_gap(self) -> float:
+        now, sent = self._clock(), self.counters.beacons - self._counted
+        self._counted += sent
+        self._calm_at = max(self._calm_at, now) + sent * BEACON_SECONDS
+        return min(max(self._calm_at - now - BEACON_BURST * BEACON_SECONDS, BEACON_GAP_SECONDS), BEACON_SECONDS)
+
+
+class ChurnPublisher(SparseBeaconPublisher[K, V]):
     """Collects changes for PAUSE_SECONDS while the rate of deltas stays above CALM_PER_SECOND.
 
     No beacon is sent during the pause, so subscribers do not request the collected changes.

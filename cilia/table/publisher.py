@@ -209,7 +209,10 @@ class TablePublisher(Generic[K, V]):
                 since = self._beacons.begin_interval(now, changelog.sequence, changelog.heads.start)
             if changelog.leading and changelog.sequence and self._bus.connected and not self._sending:
                 await self._send_beacon(since)
-            await asyncio.sleep(BEACON_GAP_SECONDS)
+            await asyncio.sleep(self._beacon_gap())
+
+    def _beacon_gap(self) -> float:
+        return BEACON_GAP_SECONDS
 
     async def _send_beacon(self, since: int) -> None:
         beacon = self._next_beacon(since)

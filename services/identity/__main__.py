@@ -20,6 +20,7 @@ from cilia.owner.optional_tables import OptionalTables
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
+from cilia.table.churn import SparseBeaconPublisher
 from cilia.table.publisher import TablePublisher
 from services.identity.address_writer import AddressWriter
 from services.identity.allocator import Allocator
@@ -49,7 +50,8 @@ async def run(config: Config) -> None:
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
-        tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES))
+        of_pods = (SparseBeaconPublisher(bus, ENDPOINTS), SparseBeaconPublisher(bus, ADDRESSES))
+        tables = (TablePublisher(bus, IDENTITIES), *of_pods, TablePublisher(bus, PREFIXES))
         names = TablePublisher(bus, POD_NAMES)
         informer = Informer(resources.mirror, cache.prefixes, cache, (*tables, names), survivors_of(keys, cache))
         pods, cidrs, nodes, hosts = (

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from cilia.table.churn import ChurnPublisher
+import pytest
+
+from cilia.table.churn import ChurnPublisher, SparseBeaconPublisher
 from cilia.table.subscriber import ALL, TableSubscriber
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time, now
@@ -36,3 +38,24 @@ async def test_only_sustained_churn_is_batched_and_it_causes_no_resync() -> None
         await asyncio.sleep(2)
         assert await count_batches(5) == 5
         assert (reader.rows("10"), reader.counters.requests) == ({10: 506}, requests)
+
+
+@pytest.mark.parametrize("kind", [SparseBeaconPublisher, ChurnPublisher])
+@in_fake_time
+async def test_sustained_churn_has_one_beacon_a_second(kind: type[SparseBeaconPublisher[int, int]]) -> None:
+    broker = Broker()
+    owner, reader = kind(broker.bus(), SINGLE, clock=now), TableSubscriber(broker.bus(), SINGLE, ["1"], clock=now)
+    owner.reset({}, 1, 1)
+    owner.lead()
+    beacons = []
+    async with running(owner, reader):
+        await reader.wait_complete()
+        requests = reader.counters.requests
+        for sequence in range(2, 1002):
+            owner.commit(sequence, {2: sequence})
+            await asyncio.sleep(0.02)
+            beacons.append(owner.counters.beacons)
+        assert beacons[50] >= 9
+        assert 9 <= beacons[-1] - beacons[-501] <= 11
+        await asyncio.sleep(1.3)
+        assert (reader.sequence("1"), reader.counters.requests) == (1001, requests)
