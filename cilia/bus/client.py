@@ -11,6 +11,7 @@ import nats.errors
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
+from cilia.bus.inline import subscribe_inline
 from cilia.bus.link import Link
 from cilia.bus.payload import address, read_reply, require_fit, with_patience, with_trace
 from cilia.bus.refusals import Refusals
@@ -111,6 +112,11 @@ class Bus:
         """
         await self._opened.wait()
         return await heed(self._client.subscribe(subject, queue=queue, cb=deliver))
+
+    async def subscribe_inline(self, subject: str, deliver: Callable[[Msg], None]) -> Subscription:
+        """Like :meth:`subscribe`, but cheaper. ``deliver`` must be quick and must not raise."""
+        await self._opened.wait()
+        return await heed(subscribe_inline(self._client, subject, deliver))
 
     async def may_subscribe(self, subject: str) -> bool:
         """Return True if the server permits a subscription. Waits until the server responds."""

@@ -1,7 +1,7 @@
 """Keeps a local copy of a table's shards in sync with the publisher, and reports their changes.
 
 It subscribes first and then requests a snapshot, buffering the deltas in between. The server, a
-broken connection or the client library of a slow subscriber can lose messages. A loss is detected
+broken connection or the full queue of a slow subscriber can lose messages. A loss is detected
 as a sequence gap or from the next beacon.
 """
 
@@ -10,7 +10,7 @@ import logging
 import time
 import zlib
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from enum import Enum, auto
 from random import Random
 from typing import Final, Generic, Literal, TypeVar
@@ -111,7 +111,7 @@ class TableSubscriber(Generic[K, V]):
     @property
     def complete(self) -> bool:
         """Tell whether every shard of interest is known whole, so that others may prune by it."""
-        return self._interest <= ({"*"} | self._shards.shards.keys()) and self._shards.complete
+        return self._shards.complete and self._interest.difference(self._shards.shards) <= {"*"}
 
     @property
     def is_current(self) -> bool:
@@ -184,12 +184,12 @@ class TableSubscriber(Generic[K, V]):
         inbox = self._bus.new_inbox()
         subjects = self._bus.subjects
         fixed = [
-            await self._bus.subscribe(f"{inbox}.*", self._deliver(self._on_chunk)),
-            await self._bus.subscribe(subjects.beacon(self._table), self._deliver(self._on_beacon)),
+            await self._bus.subscribe_inline(f"{inbox}.*", self._deliver(self._on_chunk)),
+            await self._bus.subscribe_inline(subjects.beacon(self._table), self._deliver(self._on_beacon)),
         ]
         if self._name:
             subject = subjects.delta_batch(self._table, self._name)
-            fixed.append(await self._bus.subscribe(subject, self._deliver(self._on_delta_batch)))
+            fixed.append(await self._bus.subscribe_inline(subject, self._deliver(self._on_delta_batch)))
         try:
             while True:
                 if self._interest_changed:
@@ -204,8 +204,8 @@ class TableSubscriber(Generic[K, V]):
             for subscription in (*fixed, *self._subscriptions.values()):
                 await self._bus.unsubscribe(subscription)
 
-    def _deliver(self, take: Callable[[Msg], None]) -> Callable[[Msg], Awaitable[None]]:
-        async def deliver(message: Msg) -> None:
+    def _deliver(self, take: Callable[[Msg], None]) -> Callable[[Msg], None]:
+        def deliver(message: Msg) -> None:
             if len(self._events) >= EVENTS:
                 self.counters.dropped += 1
                 return
@@ -220,9 +220,10 @@ class TableSubscriber(Generic[K, V]):
         self._wake.set()
 
     async def _follow_interest(self) -> None:
+        deliver = self._deliver(self._on_delta)
         for shard in self._interest - self._subscriptions.keys():
             subject = self._bus.subjects.delta(self._table, shard)
-            self._subscriptions[shard] = await self._bus.subscribe(subject, self._deliver(self._on_delta))
+            self._subscriptions[shard] = await self._bus.subscribe_inline(subject, deliver)
             if shard != "*":
                 self._shards.add(shard)
         for shard in self._subscriptions.keys() - self._interest:

@@ -131,6 +131,12 @@ class FakeBus(Bus):
         self._broker.subscriptions.append(made)
         return cast(Subscription, made)
 
+    async def subscribe_inline(self, subject: str, deliver: Callable[[Msg], None]) -> Subscription:
+        async def forward(message: Msg) -> None:
+            deliver(message)
+
+        return await self.subscribe(subject, forward)
+
     async def unsubscribe(self, subscription: Subscription) -> None:
         self._broker.subscriptions.remove(cast(_Subscription, subscription))
 

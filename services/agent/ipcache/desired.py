@@ -35,6 +35,7 @@ WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
 """Entries that hold where no longer prefix does."""
 _tunnel_number = lru_cache(maxsize=8192)(ipv4_number)
 """Gives the entries of one node the same object."""
+_shared_identity = lru_cache(maxsize=4096)(int)
 
 
 class Ipcache:
@@ -218,6 +219,7 @@ class Ipcache:
             elif key.node != self._node:
                 if (home := self._nodes.get(key.node)) and home.name == key.node:
                     force_setattr(key, "node", home.name)  # frees the key's copy of the name
+                force_setattr(key, "identity", _shared_identity(key.identity))
                 self._update_all(self._pods.put(key, row))
 
     def set_owners(self, numbers: Mapping[int, int]) -> None:
