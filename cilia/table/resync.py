@@ -48,6 +48,8 @@ class ResyncSchedule:
 
     def choose(self, stale: Mapping[str, ResyncReason], now: float) -> list[str]:
         """Return the shards to request now, each in flight until ``stale`` lacks it or it fails."""
+        if not (stale or self._requests):
+            return []
         for shard in [shard for shard in self._requests if shard not in stale]:
             del self._requests[shard]
         for shard, reason in stale.items():
@@ -67,6 +69,8 @@ class ResyncSchedule:
 
     def next_time(self) -> float | None:
         """Return when ``choose`` may next have something to do."""
+        if not self._requests:
+            return None
         times = [request.deadline for request in self._requests.values() if request.deadline is not None]
         if self._free():
             times += [request.due for request in self._requests.values() if request.deadline is None]

@@ -34,6 +34,8 @@ RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 1.0
 """Time for which a row must differ, with no change of it or its pod: an answer may be under way."""
+ROWS_PER_SECOND: Final = 40
+"""Rate of comparisons while nothing differs. In a busy cluster the sequence always advances."""
 OWNER_RETRY_SECONDS: Final = 300.0
 """Interval for rewriting rows that lack only their owner, which an older identity discards."""
 
@@ -132,7 +134,8 @@ class Republication:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(owners_due if ownerless else None):
                         revision = await self._rows.next(revision)
-            found = frozenset(self._differences(await self._rows.at_least(revision)))
+            rows = await self._rows.at_least(revision)
+            found = frozenset(self._differences(rows))
             ownerless = frozenset(filter(self._lacks_only_owner, found))
             if clock() < owners_due:
                 found -= ownerless
@@ -145,7 +148,7 @@ class Republication:
                     self._unpublished.add(endpoint)
                     self._wake.set()
             suspects = found - suspects
-            await asyncio.sleep(SETTLE_SECONDS)
+            await asyncio.sleep(SETTLE_SECONDS if found else max(SETTLE_SECONDS, len(rows) / ROWS_PER_SECOND))
 
     def _lacks_only_owner(self, difference: Difference) -> bool:
         _, row, pod = difference

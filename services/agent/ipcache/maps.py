@@ -61,7 +61,8 @@ class IpcacheMap:
         """
         upserts = {prefix: location for prefix, location in changes.items() if location is not None}
         removes = [prefix for prefix, location in changes.items() if location is None]
-        self._map.delete_many(map(_key, removes))
+        if removes:
+            self._map.delete_many(map(_key, removes))
         written, reason = upserts, ""
         try:
             self._map.update_many(map(_element, upserts.items()))
@@ -81,7 +82,7 @@ class IpcacheMap:
         self.digest = (self.digest + self._digest_of(found) - self._digest_of(written)) % DIGESTS
 
     def _digest_of(self, entries: Mapping[Prefix, Location]) -> int:
-        return self._map.digest_of(map(_element, entries.items()))
+        return self._map.digest_of(map(_element, entries.items())) if entries else 0
 
 
 def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:

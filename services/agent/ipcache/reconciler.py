@@ -132,8 +132,9 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
             self._ipcache.feed_pods(dict(rows[first : first + BATCH]), ())
             await self.write_all()
             await asyncio.sleep(0)  # after a restart, write_all has no work and never yields
-        if rows:
-            self.wake()
+        self.written.notify()
+        if self.plan.pending:
+            self.wake()  # to retry
 
     def remove_pods(self, keys: Iterable[PodKey]) -> None:
         """Forget pods of other nodes."""
