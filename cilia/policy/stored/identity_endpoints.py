@@ -66,7 +66,7 @@ class _Held:
     def report(self, identity: Identity) -> EndpointsChanged:
         """Return the changes since the last report."""
         steps: dict[str, int] = {}
-        for address, step in msgspec.json.decode(b"[%b]" % self.unreported[:-1]):
+        for address, step in msgspec.json.decode(b"[%b]" % bytes(self.unreported[:-1])):
             if not steps.pop(address, 0):  # otherwise the two changes cancel out
                 steps[address] = step
         self.unreported = bytearray()

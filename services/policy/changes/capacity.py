@@ -88,7 +88,7 @@ def needs_of(
             afterwards[node] += size(number)
     for subject, after in sizes.after.items():
         before = sizes.before.get(subject, 0)
-        for node in counts.get(subject) or holders.get(subject, ()):
+        for node in holders[subject] if subject in holders else counts.get(subject, {}).keys():
             old[node] += before
             new[node] += after
     return {

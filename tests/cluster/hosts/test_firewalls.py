@@ -112,7 +112,7 @@ def test_the_hosts_rules_still_guard_link_local_addresses(site, firewall, undo):
 
 def test_an_ipsec_policy_applies_to_pods(site, firewall, undo):
     firewall(firewalls.KUBE_PROXY)
-    _, blocked, *others = to_world(site)  # UDP, because a TCP flow that is cut would block the server
+    _, blocked, *others = to_world(site)  # UDP, because a cut TCP flow would block the server
     # Without a neighbour entry, packets take the stack and are blocked before the agent reacts.
     block_until(lambda: not failures([blocked, *others], seconds=1))
     policy = ["ip", "-n", site.node.network, "xfrm", "policy"]

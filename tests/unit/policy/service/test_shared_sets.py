@@ -1,6 +1,5 @@
 """Waiting for the nodes that have a shared peer set, and reloading after a change of layout."""
 
-
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.tables import FIRST_PEER_SET
 from cilia.pace import in_steps
