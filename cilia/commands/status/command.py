@@ -77,7 +77,9 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
     ]
     try:
         async with open_session(arguments) as session:
-            survey = await take_survey(session, nodes, fresh=arguments.fresh)
+            survey = await take_survey(
+                session, nodes, fresh=arguments.fresh or arguments.wait or arguments.output.is_data
+            )
     except Unavailable as error:
         checks = (Check("bus", Level.ERROR, error.reason), *local)
         return StatusReport(Verdict.UNREACHABLE, "cannot connect to the bus, so nothing else was checked", checks)

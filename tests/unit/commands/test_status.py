@@ -128,6 +128,7 @@ def test_fresh_asks_every_agent_of_a_large_cluster(well: FakeCluster) -> None:
     well.answers["request.ipam.summaries"] = SummaryPage(dict.fromkeys(NODES, Raw(json.encode(status(NODE1)))))
     del well.answers["node.node1.status"]
     assert (well.run("status").code, well.run("status", "--fresh").code) == (0, 1)
+    assert well.run("status", "-o", "json").code == 1
 
 
 def test_a_wait_ends_when_all_is_well_or_the_time_is_up(well: FakeCluster) -> None:
