@@ -12,8 +12,6 @@ from cilia.contracts.tables import Endpoint, Node
 
 POOL: Final = "default"
 """Pool of ipam, 10.0.0.0/8 in blocks of /24."""
-SECOND_OCTET: Final = 8
-"""The blocks start at 10.8.0.0, between those that ipam derives from the real nodes' names."""
 Rows = Iterator[tuple[str, bytes]]
 """Keys and values."""
 
@@ -32,12 +30,12 @@ def _prefix_of(node: int) -> str:
 
 def block_of(node: int) -> str:
     """Return a node's block of pod addresses."""
-    return f"10.{SECOND_OCTET + (node >> 8)}.{node & 255}.0/24"
+    return f"{_prefix_of(node)}.0/24"
 
 
 def address_of(pod: SimulatedPod) -> str:
     """Return a pod's address: behind its block's own and its gateway."""
-    return f"10.{SECOND_OCTET + (pod.node >> 8)}.{pod.node & 255}.{pod.id + 1}"
+    return f"{_prefix_of(pod.node)}.{pod.id + 1}"
 
 
 def endpoint_row(pod: SimulatedPod) -> Endpoint:
