@@ -5,6 +5,7 @@ descriptor, so they may run outside the writer's thread, but only in one thread 
 """
 
 from collections.abc import Mapping
+from functools import cache
 from itertools import islice
 from typing import Final
 
@@ -93,7 +94,13 @@ def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:
 
 def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
     pairs = ((IpcacheKey.unpack(key), IpcacheEntry.unpack(value)) for key, value in ipcache.pairs())
-    return {Prefix(unpacked(key.address), key.prefixlen): Location(*value) for key, value in pairs}
+    shared = cache(int)  # many entries have the same identity or node
+    return {
+        Prefix(unpacked(key.address), key.prefixlen): Location(
+            shared(value.identity), shared(value.tunnel), value.flags, value.owner
+        )
+        for key, value in pairs
+    }
 
 
 def _key(prefix: Prefix) -> IpcacheKey:

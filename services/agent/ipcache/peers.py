@@ -159,16 +159,20 @@ class PeerAddresses:
     async def watch(self) -> None:
         """Take changes of the table of addresses until cancelled."""
         async for changes in self._table.changes():
+            any_asked = False
             for change in changes:
                 await self._entries.put_pods(change.upserts)
                 self._left.put(change.removes)
-                self._advance(Identity(int(change.shard)))
+                identity = Identity(int(change.shard))
+                any_asked |= self._states.get(identity) is State.ASKED
+                self._advance(identity)
+            if any_asked:  # once per batch, because it rechecks every waiting policy
+                self._became_known()
 
     def _advance(self, identity: Identity) -> None:
         match self._states.get(identity):
             case State.ASKED:
                 self._states[identity] = State.KNOWN
-                self._became_known()
                 if identity not in self._interest:
                     self._unused.put([identity])
             case State.LEAVING if not self._table.shard_complete(str(identity)):
