@@ -28,6 +28,7 @@ from typing import Final
 from cilia.contracts.protocols import IpProtocol
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.table import Table
+from cilia.kvstore.election import LONG_LEASE_SECONDS
 from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
 from laboratory.former_tree import ROOT, former_tree
@@ -96,6 +97,8 @@ class Upgrade:
             remade = {name for name, identity in self._maps().items() if maps.get(name, identity) != identity}
             self.remade += len(remade)
             problems += [f"{name} was made anew" for name in remade if name.partition("/")[2] not in ALTERED]
+            if tree == self._former:  # that release cannot shorten the lease of a killed leader
+                await asyncio.sleep(LONG_LEASE_SECONDS)
             await self._change(f"{number}{'former' if tree == self._former else 'today'}")
         return problems
 
