@@ -10,7 +10,7 @@ STEP_SECONDS: Final = 0.05
 
 
 async def due(per_second: float) -> AsyncIterator[int]:
-    """Yield numbers from 0, so many in a second; what is late comes at once."""
+    """Yield numbers from 0, at a fixed rate. Overdue numbers are yielded immediately."""
     begun, number = time.monotonic(), 0
     while True:
         while number < (time.monotonic() - begun) * per_second:

@@ -26,7 +26,7 @@ V = TypeVar("V")
 LOG_LIMIT: Final = 65_536
 """Changes of rows that the log holds."""
 MANY_SHARDS: Final = 4096
-"""Packed changes of so many shards bypass the log. Subscribers that miss them need snapshots."""
+"""Packed changes to this many shards bypass the log. A subscriber that misses them resyncs."""
 Rows = Collection[tuple[K, V | None]] | Packed[tuple[K, V | None]]
 """Keys with their rows; None stands for a removed one."""
 
