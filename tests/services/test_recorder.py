@@ -81,7 +81,7 @@ async def test_a_report_that_comes_twice_counts_once(stage: Stage) -> None:
 
 
 async def test_of_many_replicas_one_answers(stage: Stage) -> None:
-    async with recorder(stage, "a", "b", "c"):
+    async with recorder(stage, "a", "b", "c", expected_replicas="3"):
         for first in range(0, 30, 10):
             ports = range(first, first + 10)
             await asyncio.gather(*(tell(stage, report(port, batch=str(port), node=f"node{port}")) for port in ports))
