@@ -16,7 +16,7 @@ from cilia.datapath.objects import LoadOptions, load
 from cilia.datapath.programs import Program
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.pod import Pod
-from cilia.netns import inside
+from cilia.net.netns import inside
 from services.agent.loader.devices import VXLAN
 
 UPLINK: Final = "eth0"

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.report import Figure, summarize
-from laboratory.former_tree import former_tree
+from laboratory.programs.former_tree import former_tree
 from laboratory.turns import ratios
 
 Subjects = dict[str, Callable[[], float]]

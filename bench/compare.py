@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 from bench.report import Figure, report, summarize
-from laboratory.former_tree import ROOT, former_tree
+from laboratory.programs.former_tree import ROOT, former_tree
 
 SCRIPTS: Final[Mapping[str, str]] = MappingProxyType(
     {

@@ -22,7 +22,7 @@ from cilia.dns.zone import ResolverSettings
 from cilia.errors import Failure
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.dns.servers import find_coredns
 from laboratory.wait import block_until
 from services.agent.balancer.directory import ServiceView

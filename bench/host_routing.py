@@ -26,7 +26,7 @@ from bench.traffic import Way, compiled_generator
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.external_host import ADDRESS, create_external_host
 from cilia.localcluster.layout import Layout, netns_path
-from laboratory.firewalls import set_firewall
+from laboratory.faults.firewalls import set_firewall
 from laboratory.turns import Turns
 
 MASQUERADE: Final = """

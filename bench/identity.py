@@ -20,7 +20,7 @@ from cilia.bus import Bus
 from cilia.contracts.identity_service import Published, PublishEndpoint
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName
 from cilia.contracts.tables import Endpoint
-from laboratory.services import Service, Stage
+from laboratory.programs.services import Service, Stage
 from tests.services.ask import address_of, allocate, publish, register
 
 REQUESTERS: Final = 512

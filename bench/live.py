@@ -21,7 +21,7 @@ from cilia.datapath.map_info import open_map_info
 from cilia.datapath.objects import LoadOptions, load
 from cilia.datapath.programs import Program
 from cilia.localcluster.layout import netns_path
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.turns import Turns, ratios
 
 SWITCH: Final = Path("/proc/sys/kernel/bpf_stats_enabled")

@@ -25,7 +25,7 @@ from bench.stage import LARGE_POOL, open_stage
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import Heartbeat, RegisterNode
-from laboratory.services import Service, Stage
+from laboratory.programs.services import Service, Stage
 from services.agent.node.pool import AddressPool
 from services.agent.node.registration import Registration
 from tests.services.ask import register

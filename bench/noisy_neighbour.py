@@ -45,10 +45,10 @@ from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.pod import Pod
 from cilia.localcluster.traffic import steady_udp
-from laboratory.attempts import reaches_udp
-from laboratory.echo_servers import echoing
-from laboratory.flood import flooding
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_udp
+from laboratory.traffic.echo_servers import echoing
+from laboratory.traffic.flood import flooding
 from laboratory.turns import Turns, ratios
 
 S = TypeVar("S")

@@ -27,10 +27,10 @@ from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.tables import RESOLVED, PolicyEntry, SubjectKey
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from cilia.lifecycle import supervise
+from cilia.process.lifecycle import supervise
 from cilia.table.subscriber import TableSubscriber
-from laboratory.servers import start_etcd, start_nats
-from laboratory.services import Stage
+from laboratory.programs.servers import start_etcd, start_nats
+from laboratory.programs.services import Stage
 from tests.services.ask import publish, register
 
 AGENTS: Final = 1000

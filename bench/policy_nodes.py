@@ -19,7 +19,7 @@ from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.pod import Pod
-from cilia.netns import enter
+from cilia.net.netns import enter
 
 PODS: Final = 100
 """Number of pods on one node, each with an identity of its own."""

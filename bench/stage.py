@@ -7,8 +7,8 @@ from pathlib import Path
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from laboratory.servers import start_etcd, start_nats
-from laboratory.services import Stage
+from laboratory.programs.servers import start_etcd, start_nats
+from laboratory.programs.services import Stage
 
 LARGE_POOL = "default=10.0.0.0/8/24"
 """Pool for benchmarks, because ipam's default has blocks for only 256 nodes."""

@@ -20,11 +20,11 @@ from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.distribution import SnapshotChunk, SnapshotRequest
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import ENDPOINTS, NODES, ONE_SHARD, Endpoint, EndpointKey, Node
-from cilia.lifecycle import supervise
+from cilia.process.lifecycle import supervise
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode
-from laboratory.servers import start_nats
+from laboratory.programs.servers import start_nats
 
 AGENTS: Final = 500
 COMMITS: Final = 60

@@ -9,6 +9,11 @@ from pathlib import Path
 
 __version__ = "0.1.0"
 
+if __name__ == "cilia":  # a build hook runs this file outside of its package
+    from cilia.aliases import keep_old_modules
+
+    keep_old_modules()
+
 
 @cache
 def find_commit(package: Path = Path(__file__).parent) -> str:

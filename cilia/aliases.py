@@ -1,11 +1,15 @@
-"""The table of public Python names that have moved since a release (docs/compatibility.md).
+"""Keeps Python modules and names importable from where a release had them (docs/compatibility.md).
 
-A module with old names ends with ``keep_old_names(__name__)``. Type checkers do not see these
-names, so that new code uses the current ones.
+:data:`MODULES` lists moved modules, and :data:`ALIASES` lists moved or renamed names. A module with
+old names ends with ``keep_old_names(__name__)``. Type checkers see neither table, so that new code
+uses the current names.
 """
 
 import sys
 from collections.abc import Mapping
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
 from typing import Final
 
 
@@ -16,6 +20,31 @@ def _moved(module: str, names: str) -> dict[str, str]:
 def _renamed(module: str, **names: str) -> dict[str, dict[str, str]]:
     return {module: {old: f"{module}:{new}" for old, new in names.items()}}
 
+
+def _grouped(package: str, modules: str) -> dict[str, str]:
+    """Return the entries for modules that moved from a package's parent into the package."""
+    return {f"{package.rpartition('.')[0]}.{name}": f"{package}.{name}" for name in modules.split()}
+
+
+MODULES: Final[Mapping[str, str]] = {
+    **_grouped("cilia.concurrency", "backoff cancellation deadline mailbox notify pace"),
+    **_grouped("cilia.diagnostics", "health logs metrics otlp redaction telemetry"),
+    **_grouped("cilia.configuration", "config"),
+    **_grouped("cilia.files", "disk"),
+    **_grouped("cilia.net", "listener netns spans tls"),
+    **_grouped("cilia.process", "lifecycle"),
+    **_grouped("cilia.rpc", "calls pauses reports settings"),
+    **_grouped("cilia.flows", "observation selection traffic"),
+    **_grouped(
+        "cilia.commands.admin",
+        "backup cleanup completion config install pki pki_servers restore uninstall upgrade version",
+    ),
+    **_grouped("cilia.commands.network", "identity ip ipam map map_entries node"),
+    **_grouped("cilia.commands.observe", "at events flows monitor ui"),
+    **_grouped("cilia.commands.local", "cluster containers engine"),
+    "cilia.commands.identify": "cilia.net.identify",
+}
+"""Old module path -> current module path."""
 
 ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     "cilia.cluster.local": {"LocalCluster": "cilia.localcluster.cluster:LocalCluster"},
@@ -76,3 +105,22 @@ def keep_old_names(module: str) -> None:
         return resolve_name(ALIASES[module][name])
 
     vars(sys.modules[module])["__getattr__"] = resolve
+
+
+class _MovedModules:
+    """Import finder and loader that resolves an old module path to the current module object."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        # importlib.abc.Loader is not the base class, because importing it slows every command.
+        return ModuleSpec(name, self) if name in MODULES else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(MODULES[module.__name__])
+
+
+def keep_old_modules() -> None:
+    """Make the paths in :data:`MODULES` importable. Python tries them after its normal search."""
+    sys.meta_path.append(_MovedModules())

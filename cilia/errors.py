@@ -10,7 +10,7 @@
     |   +-- NoResponders   no process serves the call
     +-- Refused            a component rejected the request, with a Problem
     |   +-- TooLarge       a message exceeds the size limit of the bus
-    +-- LoopFailed         one of the supervised loops ended (cilia.lifecycle)
+    +-- LoopFailed         one of the supervised loops ended (cilia.process.lifecycle)
 """
 
 from collections.abc import Iterable

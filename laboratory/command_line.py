@@ -1,4 +1,5 @@
-"""``cilia`` as users run it, and other programs to their end (:mod:`laboratory.forked`)."""
+"""``cilia`` as users run it, and other programs to their end
+(:mod:`laboratory.programs.forked`)."""
 
 import os
 import signal
@@ -9,7 +10,7 @@ from io import FileIO
 from pathlib import Path
 from typing import Final
 
-from laboratory.forked import fork
+from laboratory.programs.forked import fork
 
 COMMAND_SECONDS: Final = 120.0
 PROGRAM: Final = "cilia.commands.cli"

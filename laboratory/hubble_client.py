@@ -13,7 +13,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, json_format, messag
 from grpclib.reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 
 from cilia.contracts.principals import HUBBLE_HOST
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 
 Json = dict[str, Any]
 REFLECTION: Final = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"

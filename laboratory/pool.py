@@ -9,7 +9,7 @@ from itertools import count
 from cilia.localcluster.cluster import STARTUP_SECONDS, LocalCluster
 from cilia.localcluster.health import NotHealthy, wait_until_acquainted, wait_until_healthy
 from cilia.localcluster.procfs import is_running
-from laboratory.firewalls import USUAL, set_firewall
+from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.policies import Policies
 
 

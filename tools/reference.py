@@ -14,8 +14,8 @@ from msgspec import NODEFAULT
 from cilia.abi.enums import DropReason
 from cilia.commands.cli import build_parser
 from cilia.commands.parser import GLOBALS
-from cilia.config import Group, groups_of, old_settings_of
-from cilia.descriptions import describe_default, describe_value
+from cilia.configuration.config import Group, groups_of, old_settings_of
+from cilia.configuration.descriptions import describe_default, describe_value
 from services.agent.flows.naming import reason_name
 from tools.tree import ROOT
 

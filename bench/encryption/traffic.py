@@ -17,7 +17,7 @@ from bench.traffic import PORT, Generator, Way, compiled_generator
 from cilia.contracts.encryption import DEFAULT_PORT, DEVICES
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import Layout, netns_path
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.turns import Turns, ratios
 from services.agent.wireguard.driver import Peer

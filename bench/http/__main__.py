@@ -21,7 +21,7 @@ from bench.http.requests import measure_requests
 from bench.http.scene import open_scene
 from bench.programs import subjects
 from bench.report import Figure, report_until_interrupted
-from laboratory.former_tree import former_tree
+from laboratory.programs.former_tree import former_tree
 from laboratory.turns import Turns
 from tools.tree import ROOT
 

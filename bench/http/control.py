@@ -16,7 +16,7 @@ from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.localcluster.layout import netns_path
-from cilia.netns import enter
+from cilia.net.netns import enter
 from cilia.proxy.files import CONTROL_SOCKET, ProxyStatus, proxy_directory
 from laboratory.policies import Policies
 from laboratory.turns import ratios

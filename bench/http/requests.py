@@ -15,7 +15,7 @@ from bench.http.scene import ALLOWED, PORT, WITH_FLOWS, WITHOUT_FLOWS, WITHOUT_R
 from bench.report import Figure, summarize
 from cilia.localcluster.pod import Pod
 from laboratory.dns.servers import inside
-from laboratory.envoy import envoy_path
+from laboratory.programs.envoy import envoy_path
 from laboratory.turns import Turns, ratios
 from services.proxy.resources.messages import Message, extension
 

@@ -13,9 +13,9 @@ from typing import Final
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
 from laboratory.dns.servers import inside
-from laboratory.envoy import envoy_path
-from laboratory.nginx import nginx_command
 from laboratory.policies import Policies
+from laboratory.programs.envoy import envoy_path
+from laboratory.programs.nginx import nginx_command
 from laboratory.wait import block_until
 
 WITHOUT_FLOWS, WITH_FLOWS, WITHOUT_RULES = NODES = ("node1", "node2", "node3")

@@ -19,7 +19,7 @@ from typing import Final
 from bench.idle.clusters import find_processes, idle_cluster
 from bench.idle.usage import Meter, Usage
 from bench.report import Figure, report_until_interrupted, summarize
-from laboratory.former_tree import ROOT, former_tree
+from laboratory.programs.former_tree import ROOT, former_tree
 
 RELEASE: Final = "36902125"
 SETTLE_SECONDS: Final = 45.0

@@ -25,11 +25,11 @@ from cilia.kvstore import EtcdConfig, connect_kvstore
 from cilia.kvstore.watch import Batch
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
-from cilia.netns import enter
+from cilia.net.netns import enter
 from laboratory.kubernetes.apiserver import start_apiserver
 from laboratory.kubernetes.binaries import NoKubernetes, find_binaries
 from laboratory.kubernetes.double.objects import namespace
-from laboratory.services import start_service
+from laboratory.programs.services import start_service
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.resources import NETWORK_POLICIES

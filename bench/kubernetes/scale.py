@@ -18,7 +18,7 @@ from cilia.localcluster.procfs import resident_bytes
 from cilia.table.subscriber import TableSubscriber
 from laboratory.kubernetes.double.objects import node
 from laboratory.kubernetes.double.server import Double, start_double
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.nodes.marks import TAINT
 from tests.services.kubernetes.agents import agent

@@ -29,9 +29,9 @@ from bench.scale.population import SimulatedPod, node_name
 from bench.scale.rows import node_row
 from cilia.bus import BusConfig, open_bus
 from cilia.contracts.ids import Incarnation
-from cilia.lifecycle import supervise
-from cilia.logs import LogConfig, open_logs
-from cilia.metrics import Metrics, rss_bytes
+from cilia.diagnostics.logs import LogConfig, open_logs
+from cilia.diagnostics.metrics import Metrics, rss_bytes
+from cilia.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
 from services.agent.config import Config, HealthConfig

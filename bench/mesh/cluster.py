@@ -26,7 +26,7 @@ from cilia.contracts.mesh_service import Connect, MeshReport
 from cilia.contracts.messages import Empty, Message, Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.errors import Unavailable
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 
 T = TypeVar("T", bound=Message)
 

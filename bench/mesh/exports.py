@@ -15,7 +15,7 @@ from bench.mesh.servers import ETCD_SECONDS
 from bench.scale.pacing import due, running
 from cilia.contracts.mesh import Remote
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
-from laboratory.servers import start_etcd
+from laboratory.programs.servers import start_etcd
 
 ETCDS_PER_CORE: Final = 4
 """More would take the processor from what is measured: an idle etcd needs some of it, too."""

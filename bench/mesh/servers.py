@@ -23,8 +23,8 @@ from cilia.localcluster.processes import (
     SERVICES,
     ServiceSettings,
 )
-from laboratory.servers import Server, free_port, start_etcd, start_nats
-from laboratory.services import Stage
+from laboratory.programs.servers import Server, free_port, start_etcd, start_nats
+from laboratory.programs.services import Stage
 
 CLUSTER: Final = "scale"
 REPLICAS: Final = ("a", "b")

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from bench.scale.population import SimulatedPod
 from bench.scale.rows import address_of, block_of
 from cilia.contracts.ids import EndpointId, Incarnation
-from cilia.netns import netns_cookie
+from cilia.net.netns import netns_cookie
 from laboratory.simulation.kernel.devices import MTU_BYTES
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.endpoint.records import PodRecords

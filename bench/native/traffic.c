@@ -39,7 +39,7 @@
 
 #define WARM_UP_NS    100000000ULL
 #define WRITE_BYTES   (128 * 1024)
-#define MOST_SAMPLES  (4 * 1024 * 1024)
+#define MAX_SAMPLES  (4 * 1024 * 1024)
 #define SERVER_PORTS  100
 #define CLIENT_PORT   10000 /* first of those of `flows`, so that each run has the same flows */
 #define GRACE_SECONDS 20
@@ -54,7 +54,7 @@ struct run {
 	int client_count, server_count, address_count;
 	clockid_t workers[3];        /* CPU clocks of the client, the server, ksoftirqd */
 	volatile uint64_t *received; /* bytes of a stream; shared by both processes */
-	uint32_t *latency_ns;        /* MOST_SAMPLES */
+	uint32_t *latency_ns;        /* MAX_SAMPLES */
 	uint64_t started_ns;
 	uint64_t ended_ns;
 	uint64_t count; /* transactions, or bytes of a stream */
@@ -189,7 +189,7 @@ static int goes_on(struct run *run, uint64_t now)
 
 static void add_sample(struct run *run, uint64_t latency)
 {
-	if (run->count < MOST_SAMPLES)
+	if (run->count < MAX_SAMPLES)
 		run->latency_ns[run->count] = latency;
 	run->count++;
 }
@@ -427,7 +427,7 @@ static int by_size(const void *one, const void *other)
 
 static void print(const char *mode, struct run *run)
 {
-	size_t samples = run->count < MOST_SAMPLES ? run->count : MOST_SAMPLES;
+	size_t samples = run->count < MAX_SAMPLES ? run->count : MAX_SAMPLES;
 	uint32_t middle = 0, late = 0;
 
 	if (strcmp(mode, "stream") && samples) {
@@ -505,7 +505,7 @@ int main(int count, char **argument)
 		return 2;
 	}
 	run.received = shared(sizeof(*run.received));
-	run.latency_ns = shared(MOST_SAMPLES * sizeof(*run.latency_ns));
+	run.latency_ns = shared(MAX_SAMPLES * sizeof(*run.latency_ns));
 	server = start_server(mode, &run, run.servers[0], cpu);
 	run.workers[0] = CLOCK_PROCESS_CPUTIME_ID;
 	run.workers[1] = clock_of(server);

@@ -21,7 +21,7 @@
 enum table_limit {
 	TABLE_CELLS = 16,
 	TABLE_SLOTS_PER_SET = 4,
-	TABLE_MOST_SLOTS = 1 << 24,
+	TABLE_MAX_SLOTS = 1 << 24,
 	TABLE_ROW_BITS = 0x7fe, /* see table_hash_v2() */
 	TABLE_HELD_BACK = 64,   /* slots that a CPU reserves at most at a time: one bitmap word */
 };
@@ -109,10 +109,10 @@ static inline __u32 table_home(__u64 hash)
 /* Return the mark of a hash, in the highest byte as a cell stores it. It is never 0. */
 static inline __u32 table_mark(__u64 hash)
 {
-	return ((__u32)hash | TABLE_MOST_SLOTS) & -TABLE_MOST_SLOTS;
+	return ((__u32)hash | TABLE_MAX_SLOTS) & -TABLE_MAX_SLOTS;
 }
 
-/* Return the slot number in a cell, or at least TABLE_MOST_SLOTS if the cell has another mark. */
+/* Return the slot number in a cell, or at least TABLE_MAX_SLOTS if the cell has another mark. */
 static inline __u32 table_slot(__u32 cell, __u32 mark)
 {
 	return cell ^ mark;

@@ -440,7 +440,7 @@ class TableLimit(IntEnum):
 
     CELLS = 16
     SLOTS_PER_SET = 4
-    MOST_SLOTS = 16777216
+    MAX_SLOTS = 16777216
     ROW_BITS = 2046
     HELD_BACK = 64
 

@@ -18,7 +18,7 @@ MAX_RESERVED: Final = 256
 """
 MAX_IPV4_MASK: Final = 30
 MAX_IPV6_MASK: Final = 126
-LONGEST_MASKS: Final = {4: MAX_IPV4_MASK, 6: MAX_IPV6_MASK}
+MASK_LENGTH_LIMITS: Final = {4: MAX_IPV4_MASK, 6: MAX_IPV6_MASK}
 """A smaller block has no address between its first and its last."""
 EDGE_FIELDS: Final = ("allowFirstIP", "allowLastIP")
 Network = IPv4Network | IPv6Network
@@ -52,7 +52,7 @@ def _read_family(at: Field, version: int) -> Pool:
     for (_, one), (index, other) in combinations(enumerate(networks), 2):
         if one.overlaps(other):
             items[index].refuse(f"overlaps {one}")
-    mask_size = body.require("maskSize").integer(max(each.prefixlen for each in networks), LONGEST_MASKS[version])
+    mask_size = body.require("maskSize").integer(max(each.prefixlen for each in networks), MASK_LENGTH_LIMITS[version])
     reserved: list[str] = []
     for entry in body.each("pool", Field.mapping):
         reserved += _read_reserved(entry, networks)
@@ -66,8 +66,8 @@ def _read_network(at: Field, version: int) -> Network:
     network = read_prefix(at, bare=False)
     if network.version != version:
         at.refuse(f"must be an IPv{version} CIDR")
-    if network.prefixlen > LONGEST_MASKS[version]:
-        at.refuse(f"is too small: the prefix length must be at most {LONGEST_MASKS[version]}")
+    if network.prefixlen > MASK_LENGTH_LIMITS[version]:
+        at.refuse(f"is too small: the prefix length must be at most {MASK_LENGTH_LIMITS[version]}")
     if special := describe_special(network[0], network[-1]):
         at.refuse(f"pods cannot use {special}")
     return network

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from cilia.bird.speaker import BASE_CONFIG
 from cilia.contracts.announcements import Attributes, Peering, PeerOptions
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 
 KERNEL_TABLE: Final = 3098
 SCAN_SECONDS: Final = 5

@@ -2,7 +2,7 @@
 
 etcd is the source of truth and the bus only distributes it, so a lost message must cost no more
 than a repeated request. A :class:`Bus` reconnects indefinitely, with short, jittered delays.
-cilia.calls implements the server side of requests.
+cilia.rpc.calls implements the server side of requests.
 """
 
 import cilia.bus.websocket  # noqa: F401

@@ -15,12 +15,12 @@ from cilia.bus.inline import subscribe_inline
 from cilia.bus.link import Link
 from cilia.bus.payload import address, read_reply, require_fit, with_patience, with_trace
 from cilia.bus.refusals import Refusals
-from cilia.cancellation import heed
+from cilia.concurrency.cancellation import heed
+from cilia.concurrency.deadline import require_time, seconds_left
 from cilia.contracts.messages import Message
 from cilia.contracts.subjects import Subjects
-from cilia.deadline import require_time, seconds_left
+from cilia.diagnostics.metrics import counter
 from cilia.errors import NoResponders, TooLarge, Unavailable
-from cilia.metrics import counter
 
 log = logging.getLogger(__name__)
 

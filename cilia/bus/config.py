@@ -4,7 +4,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from cilia.tls import TlsFiles, choose_credentials
+from cilia.net.tls import TlsFiles, choose_credentials
 
 
 class BusConfig(Struct, frozen=True, kw_only=True):

@@ -10,11 +10,11 @@ from typing import Any, Final
 import nats.errors
 
 from cilia.aliases import keep_old_names
-from cilia.backoff import Backoff
 from cilia.bus.client import Bus
 from cilia.bus.config import BusConfig, authentication
 from cilia.bus.link import Link
-from cilia.cancellation import end
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.cancellation import end
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.contracts.permissions import inbox
 from cilia.contracts.subjects import Subjects

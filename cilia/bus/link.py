@@ -12,10 +12,10 @@ from nats.aio.msg import Msg
 from nats.js.api import Header
 from nats.protocol.parser import PERMISSIONS_ERR
 
-from cilia.cancellation import heed
+from cilia.concurrency.cancellation import heed
+from cilia.concurrency.tempo import wait_for_beat
 from cilia.errors import Unavailable
-from cilia.tempo import wait_for_beat
-from cilia.tls import Credentials, TlsFiles
+from cilia.net.tls import Credentials, TlsFiles
 
 FAREWELL_SECONDS: Final = 1.0
 

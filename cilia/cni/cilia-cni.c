@@ -29,7 +29,7 @@
 #define DELETIONS "/var/lib/cilia/deletions"
 #define VERSIONS "\"0.3.0\",\"0.3.1\",\"0.4.0\",\"1.0.0\",\"1.1.0\""
 #define NEWEST_VERSION "1.1.0"
-#define MOST_BYTES (1 << 20)
+#define MAX_BYTES (1 << 20)
 #define PATIENCE_SECONDS 60
 #define PATIENCE_OF_DELETION_SECONDS 5
 
@@ -131,7 +131,7 @@ static bool append_from(struct text *text, int fd)
 	ssize_t size;
 
 	while ((size = read(fd, buffer, sizeof(buffer))) > 0)
-		if (text->size + size > MOST_BYTES || !append(text, buffer, size))
+		if (text->size + size > MAX_BYTES || !append(text, buffer, size))
 			return false;
 	return !size;
 }

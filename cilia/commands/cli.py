@@ -6,7 +6,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from importlib import import_module
 from typing import Any, Final, NoReturn
 
@@ -14,6 +14,26 @@ from cilia.commands.grammar import NOUNS, OBJECT_COMMANDS, SYNONYMS, arrange
 from cilia.commands.parser import Parser
 from cilia.commands.screen.terminal import guard_terminals
 
+_GROUPS: Final[Mapping[str, Collection[str]]] = {
+    "admin": (
+        "backup",
+        "cleanup",
+        "completion",
+        "config",
+        "install",
+        "pki",
+        "restore",
+        "uninstall",
+        "upgrade",
+        "version",
+    ),
+    "local": ("cluster", "demo"),
+    "network": ("bgp", "fqdn", "identity", "ip", "ipam", "map", "node"),
+    "objects": OBJECT_COMMANDS,
+    "observe": ("at", "events", "flows", "monitor", "ui"),
+}
+"""Package -> the commands that are modules in it. Every other command has its own package."""
+_MODULES: Final = {name: f"{package}.{name}" for package, names in _GROUPS.items() for name in names}
 _EXAMPLES: Final = """\
 examples:
   cilia demo --keep
@@ -38,8 +58,7 @@ def build_parser(nouns: Collection[str] = NOUNS) -> argparse.ArgumentParser:
     commands = parser.add_subparsers(title="commands", dest="noun", required=True, metavar="COMMAND")
     for name, noun in NOUNS.items():
         if name in nouns:
-            package = "cilia.commands.objects" if name in OBJECT_COMMANDS else "cilia.commands"
-            import_module(f"{package}.{name}").add_parser(commands)
+            import_module(f"cilia.commands.{_MODULES.get(name, name)}").add_parser(commands)
         else:
             aliases = [word for word, meaning in SYNONYMS.items() if meaning == name and word.isalpha()]
             commands.add_parser(name, help=noun.summary, aliases=aliases)

@@ -22,8 +22,8 @@ from msgspec import Struct
 
 from cilia.commands.kubernetes.choice import KUBERNETES
 from cilia.commands.session import Session, open_session
-from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadInput
+from cilia.files.encoding import BadEncoding, decode_text
 from cilia.localcluster.discovery import cluster_names
 
 

@@ -8,10 +8,10 @@ from typing import Final
 
 from cilia.commands.full_package import check_package
 from cilia.commands.output import note, warn
+from cilia.configuration.variables import describe_unknown_variables
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Failure, Refused
 from cilia.policy.errors import PolicyError
-from cilia.variables import describe_unknown_variables
 
 EXIT_CODES: Final = {ProblemCode.INVALID: 2, ProblemCode.NOT_FOUND: 2, ProblemCode.BUSY: 3, ProblemCode.UNAVAILABLE: 3}
 """Exit codes of the refusals that are no plain "no"."""

@@ -25,11 +25,11 @@ from cilia.contracts.policies import PoliciesChanged
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
 from cilia.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
-from cilia.fanout import Fanout
-from cilia.identify import identify
 from cilia.localcluster.discovery import find_cluster
-from cilia.netns import enter
+from cilia.net.identify import identify
+from cilia.net.netns import enter
 from cilia.relay.live import meanwhile, observe
+from cilia.rpc.fanout import Fanout
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import BLOCK_ROWS
 

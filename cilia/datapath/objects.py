@@ -266,8 +266,8 @@ def _prepare_maps(handle: Any, file: Path, options: LoadOptions) -> tuple[str, .
         checked(lib.bpf_map__set_max_entries(present[name], max_entries), f"set max_entries of map {name}")
     for name, slots, index in _tables(handle):
         wanted = lib.bpf_map__max_entries(slots)
-        if wanted > TableLimit.MOST_SLOTS:
-            raise MapMismatch(name, {"max_entries": (wanted, f"at most {TableLimit.MOST_SLOTS}")})
+        if wanted > TableLimit.MAX_SLOTS:
+            raise MapMismatch(name, {"max_entries": (wanted, f"at most {TableLimit.MAX_SLOTS}")})
         checked(lib.bpf_map__set_max_entries(index, index_lines(plan_index(wanted))), f"size the index of {name}")
     return _pin_maps(handle, options.pin_directory, options) if options.pin_directory else ()
 

@@ -17,7 +17,7 @@ from grpclib.config import Configuration
 from grpclib.exceptions import GRPCError
 from grpclib.protocol import H2Protocol
 
-from cilia.listener import accept
+from cilia.net.listener import accept
 
 MAX_CONNECTIONS: Final = 512
 MAX_PER_HOLDER: Final = 16

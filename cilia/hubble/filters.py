@@ -16,10 +16,10 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
+from cilia.flows.selection import name_pattern
 from cilia.hubble.headers import WITH_PORTS
 from cilia.hubble.schema import Proto
 from cilia.proxy.flow_conditions import condition
-from cilia.selection import name_pattern
 
 T = TypeVar("T")
 ABSENT: Final = ("source_ip_xlated", "trace_id", "ip_trace_id")

@@ -4,6 +4,7 @@ import time
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 
+from cilia.concurrency.pace import Pace
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.hubble.encoder import FlowEncoder
@@ -11,7 +12,6 @@ from cilia.hubble.events import FlowEvent
 from cilia.hubble.notices import encode_notice
 from cilia.hubble.requests import EventSelection
 from cilia.hubble.schema import Proto
-from cilia.pace import Pace
 from cilia.relay.notices import Item, Listening, Loss, LossCause, NodeNotice, NodeState
 from cilia.relay.past import CHUNK
 from cilia.relay.query import FlowQuery

@@ -13,13 +13,13 @@ from cilia.contracts.flow_events import Flow, FlowVerdict, PolicyMatch
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.names import workload_of
 from cilia.contracts.times import format_rfc3339
+from cilia.flows.selection import End, ends_of
 from cilia.hubble.dns import layer7_of, summary_of
 from cilia.hubble.events import POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, is_redirected, main_event
 from cilia.hubble.headers import describe_header, layer4_of
 from cilia.hubble.http import http_layer7, http_summary
 from cilia.hubble.reasons import DROP_REASONS, reason_number
 from cilia.hubble.schema import Proto, message_class, timestamp
-from cilia.selection import End, ends_of
 
 Response: Final = message_class("observer.GetFlowsResponse")
 VARIANTS: Final = (b"8", b"9", b"a")

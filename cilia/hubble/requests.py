@@ -11,6 +11,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadInput
+from cilia.flows.selection import Selection, too_costly
 from cilia.hubble.checks import read_checks
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.event_filters import EventFilter
@@ -19,7 +20,6 @@ from cilia.hubble.filters import read_filter, read_http_conditions
 from cilia.hubble.schema import Proto, message_class
 from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
-from cilia.selection import Selection, too_costly
 
 ALL: Final = 1 << 31
 """Number from which on all flows are meant: ``--all`` is the largest there is."""

@@ -14,8 +14,8 @@ from weakref import WeakKeyDictionary
 
 import grpc
 
-from cilia.backoff import Backoff
-from cilia.deadline import require_time
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.deadline import require_time
 from cilia.errors import Unavailable
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.errors import (
@@ -29,7 +29,7 @@ from cilia.kvstore.errors import (
 )
 from cilia.kvstore.history import Horizon
 from cilia.kvstore.schema import message
-from cilia.tls import Credentials, Pair
+from cilia.net.tls import Credentials, Pair
 
 FIRST_PAUSE_SECONDS: Final = 0.02
 MAX_PAUSE_SECONDS: Final = 0.5

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection,
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any, Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import REVISIONS
 from cilia.contracts.replicas import KvstoreMember
 from cilia.errors import Unavailable
@@ -46,7 +46,8 @@ class Etcd:
         self.history = 0
         """Number of etcd's history (:mod:`cilia.kvstore.history`)."""
         self.is_relaxed: Callable[[], bool] = lambda: False
-        """Returns True while idle watches need only rare probes (:mod:`cilia.tempo`)."""
+        """Returns True while idle watches need only rare probes
+        (:mod:`cilia.concurrency.tempo`)."""
 
     @property
     def _base(self) -> int:

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from cilia.config import Secret
+from cilia.configuration.config import Secret
 from cilia.errors import BadConfig
-from cilia.tls import TlsFiles, choose_credentials
+from cilia.net.tls import TlsFiles, choose_credentials
 
 
 class EtcdConfig(Struct, frozen=True, kw_only=True):

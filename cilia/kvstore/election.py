@@ -4,7 +4,8 @@ The replica that creates the leased leader key leads until it fails its health c
 expires. If etcd is unreachable, it times the lease by its own clock. The other replicas watch the
 key. Two leaders can overlap; each leader loop documents why that is safe.
 
-A single or starved replica takes a long lease (:mod:`cilia.tempo`). A healthy standby that finds
+A single or starved replica takes a long lease (:mod:`cilia.concurrency.tempo`). A healthy standby
+that finds
 such a lease moves the key to a short one. A live leader adopts that lease, and a dead leader loses
 the key when it expires. A long lease therefore does not delay a fail-over.
 """
@@ -17,14 +18,14 @@ from collections.abc import Callable
 from contextlib import aclosing, suppress
 from typing import Final
 
-from cilia.backoff import Backoff
-from cilia.cancellation import end
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.cancellation import end
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.tempo import Tempo, next_beat
 from cilia.errors import Unavailable
 from cilia.kvstore.client import Etcd
 from cilia.kvstore.errors import Compacted, LeaseNotFound
 from cilia.kvstore.operations import Record, Txn, absent, get, put, unchanged
-from cilia.notify import Broadcast, Wakeup
-from cilia.tempo import Tempo, next_beat
 
 log = logging.getLogger(__name__)
 

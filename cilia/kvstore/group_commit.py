@@ -13,13 +13,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from cilia.deadline import TooLate, current_deadline, until
+from cilia.concurrency.deadline import TooLate, current_deadline, until
+from cilia.concurrency.notify import Wakeup
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore.errors import KvstoreError, OutOfSpace
 from cilia.kvstore.limits import Limits, depth
 from cilia.kvstore.operations import Compare, Op, Touch, Txn, TxnResult
 from cilia.kvstore.schema import message
-from cilia.notify import Wakeup
 
 Send = Callable[[Any], Awaitable[Any]]
 """TxnRequest -> TxnResponse."""

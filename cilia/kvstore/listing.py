@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from cilia.concurrency.pace import Steps
 from cilia.kvstore.operations import Record
-from cilia.pace import Steps
 
 PAGE_BYTES: Final = 256_000
 _FIELDS: Final = attrgetter("key", "value", "create_revision", "mod_revision", "lease")

@@ -10,7 +10,8 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import in_steps
 from cilia.errors import Unavailable
 from cilia.kvstore.client import LARGE_READ_RETRIES, Etcd
 from cilia.kvstore.errors import Compacted
@@ -18,7 +19,6 @@ from cilia.kvstore.history import Restored
 from cilia.kvstore.listing import Listing
 from cilia.kvstore.operations import Event, Record
 from cilia.kvstore.restore_detector import RestoreDetector
-from cilia.pace import in_steps
 
 log = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.errors import Unavailable
 from cilia.kvstore.client import Etcd
 from cilia.kvstore.errors import Compacted

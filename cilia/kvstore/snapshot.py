@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.errors import Failure
-from cilia.formats import check_format
+from cilia.files.formats import check_format
 from cilia.kvstore.channel import Channel
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.schema import message

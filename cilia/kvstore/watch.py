@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import grpc
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.tempo import next_beat
 from cilia.errors import Unavailable
 from cilia.kvstore.channel import OLD_PERMISSIONS, Channel, is_stale_token
 from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused
 from cilia.kvstore.operations import Event, Record, prefix_end
 from cilia.kvstore.schema import message
-from cilia.tempo import next_beat
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ MAX_PAUSE_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 0.5
 """Silence of a stream after which it is asked whether it lives."""
 RELAXED_SILENCE_SECONDS: Final = 5.0
-"""Silence before the first question in a relaxed replica (:mod:`cilia.tempo`)."""
+"""Silence before the first question in a relaxed replica (:mod:`cilia.concurrency.tempo`)."""
 QUESTIONS: Final = 3
 """Questions without an answer after which it is taken to hang."""
 _NOW: Final = 0  # start revision of a watch that begins with the next change

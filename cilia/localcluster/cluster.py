@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from cilia.contracts.messages import Message
 from cilia.errors import Failure
-from cilia.identify import identify
 from cilia.localcluster import agent_client, processes
 from cilia.localcluster.credentials import make_credentials
 from cilia.localcluster.encryption import enable_encryption, require_wireguard
@@ -30,7 +29,8 @@ from cilia.localcluster.programs import check_programs
 from cilia.localcluster.single_process import merge_components
 from cilia.localcluster.state import ClusterState, StartedProcess, UnderlayNode, load_state, states_on
 from cilia.localcluster.underlay import create_underlay, plug_trunk
-from cilia.netns import inside
+from cilia.net.identify import identify
+from cilia.net.netns import inside
 from cilia.pki.directory import PkiDirectory
 
 STARTUP_SECONDS: Final = 120.0

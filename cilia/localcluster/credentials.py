@@ -4,9 +4,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from cilia.contracts.principals import Principal, Role
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.pki.authority import ETCD_CLIENT
 from cilia.pki.directory import REVOKED, PkiDirectory, read_principals
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 
 
 def make_credentials(path: Path, cluster: str, *names: str, hosts: tuple[str, ...] = ("127.0.0.1",)) -> PkiDirectory:

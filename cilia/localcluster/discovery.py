@@ -9,8 +9,8 @@ import msgspec
 from msgspec import Struct
 
 from cilia.errors import Failure
-from cilia.formats import FORMAT_VERSION, check_json_format
-from cilia.netns import DIRECTORY as NAMESPACES
+from cilia.files.formats import FORMAT_VERSION, check_json_format
+from cilia.net.netns import DIRECTORY as NAMESPACES
 
 STATE_DIRECTORY: Final = Path("/run/cilia")
 STATE_FILE: Final = "cluster.json"

@@ -15,7 +15,7 @@ from cilia.localcluster.layout import Layout, netns_path
 from cilia.localcluster.processes import HEALTH_FLAG
 from cilia.localcluster.procfs import is_running
 from cilia.localcluster.state import StartedProcess
-from cilia.netns import inside
+from cilia.net.netns import inside
 
 _ANSWER_SECONDS: Final = 1.0
 

@@ -9,7 +9,7 @@ from typing import Final
 from cilia.contracts.ids import NodeName
 from cilia.errors import Failure
 from cilia.localcluster.discovery import STATE_FILE, credentials_directory, state_directory
-from cilia.netns import DIRECTORY
+from cilia.net.netns import DIRECTORY
 
 PINS: Final = Path("/sys/fs/bpf/cilia")
 HUB_ADDRESS: Final = IPv4Address("172.31.0.1")

@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.errors import Failure
 from cilia.localcluster.layout import Layout, netns_path
-from cilia.netns import DIRECTORY, inside
+from cilia.net.netns import DIRECTORY, inside
 
 HOST_SYSCTLS: Final = {"ipv4/ip_forward": "0"}
 """As distributions ship a host. A new namespace would inherit this machine's IPv4 settings."""

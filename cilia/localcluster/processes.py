@@ -162,7 +162,7 @@ def start(
         environment = wireguard_environment() | environment
     with log.open("ab") as output:
         if forks and command[:2] == (sys.executable, "-m"):
-            from laboratory.forked import fork_module
+            from laboratory.programs.forked import fork_module
 
             forked = fork_module(command[2:], environment, netns_path(namespace), output.fileno())
             _waiters[forked.pid] = forked.wait

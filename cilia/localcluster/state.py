@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Struct
 
 from cilia.contracts.ids import NodeName
-from cilia.formats import UnsupportedFormat
+from cilia.files.formats import UnsupportedFormat
 from cilia.localcluster.discovery import (
     STATE_DIRECTORY,
     DamagedStateFile,

@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cilia.files.resources import EXAMPLES
 from cilia.localcluster.programs import local_environment
-from cilia.resources import EXAMPLES
 
 LINES: Final = 50
 

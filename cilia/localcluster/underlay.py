@@ -11,7 +11,7 @@ from cilia.localcluster.layout import UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Lay
 from cilia.localcluster.namespaces import NetworkFailed, create_namespace, ip
 from cilia.localcluster.offloads import serve_xdp_peer
 from cilia.localcluster.state import UnderlayNode
-from cilia.netns import inside
+from cilia.net.netns import inside
 
 
 def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: bool = False) -> None:

@@ -7,11 +7,11 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.bus import BusConfig
-from cilia.config import Sources
+from cilia.configuration.config import Sources
+from cilia.diagnostics.logs import LogConfig
+from cilia.diagnostics.telemetry import TelemetryConfig
 from cilia.errors import BadConfig
 from cilia.kvstore import EtcdConfig
-from cilia.logs import LogConfig
-from cilia.telemetry import TelemetryConfig
 
 OWN_SETTINGS: Final = frozenset({"replica", "telemetry.listen"})
 """Settings that are each replica's own."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import ELECTED
-from cilia.formats import FORMAT_VERSION, UNVERSIONED, check_format
+from cilia.files.formats import FORMAT_VERSION, UNVERSIONED, check_format
 from cilia.kvstore import Etcd, Record, Txn, absent, put, unchanged
 from cilia.owner.migrations import migrate
 

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from cilia.concurrency.pace import Steps, at_once, drain, in_steps
 from cilia.contracts.ids import Revision
 from cilia.kvstore import Changes, Record, Reset
 from cilia.owner.cache import Cache, ReplaceableCache, RowChange
 from cilia.owner.mirror import Mirror
 from cilia.owner.survivors import Survivors
 from cilia.owner.unreadable import Unreadable
-from cilia.pace import Steps, at_once, drain, in_steps
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload
 

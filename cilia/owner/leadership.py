@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Protocol
 
 from cilia.aliases import keep_old_names
-from cilia.backoff import Backoff
-from cilia.cancellation import CLEANUP_SECONDS, end
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.cancellation import CLEANUP_SECONDS, end
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
 from cilia.kvstore import Compare, value_is
-from cilia.notify import Broadcast
 from cilia.table.publisher import TablePublisher
 
 log = logging.getLogger(__name__)

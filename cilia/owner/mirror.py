@@ -14,7 +14,7 @@ from contextlib import aclosing
 from math import inf
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role

@@ -14,7 +14,7 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.mesh import Membership
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.tables import Pool, PoolBinding
-from cilia.spans import Span, address_at, family_of
+from cilia.net.spans import Span, address_at, family_of
 
 IPV6_SUFFIX: Final = "_v6"
 """Follows an object's name in the key of its IPv6 row. No other pool's name has an underscore."""

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from cilia.bus import Bus, connect_bus
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role
-from cilia.hosting import open_stop_event
 from cilia.kvstore import Election, Etcd, connect_kvstore
 from cilia.kvstore.election import fit
 from cilia.owner.config import OwnerConfig
 from cilia.owner.formats import upgrade_format
 from cilia.owner.mirror import Mirror
 from cilia.owner.vitals import Vitals
-from cilia.pauses import Pauses
+from cilia.process.hosting import open_stop_event
+from cilia.rpc.pauses import Pauses
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,27 +6,27 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from cilia.calls import Calls, serve, serve_alone
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.builds import BuildGroup
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
+from cilia.diagnostics.health import serve_health
+from cilia.diagnostics.metrics import Metrics, measure_process
+from cilia.diagnostics.telemetry import open_telemetry
 from cilia.errors import Unavailable
-from cilia.health import serve_health
-from cilia.hosting import report_started
 from cilia.kvstore.election import fit
-from cilia.lifecycle import Loop, supervise
-from cilia.metrics import Metrics, measure_process
-from cilia.notify import Wakeup
+from cilia.net.tls import own_certificate
 from cilia.owner.config import OWN_SETTINGS
 from cilia.owner.leadership import publish_while_elected
 from cilia.owner.resources import Resources
 from cilia.owner.unreadable import Unreadable
-from cilia.reports import BUILD, report_calls
-from cilia.settings import RunningSettings
+from cilia.process.hosting import report_started
+from cilia.process.lifecycle import Loop, supervise
+from cilia.rpc.calls import Calls, serve, serve_alone
+from cilia.rpc.reports import BUILD, report_calls
+from cilia.rpc.settings import RunningSettings
 from cilia.table.publisher import TablePublisher
-from cilia.telemetry import open_telemetry
-from cilia.tls import own_certificate
 
 EXPECTATIONS_SECONDS: Final = 0.5
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final, NamedTuple
 
+from cilia.concurrency.pace import Pace
+from cilia.concurrency.split_dict import SplitDict
 from cilia.kvstore import Etcd, Record, Txn, absent, delete, put, unchanged
 from cilia.kvstore.client import LARGE_READ_RETRIES
-from cilia.pace import Pace
-from cilia.split_dict import SplitDict
 
 log = logging.getLogger(__name__)
 

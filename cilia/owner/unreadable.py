@@ -10,8 +10,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Refused
-from cilia.metrics import Metrics
 
 T = TypeVar("T")
 MAX_REPORTED_KEYS: Final = 20

@@ -6,7 +6,7 @@ from typing import Final
 from cilia.kvstore.election import LONG_LEASE_SECONDS
 from cilia.kvstore.watch import RELAXED_SILENCE_SECONDS
 from cilia.owner.mirror import Mirror
-from cilia.pauses import Pauses
+from cilia.rpc.pauses import Pauses
 
 SILENCE_SECONDS: Final = 1.5
 """Silence after which another replica may do better; both are asked each half second."""

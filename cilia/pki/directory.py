@@ -6,10 +6,10 @@
     authority/next/      during CA rotation: trusted, but not signing yet
     authority/former/    during CA rotation: trusted while its key exists, but no longer signing
     authority/issued     serial number and principal of each certificate that was ever issued
-    authority/format     format version of the directory (cilia.formats)
+    authority/format     format version of the directory (cilia.files.formats)
     authority/peers/     the latest certificate of each remote cluster, without its key
     authority/members/   a CA each for etcd and NATS, by which their members authenticate each other
-    <principal>/         ca.crt, tls.crt, tls.key: all that a process needs (cilia.tls)
+    <principal>/         ca.crt, tls.crt, tls.key: all that a process needs (cilia.net.tls)
     nats/nats.conf       for nats-server to include: TLS, and each principal's permissions
     {etcd,nats}/peers-*  the members' ca.crt, tls.crt and tls.key
     etcd/revoked.crl     etcd's revocation list; hubble and mesh have copies
@@ -35,7 +35,8 @@ from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.permissions import on_the_bus
 from cilia.contracts.principals import ELECTED, SERVERS, Principal, Role, read_principal
 from cilia.contracts.subjects import Subjects
-from cilia.formats import FORMAT_VERSION, UNVERSIONED, check_format
+from cilia.files.formats import FORMAT_VERSION, UNVERSIONED, check_format
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.pki.authority import (
     Holder,
     Issued,
@@ -49,7 +50,6 @@ from cilia.pki.authority import (
     subject_of,
 )
 from cilia.pki.errors import AuthorityExpired, BadPrincipal, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 
 EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
 """Principals that every cluster has."""

@@ -9,7 +9,7 @@ import socket
 from pathlib import Path
 from typing import Protocol
 
-from cilia.netns import inside
+from cilia.net.netns import inside
 
 
 class Client(Protocol):

@@ -25,7 +25,7 @@ from heapq import heappop, heappush
 from itertools import count, islice
 from typing import Final, Generic, TypeVar
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from cilia.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.reconcile.plan import Differences, K, Plan, V, WriteResult
 
 log = logging.getLogger(__name__)

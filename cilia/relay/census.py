@@ -7,8 +7,8 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall
 from cilia.errors import Failure
-from cilia.fanout import Fanout, take_census
 from cilia.relay.agents import ANSWER_SECONDS, Agents, ask_all
+from cilia.rpc.fanout import Fanout, take_census
 
 CALL: Final = SummarizedCall.FLOW_STATUS
 

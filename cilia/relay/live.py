@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
-from cilia.notify import Wakeup
-from cilia.observation import announce, decode_batch
+from cilia.flows.observation import announce, decode_batch
 from cilia.relay.cursors import Cursors, Missed
 
 log = logging.getLogger(__name__)

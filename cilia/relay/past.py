@@ -14,16 +14,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import Pace
 from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.ids import NodeName
-from cilia.pace import Pace
+from cilia.flows.selection import Selection, filters_by_name
 from cilia.relay.agents import Agents, ask_all
 from cilia.relay.gaps import FOREVER, describe
 from cilia.relay.history import HistoryReader
 from cilia.relay.notices import Caveat, Horizon, Item, Loss, LossCause, NodeNotice, NodeState
 from cilia.relay.query import FlowQuery
 from cilia.relay.rings import DISORDER_NS, RingProgress
-from cilia.selection import Selection, filters_by_name
 
 MAX_LAST: Final = 100_000
 """Latest flows that one query gets: they are held, to be given the oldest first."""

@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.cancellation import end
+from cilia.concurrency.cancellation import end
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.ids import NodeName
 from cilia.errors import Refused, Unavailable

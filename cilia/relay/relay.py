@@ -11,10 +11,10 @@ from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from typing import Final
 
+from cilia.concurrency.pace import Pace
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
-from cilia.metrics import Metrics, counter
-from cilia.pace import Pace
+from cilia.diagnostics.metrics import Metrics, counter
 from cilia.relay.agents import Agents
 from cilia.relay.live import Backlog
 from cilia.relay.notices import Item, Listening, Loss

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Generic, TypeVar
 
-from cilia.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
 

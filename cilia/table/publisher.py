@@ -12,12 +12,13 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Generic, TypeVar
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.pace import Pace
 from cilia.contracts.distribution import Beacon
 from cilia.contracts.tables import Table
+from cilia.diagnostics.telemetry import TRACEPARENT
 from cilia.errors import Unavailable
-from cilia.lifecycle import Loop
-from cilia.notify import Broadcast, Wakeup
-from cilia.pace import Pace
+from cilia.process.lifecycle import Loop
 from cilia.table.batches import Packed, SubscribersOf, pack
 from cilia.table.beacons import BEACON_GAP_SECONDS, BeaconSchedule
 from cilia.table.changelog import LOG_LIMIT, Changelog
@@ -26,7 +27,6 @@ from cilia.table.reload import Reload
 from cilia.table.snapshot_server import SnapshotServer
 from cilia.table.wire import Packed as PackedRows
 from cilia.table.wire import encode
-from cilia.telemetry import TRACEPARENT
 
 log = logging.getLogger(__name__)
 

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Final, Generic, TypeVar
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.tables import Table
-from cilia.pace import Steps
 
 K = TypeVar("K")
 V = TypeVar("V")

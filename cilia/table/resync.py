@@ -6,7 +6,7 @@ from random import Random
 from typing import Final
 
 from cilia.aliases import keep_old_names
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.table.shards import ResyncReason
 
 MAX_IN_FLIGHT: Final = 8

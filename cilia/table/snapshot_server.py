@@ -10,12 +10,12 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
+from cilia.concurrency.mailbox import Inbox
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.pace import collect, in_steps
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.permissions import is_inbox
 from cilia.errors import Unavailable
-from cilia.mailbox import Inbox
-from cilia.notify import Broadcast
-from cilia.pace import collect, in_steps
 from cilia.table.changelog import Changelog
 from cilia.table.counters import PublisherCounters
 from cilia.table.resync import CHUNK_SECONDS

@@ -20,17 +20,17 @@ from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk
 from cilia.contracts.tables import Table
+from cilia.diagnostics.telemetry import TRACEPARENT
 from cilia.errors import Unavailable
-from cilia.notify import Broadcast, Wakeup
 from cilia.table.changes import PendingChanges
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
 from cilia.table.shards import ResyncReason, SubscribedShards
 from cilia.table.snapshot_requests import SnapshotRequests
 from cilia.table.wire import encode
-from cilia.telemetry import TRACEPARENT
 
 log = logging.getLogger(__name__)
 

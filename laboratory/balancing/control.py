@@ -24,8 +24,8 @@ from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.services import SERVICES, BackendState
 from cilia.contracts.tables import Table
-from cilia.identify import identify
 from cilia.localcluster.cluster import LocalCluster
+from cilia.net.identify import identify
 from laboratory.balancing.manifests import NAMESPACE, Manifest
 from laboratory.wait import PATIENCE_SECONDS
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from cilia.contracts.services import SERVICES, Service
 from cilia.localcluster.layout import HUB_ADDRESS, netns_path
 from cilia.localcluster.namespaces import ip
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
 from laboratory.balancing.site import Site
 from services.agent.address import parse_packed

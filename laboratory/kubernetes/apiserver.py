@@ -14,7 +14,7 @@ from typing import Any, Final
 from laboratory.kubernetes.binaries import program
 from laboratory.kubernetes.clients import Clients
 from laboratory.kubernetes.credentials import Credentials
-from laboratory.servers import Server, free_port, start_etcd
+from laboratory.programs.servers import Server, free_port, start_etcd
 
 SERVICE_CIDRS: Final = ("10.96.0.0/16", "fd00:96::/112")
 AUDIT_POLICY: Final = {

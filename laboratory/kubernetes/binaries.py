@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.errors import Failure
-from laboratory.debian import NoPackages, unpack_unstable
+from laboratory.programs.debian import NoPackages, unpack_unstable
 
 VERSION: Final = "1.34.3"
 PACKAGES: Final = (f"kubernetes={VERSION}", "kubernetes-helm=4.2.0")

@@ -12,12 +12,12 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from cilia.contracts.names import workload_name
+from cilia.files.resources import EXAMPLES
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.demo.shop import HTTP, PODS, REQUESTS
 from cilia.localcluster.pod import Pod
-from cilia.resources import EXAMPLES
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
+from laboratory.traffic.echo_servers import echoing
 
 Request = tuple[Pod, Pod]
 

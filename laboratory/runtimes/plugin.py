@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from cilia.localcluster.layout import Layout, netns_path
-from cilia.netns import inside
+from cilia.net.netns import inside
 from services.agent.cni.installation import PROGRAM
 
 DEBIANS: Final = Path("/usr/lib/cni")

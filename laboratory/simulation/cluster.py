@@ -22,7 +22,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.kvstore import EtcdConfig
 from cilia.kvstore.schema import message
-from cilia.lifecycle import stop_on_signals
+from cilia.process.lifecycle import stop_on_signals
 from laboratory.simulation.kernel.node import MemoryNode
 from laboratory.simulation.machine.chance import WALL_SECONDS, taken_over, without_collections
 from laboratory.simulation.machine.loop import OWNER, SimulatedLoop

@@ -12,10 +12,10 @@ from signal import SIGINT, SIGTERM
 from typing import NamedTuple, TypeVar
 
 from cilia.bus import Bus, open_bus
-from cilia.lifecycle import run_service, stop_on_signals, supervise
-from cilia.metrics import Metrics
-from cilia.settings import RunningSettings
-from cilia.telemetry import open_telemetry
+from cilia.diagnostics.metrics import Metrics
+from cilia.diagnostics.telemetry import open_telemetry
+from cilia.process.lifecycle import run_service, stop_on_signals, supervise
+from cilia.rpc.settings import RunningSettings
 from services.agent.allocator import use_one_arena
 from services.agent.announcements import AnnouncementsSubsystem
 from services.agent.announcer.subsystem import AnnouncerSubsystem

@@ -7,7 +7,7 @@ default, glibc keeps much of that memory, in a separate arena for each thread.
 import ctypes
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 
 M_ARENA_MAX: Final = -8
 FIRST_TRIM_SECONDS, MAX_TRIM_SECONDS = 1.0, 120.0

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 
 from cilia.bus import Bus
 from cilia.contracts.announcements import ANNOUNCEMENTS, Announcements
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.subsystem import Subsystem
 

@@ -12,17 +12,17 @@ from msgspec.structs import force_setattr
 
 from cilia.abi.enums import TableLimit
 from cilia.bus import BusConfig
-from cilia.config import Sources
+from cilia.configuration.config import Sources
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import BadLabel
 from cilia.contracts.labels import node as node_labels
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
 from cilia.contracts.services import NODE_PORTS
+from cilia.diagnostics.logs import LogConfig
+from cilia.diagnostics.telemetry import TelemetryConfig
 from cilia.dns.resolv_conf import DNS_PORT, MAX_SERVERS, Server, parse_server
 from cilia.errors import BadConfig
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
-from cilia.logs import LogConfig
-from cilia.telemetry import TelemetryConfig
 from services.agent.proxy_config import ProxyConfig
 
 LARGEST_MAP = 1 << 26
@@ -141,8 +141,8 @@ class MapSizes(Struct, frozen=True, kw_only=True):
             if not 0 <= getattr(self, name) <= LARGEST_MAP:
                 _refuse(f"maps.{name}", getattr(self, name), f"must be 0 to {LARGEST_MAP} entries")
         for name in ("conntrack", "most_entries"):
-            if not 0 <= getattr(self, name) <= TableLimit.MOST_SLOTS:
-                _refuse(f"maps.{name}", getattr(self, name), f"must be 0 to {TableLimit.MOST_SLOTS} entries")
+            if not 0 <= getattr(self, name) <= TableLimit.MAX_SLOTS:
+                _refuse(f"maps.{name}", getattr(self, name), f"must be 0 to {TableLimit.MAX_SLOTS} entries")
         if not 0 < self.external <= LARGEST_MAP // 2:
             _refuse("maps.external", self.external, f"must be 1 to {LARGEST_MAP // 2} flows")
         if not 0 < self.least_entries <= self.most_entries:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 
 POLL_SECONDS: Final = 2.0
 """Longest wait without a watch, for example beyond fs.inotify.max_user_instances."""

@@ -9,10 +9,10 @@ from cilia.contracts.encryption import Plan
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import missing_features, reads_kernel_context
 from cilia.datapath.objects import LoadedObject
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from cilia.netlink.tc import TcBlocks
-from cilia.settings import Live
+from cilia.process.lifecycle import Loop
+from cilia.rpc.settings import Live
 from services.agent.allocator import trim_heap
 from services.agent.change import settle_changes
 from services.agent.config import Config

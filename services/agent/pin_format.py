@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from cilia.formats import FORMAT_VERSION, UNVERSIONED, check_format
+from cilia.files.formats import FORMAT_VERSION, UNVERSIONED, check_format
 
 FORMAT_LINK: Final = "format_version"
 

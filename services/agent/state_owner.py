@@ -13,8 +13,8 @@ import msgspec
 from msgspec import Struct
 
 from cilia.contracts.ids import NodeName
-from cilia.disk import replace_file, set_aside
-from cilia.formats import FORMAT_VERSION, UNVERSIONED, check_json_format
+from cilia.files.disk import replace_file, set_aside
+from cilia.files.formats import FORMAT_VERSION, UNVERSIONED, check_json_format
 from services.agent.config import Config
 from services.agent.errors import ForeignState
 

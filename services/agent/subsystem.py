@@ -9,11 +9,11 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from cilia.calls import Calls
 from cilia.contracts.agent import LoopStatus
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.settings import Live
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls
+from cilia.rpc.settings import Live
 from services.agent.config import Config
 
 Entries = Mapping[str, Callable[[], int]]

@@ -24,8 +24,8 @@ from cilia.datapath.migration import OURS, SWITCHING
 from cilia.datapath.objects import NEXT
 from cilia.dns.files import PROXY_DEVICE, dns_directory
 from cilia.errors import Refused, Unavailable
-from cilia.lifecycle import run_service
 from cilia.netlink.tc import TrafficControl
+from cilia.process.lifecycle import run_service
 from cilia.proxy import files as proxy_files
 from cilia.proxy.processes import LOOKUP_PIN, kill_envoys
 from services.agent.bgp.speaker import remove_bgp

@@ -4,8 +4,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from cilia.diagnostics.logs import LogConfig
 from cilia.errors import BadConfig
-from cilia.logs import LogConfig
 
 REQUIRED: Final = ("ipam", "identity", "policy", "loadbalancer", "recorder", "operator")
 COMPONENTS: Final = (*REQUIRED, "kubernetes", "mesh", "hubble")

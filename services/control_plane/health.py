@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from cilia.metrics import Family, Metrics, measure_process
+from cilia.diagnostics.metrics import Family, Metrics, measure_process
 from services.control_plane.runner import Runner
 
 

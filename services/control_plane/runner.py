@@ -7,11 +7,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from cilia.diagnostics.logs import open_component_log
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadInput, Failure
-from cilia.hosting import HOST, Host
-from cilia.lifecycle import LoopFailed
-from cilia.logs import open_component_log
-from cilia.metrics import Metrics
+from cilia.process.hosting import HOST, Host
+from cilia.process.lifecycle import LoopFailed
 from services.control_plane.settings import Component
 
 log = logging.getLogger(__name__)

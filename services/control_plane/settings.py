@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from typing import Any, Final
 
-from cilia.config import Secret, Setting, Value, Values, combine, load, old_settings_of, settings_of
+from cilia.configuration.config import Secret, Setting, Value, Values, combine, load, old_settings_of, settings_of
 from cilia.contracts.names import suggest
 from cilia.errors import BadConfig, BadInput
 from services.control_plane.config import COMPONENTS, Config

@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.dns.files import NAMES_FILE, PROXY_FILE
-from cilia.lifecycle import run_blocking_service
+from cilia.process.lifecycle import run_blocking_service
 from services.dns.config import Config
 from services.dns.names.role import NamesRole
 from services.dns.proxy.role import ProxyRole

@@ -8,23 +8,23 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from cilia.bus import connect_bus
-from cilia.calls import Calls, serve, serve_alone
 from cilia.commands.session import Session
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
-from cilia.health import serve_health
-from cilia.hosting import open_stop_event, report_started
+from cilia.diagnostics.health import serve_health
+from cilia.diagnostics.metrics import Metrics, measure_process
+from cilia.diagnostics.telemetry import open_telemetry
 from cilia.hubble.api import hubble_api
-from cilia.lifecycle import Loop, run_service, supervise
-from cilia.metrics import Metrics, measure_process
+from cilia.net.tls import own_certificate
+from cilia.process.hosting import open_stop_event, report_started
+from cilia.process.lifecycle import Loop, run_service, supervise
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.relay import Relay
-from cilia.reports import BUILD, report_calls
-from cilia.settings import RunningSettings
+from cilia.rpc.calls import Calls, serve, serve_alone
+from cilia.rpc.reports import BUILD, report_calls
+from cilia.rpc.settings import RunningSettings
 from cilia.table.subscriber import TableSubscriber
-from cilia.telemetry import open_telemetry
-from cilia.tls import own_certificate
 from services.hubble.api import api_loops
 from services.hubble.config import Config
 from services.hubble.history.part import open_history

@@ -6,12 +6,12 @@ from typing import Final
 
 from msgspec import Struct
 
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig
 from cilia.hubble.transport import GrpcServer, Services
-from cilia.lifecycle import Loop
-from cilia.listener import listen
-from cilia.metrics import Metrics
-from cilia.tls import Credentials
+from cilia.net.listener import listen
+from cilia.net.tls import Credentials
+from cilia.process.lifecycle import Loop
 from services.hubble.clients import Clients
 
 UNIX: Final = "unix:"

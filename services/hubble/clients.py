@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from cilia.contracts.principals import PEOPLE, read_principal
+from cilia.net.tls import common_name
 from cilia.pki.revoked import Revoked
-from cilia.tls import common_name
 
 
 class Clients:

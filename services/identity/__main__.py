@@ -11,15 +11,15 @@ from cilia.contracts.identities import host_range, node_range, prefix_range
 from cilia.contracts.keys import Keys
 from cilia.contracts.pod_names import POD_NAMES
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
+from cilia.diagnostics.metrics import Metrics
 from cilia.label_filter import read_label_filter
-from cilia.lifecycle import run_service
-from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
 from cilia.owner.leadership import run_while_elected
 from cilia.owner.optional_tables import OptionalTables
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
+from cilia.process.lifecycle import run_service
 from cilia.table.churn import SparseBeaconPublisher
 from cilia.table.publisher import TablePublisher
 from services.identity.address_writer import AddressWriter

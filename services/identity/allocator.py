@@ -21,11 +21,11 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.deadline import TooLate
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
-from cilia.deadline import TooLate
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, absent, delete, get, put, unchanged, value_is
 from services.identity.cache import IdentityCache

@@ -11,6 +11,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering, Reserved, node_range, prefix_range
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
@@ -29,7 +30,6 @@ from cilia.contracts.tables import (
     PolicyObject,
     PrefixRow,
 )
-from cilia.notify import Broadcast
 from cilia.owner.cache import RowChange
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes

@@ -10,6 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import Steps, drain
+from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.pod_names import POD_NAMES, PodNames
@@ -24,8 +26,6 @@ from cilia.contracts.tables import (
     owner_number,
 )
 from cilia.owner.cache import RowChange
-from cilia.pace import Steps, drain
-from cilia.split_dict import SplitDict
 from services.identity.address_history import AddressHistory
 
 Change = RowChange[Any, Any]

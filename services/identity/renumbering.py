@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
+from cilia.concurrency.pace import Pace
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
@@ -27,7 +28,6 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised, WaitKnown
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused, Unavailable
-from cilia.pace import Pace
 from services.identity.allocator import Allocator
 from services.identity.gc import IdentityGC
 from services.identity.numbering import store_if_absent

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.calls import Calls
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import (
@@ -57,7 +57,7 @@ from cilia.contracts.tables import Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
 from cilia.label_filter import LabelFilter
-from cilia.pace import in_steps
+from cilia.rpc.calls import Calls
 from services.identity.address_labels import prefix_labels
 from services.identity.address_writer import reserve_criteria
 from services.identity.allocator import Allocator
@@ -91,7 +91,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "allocate": (AllocateIdentity, self.allocate),
             "prefixes": (AllocatePrefixes, self.prefixes),

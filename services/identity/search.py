@@ -5,9 +5,9 @@ from typing import Final
 
 import msgspec
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.identity_service import EndpointSearch, PodsLocated
 from cilia.contracts.tables import Endpoint
-from cilia.pace import Steps
 from services.identity.endpoints import EndpointIndex
 
 PAGE_BYTES: Final = 400_000

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.mesh import Membership, Remote
@@ -17,7 +18,6 @@ from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
-from cilia.notify import Wakeup
 from cilia.owner.cache import RowChange
 from cilia.owner.pod_pools import check_stored
 from cilia.owner.survivors import Survivors

@@ -13,7 +13,6 @@ from typing import Final, assert_never
 import msgspec
 
 from cilia.bus import Bus
-from cilia.calls import Calls, serve_alone
 from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.ids import Incarnation, NodeName, history_of
 from cilia.contracts.ipam import Heartbeat
@@ -21,9 +20,10 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.summaries import ListSummaries, SummaryPage
 from cilia.contracts.tables import Staleness
+from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, present, put, unchanged
-from cilia.metrics import counter
+from cilia.rpc.calls import Calls, serve_alone
 from services.ipam.cache import IpamCache
 from services.ipam.errors import NotRegistered
 from services.ipam.liveness import Dead, Fresh, Liveness, Stale

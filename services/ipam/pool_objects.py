@@ -13,8 +13,8 @@ import msgspec
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged_prefix
+from cilia.net.spans import Span
 from cilia.owner.pod_pools import AddressSpace, PoolConflict
-from cilia.spans import Span
 from services.ipam.cache import IpamCache
 
 log = logging.getLogger(__name__)

@@ -9,13 +9,13 @@ from typing import Final
 
 import msgspec
 
+from cilia.concurrency.tempo import wait_for_beat
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Remote
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig, Unavailable
 from cilia.kvstore import Etcd, Txn, absent, put, unchanged_prefix
 from cilia.owner.unreadable import Unreadable
-from cilia.tempo import wait_for_beat
 from services.ipam.cache import IpamCache
 from services.ipam.pools import AddressPool, keep_back, parse_pools, refuse_overlaps
 from services.ipam.replacement import Replacement, release_blocks

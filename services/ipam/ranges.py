@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_address, ip_network
 
-from cilia.spans import number_of
+from cilia.net.spans import number_of
 
 Network = IPv4Network | IPv6Network
 

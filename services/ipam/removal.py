@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node

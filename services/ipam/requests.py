@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from cilia.calls import Calls
 from cilia.contracts.ipam import (
     MAX_NODE_ADDRESSES,
     DrainNode,
@@ -24,6 +23,7 @@ from cilia.contracts.ipam import (
 from cilia.contracts.labels import NODE, BadLabel, node
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
+from cilia.rpc.calls import Calls
 from services.ipam.encryption.store import PlanStore
 from services.ipam.errors import BadField
 from services.ipam.grants import Grants
@@ -44,7 +44,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "register": (RegisterNode, self.register),
             "grow": (GrowBlocks, self.grow),

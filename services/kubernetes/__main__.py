@@ -11,10 +11,10 @@ from typing import NoReturn
 from cilia.bus import Bus
 from cilia.contracts.bgp import GetPasswords
 from cilia.contracts.keys import Keys
-from cilia.lifecycle import Loop, run_service
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from cilia.owner.resources import Resources, open_resources
 from cilia.owner.service import Owner
+from cilia.process.lifecycle import Loop, run_service
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import NODES
 from services.kubernetes.bgp_passwords import BgpPasswords

@@ -7,8 +7,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
+from cilia.concurrency.notify import Wakeup
 from cilia.errors import Unavailable
-from cilia.notify import Wakeup
 from services.kubernetes.api.errors import Away, Conflict
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import EVENTS, Resource

@@ -14,6 +14,7 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.origins import is_imported
 from cilia.contracts.principals import Role
@@ -28,7 +29,6 @@ from cilia.contracts.secrets import (
     SecretSummary,
 )
 from cilia.errors import Refused, Unavailable
-from cilia.notify import Wakeup
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.objects import Object
 from services.kubernetes.api.reflector import Reflector

@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from cilia.bus import Bus
+from cilia.concurrency.pace import Pace
+from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.tables import Table
-from cilia.pace import Pace
-from cilia.split_dict import SplitDict
 from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.kubernetes.api.store import Store

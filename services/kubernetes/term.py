@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from cilia.bus import Bus
 from cilia.contracts.ids import Revision
 from cilia.kvstore import Etcd
-from cilia.lifecycle import Loop
 from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import Resources
+from cilia.process.lifecycle import Loop
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.writer import Writer
 

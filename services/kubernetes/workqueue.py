@@ -5,9 +5,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.split_dict import SplitDict
 from cilia.errors import Refused, Unavailable
-from cilia.split_dict import SplitDict
 from services.kubernetes.api.errors import Conflict
 
 log = logging.getLogger(__name__)

@@ -11,13 +11,13 @@ from typing import NoReturn
 from cilia.contracts.history import HistoryQuery
 from cilia.contracts.names import display_key
 from cilia.contracts.realisation import WaitRealised
-from cilia.lifecycle import run_service
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from cilia.owner.history import History
 from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
+from cilia.process.lifecycle import run_service
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.changes.warnings import MAX_WARNINGS

@@ -10,15 +10,15 @@ from contextlib import suppress
 from typing import Any, Final
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Event, Reset
-from cilia.notify import Broadcast
 from cilia.owner.informer import commit_step, install
 from cilia.owner.mirror import Mirror
-from cilia.pace import in_steps
 from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
 from cilia.table.reload import Reload

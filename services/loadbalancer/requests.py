@@ -12,7 +12,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from cilia.balancing.parse import KINDS, parse_objects
-from cilia.calls import Calls
+from cilia.concurrency.pace import Steps, in_steps
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.history import PolicyRevision
 from cilia.contracts.loadbalancer import (
@@ -32,8 +32,8 @@ from cilia.contracts.sharing import Sharing
 from cilia.errors import Refused
 from cilia.kvstore import OutOfSpace
 from cilia.owner.history import check_text
-from cilia.pace import Steps, in_steps
 from cilia.policy.errors import BadPolicy
+from cilia.rpc.calls import Calls
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.marks import is_stand_in, judge_health, plan_mark, plan_quarantines
 from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
@@ -64,7 +64,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "apply": (ApplyServices, self.apply),
             "delete": (DeleteServices, self.delete),

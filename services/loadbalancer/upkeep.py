@@ -10,11 +10,11 @@ from functools import partial
 from itertools import count
 from typing import Final
 
+from cilia.concurrency.pace import in_steps
+from cilia.concurrency.tempo import wait_for_beat
 from cilia.contracts.history import PolicyRevision
 from cilia.errors import Refused
 from cilia.kvstore import KvstoreError, Txn, delete, unchanged
-from cilia.pace import in_steps
-from cilia.tempo import wait_for_beat
 from services.loadbalancer.changes.marks import find_orphans
 from services.loadbalancer.changes.plan import plan_objects
 from services.loadbalancer.changes.store import Store

@@ -12,13 +12,13 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
 from cilia.errors import Failure, Unavailable
-from cilia.fanout import Fanout
-from cilia.notify import Broadcast, Wakeup
+from cilia.rpc.fanout import Fanout
 from cilia.table.heads import Heads
 from services.loadbalancer.informer import Informer
 

@@ -6,6 +6,8 @@ from typing import NamedTuple, Self, TypeVar
 
 import msgspec
 
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.encryption import Plan, Progress
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
@@ -13,9 +15,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Remote, cluster_of
 from cilia.contracts.tables import Node, Pool
 from cilia.mesh.conflicts import clash
-from cilia.notify import Broadcast
 from cilia.owner.survivors import Survivors
-from cilia.split_dict import SplitDict
 from services.mesh.clusters import Change, ClusterRows
 from services.mesh.config import Config
 from services.mesh.exports.choice import Choice

@@ -13,7 +13,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cilia.calls import Calls
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.mesh_service import Connect, Disconnect
@@ -23,6 +22,7 @@ from cilia.contracts.principals import Role
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Etcd, Record, Txn, delete, put, unchanged, unchanged_prefix
 from cilia.mesh.conflicts import conflict, overlap
+from cilia.rpc.calls import Calls
 from services.mesh.cache import MeshCache
 from services.mesh.removal import remove_remote
 from services.mesh.validation import check_connect, check_seconds

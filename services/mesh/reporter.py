@@ -4,11 +4,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from cilia.bus import Bus
-from cilia.calls import serve_alone
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import Role
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.rpc.calls import serve_alone
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.gateway.subsystem import advertised

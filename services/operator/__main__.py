@@ -10,13 +10,13 @@ from typing import NoReturn
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS
-from cilia.lifecycle import run_service
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from cilia.owner.informer import Informer
 from cilia.owner.leadership import leader_fence, run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
+from cilia.process.lifecycle import run_service
 from cilia.table.publisher import TablePublisher
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates

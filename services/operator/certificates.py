@@ -10,17 +10,17 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import Pace
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
-from cilia.fanout import Fanout
+from cilia.net.tls import Credentials
 from cilia.owner.config import OwnerConfig
-from cilia.pace import Pace
 from cilia.pki.authority import expiry
-from cilia.tls import Credentials
+from cilia.rpc.fanout import Fanout
 
 log = logging.getLogger(__name__)
 

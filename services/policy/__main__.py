@@ -3,8 +3,8 @@
 from ipaddress import ip_network
 from typing import NoReturn
 
-from cilia.lifecycle import run_service
 from cilia.policy.engine.options import Options
+from cilia.process.lifecycle import run_service
 from services.policy import service
 from services.policy.changes.reading import PolicyReader
 from services.policy.config import Config

@@ -6,7 +6,6 @@ from dataclasses import dataclass, replace
 
 from msgspec import structs
 
-from cilia.calls import Calls
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.history import Blamed, HistoryQuery, RevertPolicies, RollbackPolicies
 from cilia.contracts.messages import Problem, ProblemCode
@@ -24,6 +23,7 @@ from cilia.errors import Refused
 from cilia.owner.history import History, check_text
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.parse import decode_object
+from cilia.rpc.calls import Calls
 from services.policy.changes.authentication import check_encryption
 from services.policy.changes.plan import object_key
 from services.policy.changes.reading import ReadPolicies
@@ -64,7 +64,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "apply": (ApplyPolicies, self.apply),
             "sync": (SyncPolicies, self.sync),

@@ -9,14 +9,14 @@ from collections.abc import Iterable
 from functools import partial
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
 from cilia.contracts.policy_edits import ListEdits
 from cilia.contracts.service_parts import ListServiceParts
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
-from cilia.metrics import Metrics
-from cilia.notify import Broadcast
+from cilia.diagnostics.metrics import Metrics
 from cilia.owner.history import History
 from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from cilia.errors import Failure
-from cilia.lifecycle import run_service, stop_on_signals, supervise
+from cilia.process.lifecycle import run_service, stop_on_signals, supervise
 from cilia.proxy.files import CONTROL_SOCKET, STATE_FILE
 from services.proxy.config import Config
 from services.proxy.supervisor import Supervisor

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from cilia.logs import LogConfig
+from cilia.diagnostics.logs import LogConfig
 
 
 class Config(Struct, frozen=True, kw_only=True):

@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 from google.protobuf.json_format import ParseError
 
+from cilia.net.proxy_link import FAMILIES
 from cilia.proxy.files import Listener, ProxySettings, ProxyState, Secrets
 from cilia.proxy.processes import EnvoyRecord
-from cilia.proxy_link import FAMILIES
 from services.proxy.resources import Resources, pack, resources_for, shared_resources
 from services.proxy.xds.session import ROUTES, Key, Resource
 

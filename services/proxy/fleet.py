@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.errors import Failure
-from cilia.netns import inside, new_netns
+from cilia.net.netns import inside, new_netns
 from cilia.proxy.files import ProxySettings, ProxyState
 from cilia.proxy.processes import MAX_ENVOYS
 from services.proxy.command import envoy_command, fingerprint

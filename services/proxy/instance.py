@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from cilia.netns import inside
+from cilia.net.netns import inside
 from cilia.proxy.files import ProxyState
 from services.proxy.command import admin_socket, xds_socket
 from services.proxy.configuration import Configuration

@@ -12,11 +12,11 @@ from cilia.abi.structs import HttpProxy
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.maps import Map
 from cilia.datapath.system_calls import open_private_proc
+from cilia.net.netns import inside
+from cilia.net.proxy_link import ProxyVeth
 from cilia.netlink import requests
 from cilia.netlink.rtnetlink import RtNetlink, attributes
-from cilia.netns import inside
 from cilia.proxy.files import PROXY_DEVICE, TO_POD_MARK, ProxySettings
-from cilia.proxy_link import ProxyVeth
 
 _INNER_MAC: Final = bytes.fromhex("02c111a00080")
 _TO_POD_MAC: Final = bytes([ProxyLink.TO_POD_MAC]) + defaults.GATEWAY_MAC[1:]

@@ -15,7 +15,7 @@ from typing import Final, Self
 import msgspec
 
 from cilia.datapath.system_calls import copy_descriptor
-from cilia.disk import replace_file
+from cilia.files.disk import replace_file
 from cilia.proxy.processes import EnvoyRecord, read_birth, read_record, record_path
 from services.proxy import launcher
 from services.proxy.access_pipe import ENVOY_DIRECTORY

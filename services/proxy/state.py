@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.disk import replace_file
+from cilia.files.disk import replace_file
 from cilia.proxy.files import STATE_FILE, ProxyState
 
 log = logging.getLogger(__name__)

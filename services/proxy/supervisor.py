@@ -6,8 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.datapath.errors import DatapathError
-from cilia.notify import Broadcast, Wakeup
 from cilia.proxy.files import SYNC_SECONDS, ProxySettings, ProxyState, ProxyStatus
 from cilia.proxy.processes import LOOKUP_PIN
 from services.proxy.access_pipe import AccessPipe

@@ -9,11 +9,11 @@ from typing import NoReturn
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import IDENTITIES, ONE_SHARD, POLICIES
-from cilia.lifecycle import run_service
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
+from cilia.process.lifecycle import run_service
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.recorder.config import Config
 from services.recorder.flow_store import FlowStore

@@ -14,11 +14,11 @@ from typing import Final
 
 import msgspec
 
+from cilia.concurrency.pace import Pace, in_steps
 from cilia.contracts.flows import RecordedFlow
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.kvstore import Etcd, TransactionTooLarge
 from cilia.owner.unreadable import Unreadable
-from cilia.pace import Pace, in_steps
 from services.recorder.flow_table import FlowTable
 
 PIECE: Final = 2000

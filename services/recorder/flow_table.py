@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, RecordedFlow, RecordedPeer
 from cilia.contracts.identities import Reserved, is_own_node, is_remote_node, is_reserved
@@ -17,7 +18,6 @@ from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import protocol_name
 from cilia.dns.quota import NameQuota
-from cilia.pace import Steps
 from cilia.proxy.quota import RequestQuota, without_example
 
 MAX_PER_PAGE: Final = 1000

@@ -13,17 +13,17 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.calls import Calls, serve
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.pace import Pace, in_steps
 from cilia.contracts.flows import DistinctFlow, FlowPage, ListFlows, RecordedFlow, RecordFlows, ShadowVerdicts
 from cilia.contracts.ids import Identity
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.tables import IDENTITIES, IdentityRow
+from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused, Unavailable
-from cilia.lifecycle import supervise
-from cilia.metrics import counter
-from cilia.notify import Broadcast, Wakeup
-from cilia.pace import Pace, in_steps
 from cilia.policy.observed.record import BadFlows
+from cilia.process.lifecycle import supervise
+from cilia.rpc.calls import Calls, serve
 from cilia.table.subscriber import TableSubscriber
 from services.recorder.config import Config
 from services.recorder.flow_store import FlowStore

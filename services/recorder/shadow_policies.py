@@ -5,12 +5,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from cilia.concurrency.pace import Pace, collect, in_steps
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Changes, Reset
 from cilia.owner.unreadable import Unreadable
-from cilia.pace import Pace, collect, in_steps
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.language.parse import ParsedPolicy, enforcement_among

@@ -13,9 +13,9 @@ from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.processes import SERVICES
 from cilia.localcluster.traffic import Tally, steady_udp
-from laboratory.disks import Disk
-from laboratory.echo_servers import echoing
 from laboratory.encryption import encrypt
+from laboratory.faults.disks import Disk
+from laboratory.traffic.echo_servers import echoing
 from tests.chaos.changes import NAMESPACE, Changes, Pursuit
 from tests.chaos.encryption import checking_encryption, request_rotations
 from tests.chaos.faults import Faults

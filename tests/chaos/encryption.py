@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.capture import capture
 from laboratory.encryption import run_encrypt, through_wireguard
+from laboratory.traffic.capture import capture
 from laboratory.wait import block_until
 from tests.chaos.journal import Journal, Violation
 from tests.chaos.schedule import FAULTS_SECONDS

@@ -13,10 +13,10 @@ from typing import Final
 from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
-from laboratory.disks import Disk
+from laboratory.faults.disks import Disk
+from laboratory.faults.stepped_clock import stepped_clock
 from laboratory.partitions import partition
 from laboratory.policies import Policies
-from laboratory.stepped_clock import stepped_clock
 from tests.chaos.journal import Journal
 from tests.chaos.keeper import Keeper
 from tests.chaos.schedule import Fault, Kind

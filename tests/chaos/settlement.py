@@ -13,7 +13,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, PolicyObject
 from cilia.kvstore import Record
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_tcp
+from laboratory.traffic.attempts import reaches_tcp
 from laboratory.wait import wait_until, wait_while
 from tests.chaos.changes import NAMESPACE
 from tests.chaos.journal import Violation

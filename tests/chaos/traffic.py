@@ -13,10 +13,10 @@ from itertools import count
 from typing import Final
 
 from cilia.localcluster.pod import Pod
-from cilia.netns import NoNetworkNamespace
+from cilia.net.netns import NoNetworkNamespace
 from cilia.reach.patience import patience
-from laboratory.attempts import reaches_tcp
-from laboratory.capture import MARKER
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.capture import MARKER
 from tests.chaos.journal import Violation
 from tests.chaos.world import Client, World
 

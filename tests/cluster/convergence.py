@@ -19,8 +19,8 @@ from cilia.errors import Failure, Unavailable
 from cilia.kvstore import Record
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.policy.engine.options import Options
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 from services.agent.policy.peers import peers_told_apart
 from services.policy.resolution.events import read_event
 from services.policy.resolution.parse_cache import ParseCache

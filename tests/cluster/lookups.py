@@ -8,7 +8,7 @@ import dns.message
 import dns.query
 
 from cilia.localcluster.layout import netns_path
-from cilia.netns import inside
+from cilia.net.netns import inside
 
 
 def gateways(pod):

@@ -14,10 +14,10 @@ from cilia.contracts.agent import MapContents, MapQuery
 from cilia.contracts.identities import Reserved
 from cilia.contracts.keys import Keys
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import serve_tcp
 from laboratory.policies import Policies
 from laboratory.pool import clear
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import serve_tcp
 from laboratory.wait import wait_until, wait_while
 from tests.cluster.convergence import converge, read_etcd
 from tests.cluster.test_faults import OTHER, PORT, WEB, Watched, assert_nothing_lost, watched_traffic

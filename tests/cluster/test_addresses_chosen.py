@@ -17,9 +17,9 @@ from cilia.errors import Refused
 from cilia.localcluster.agent_client import AgentUnreachable
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import Layout
-from laboratory.attempts import reaches_tcp
 from laboratory.command_line import cilia
-from laboratory.echo_servers import serve_tcp
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import serve_tcp
 from laboratory.wait import block_until
 
 pytestmark = pytest.mark.cluster

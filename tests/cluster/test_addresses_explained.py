@@ -6,8 +6,8 @@ import json
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_icmp
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_icmp
 
 pytestmark = pytest.mark.cluster
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.etcd_backups import data_directory, restore_snapshot, save_snapshot
+from laboratory.faults.etcd_backups import data_directory, restore_snapshot, save_snapshot
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until

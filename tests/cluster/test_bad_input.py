@@ -18,7 +18,7 @@ from cilia.localcluster.layout import Layout
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from laboratory.command_line import run_program
 from laboratory.policies import Policies
-from laboratory.servers import free_port
+from laboratory.programs.servers import free_port
 from laboratory.wait import wait_while
 from tests.cluster.convergence import read_etcd
 
@@ -199,7 +199,7 @@ def test_a_bad_setting_stops_the_process_at_once(name: str) -> None:
 @pytest.mark.parametrize("missing", ["etcd", "nats"])
 def test_a_missing_server_is_named(tmp_path: Path, service: str, missing: str) -> None:
     address = f"127.0.0.1:{free_port()}"
-    from laboratory.servers import start_nats
+    from laboratory.programs.servers import start_nats
 
     with start_nats(tmp_path) as nats:
         url = nats.url if missing == "etcd" else f"nats://{address}"

@@ -15,12 +15,12 @@ import pytest
 
 from cilia.dns.files import PROXY_DEVICE, STATUS_SOCKET, dns_directory
 from cilia.dns.message import Rcode
-from laboratory.attempts import reaches_tcp
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
 from laboratory.dns.streams import Streams, answer, id_and_rcode, query
-from laboratory.echo_servers import echoing
 from laboratory.pool import Configuration, in_both_modes
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until, wait_while
 
 pytestmark = pytest.mark.cluster

@@ -14,11 +14,11 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import Families
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.pod import Pod
-from laboratory import connectivity
-from laboratory.attempts import reaches_icmp, reaches_tcp, reaches_udp
-from laboratory.connectivity import DNS, HTTP, Attempt
-from laboratory.echo_servers import serve_tcp, serve_udp
 from laboratory.policies import Policies
+from laboratory.traffic import connectivity
+from laboratory.traffic.attempts import reaches_icmp, reaches_tcp, reaches_udp
+from laboratory.traffic.connectivity import DNS, HTTP, Attempt
+from laboratory.traffic.echo_servers import serve_tcp, serve_udp
 from tests.cluster.convergence import converge
 
 pytestmark = pytest.mark.cluster

@@ -12,9 +12,9 @@ import pytest
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
 from cilia.localcluster.traffic import Tally, steady_udp
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing
 from tests.cluster.convergence import converge
 
 pytestmark = pytest.mark.cluster

@@ -16,10 +16,10 @@ from cilia.contracts.agent import MapContents, MapQuery
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
 from cilia.localcluster.traffic import Tally, steady_udp
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import serve_tcp, serve_udp
 from laboratory.policies import Policies
-from laboratory.streams import steady_connections
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import serve_tcp, serve_udp
+from laboratory.traffic.streams import steady_connections
 from laboratory.wait import wait_until
 from tests.cluster.convergence import converge
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from laboratory import firewalls
+from laboratory.faults import firewalls
 from laboratory.pool import Configuration
 
 pytestmark = pytest.mark.cluster

@@ -10,9 +10,9 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import delete_namespace
 from cilia.localcluster.pod import Pod
-from cilia.netns import inside
-from laboratory.attempts import reaches_tcp
+from cilia.net.netns import inside
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_tcp
 from laboratory.wait import wait_until, wait_while
 from tests.cluster.agent.test_agent import devices
 from tests.cluster.agent.test_node_life import date_back

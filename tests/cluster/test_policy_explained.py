@@ -11,9 +11,9 @@ from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
-from cilia.netns import enter
-from laboratory.connectivity import DNS, HTTP, OTHER, Attempt, differences, serving
+from cilia.net.netns import enter
 from laboratory.policies import Policies
+from laboratory.traffic.connectivity import DNS, HTTP, OTHER, Attempt, differences, serving
 from tests.cluster.test_policy_on_traffic import DB_ISOLATED, WEB_FROM_CLIENTS, everything, make_pods
 
 pytestmark = pytest.mark.cluster

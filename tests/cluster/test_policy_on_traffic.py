@@ -6,8 +6,8 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from laboratory.connectivity import DNS, HTTP, Attempt, differences, serving
 from laboratory.policies import Policies
+from laboratory.traffic.connectivity import DNS, HTTP, Attempt, differences, serving
 from tests.cluster.convergence import converge
 
 pytestmark = pytest.mark.cluster

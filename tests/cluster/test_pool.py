@@ -5,7 +5,7 @@ import pytest
 from cilia.contracts.agent import AgentStatus, EndpointReference
 from cilia.contracts.messages import Empty
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_icmp
+from laboratory.traffic.attempts import reaches_icmp
 from tests.cluster.convergence import converge
 
 pytestmark = pytest.mark.cluster

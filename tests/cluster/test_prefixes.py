@@ -13,10 +13,10 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.pod import Pod
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import serve_tcp
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import serve_tcp
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 

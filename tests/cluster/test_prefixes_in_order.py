@@ -15,10 +15,10 @@ from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.pod import Pod
 from cilia.localcluster.traffic import steady_udp
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import echoing, serve_tcp
 from laboratory.policies import Policies
 from laboratory.pool import ClusterPool, Configuration
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing, serve_tcp
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 

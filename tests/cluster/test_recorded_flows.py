@@ -12,8 +12,8 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from laboratory.connectivity import HTTP, OTHER, reaches, serving
 from laboratory.policies import Policies
+from laboratory.traffic.connectivity import HTTP, OTHER, reaches, serving
 from laboratory.wait import block_until
 
 pytestmark = pytest.mark.cluster

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import serve_tcp
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import serve_tcp
 from laboratory.wait import wait_until
 from tests.cluster.convergence import converge
 

@@ -11,11 +11,11 @@ import pytest
 
 from cilia.errors import Refused
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_tcp
-from laboratory.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot
+from laboratory.faults.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from laboratory.streams import steady_connections
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.streams import steady_connections
 from laboratory.wait import wait_until, wait_while
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, Watched, assert_nothing_lost, watched_traffic

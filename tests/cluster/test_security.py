@@ -19,11 +19,11 @@ from cilia.localcluster.layout import netns_path
 from cilia.localcluster.processes import AGENT_METRICS_PORT
 from cilia.localcluster.state import load_state
 from cilia.localcluster.traffic import Tally, steady_udp
-from cilia.tls import CERTIFICATE
-from laboratory.echo_servers import serve_tcp, serve_udp
+from cilia.net.tls import CERTIFICATE
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from laboratory.streams import steady_connections
+from laboratory.traffic.echo_servers import serve_tcp, serve_udp
+from laboratory.traffic.streams import steady_connections
 from tests.cluster.convergence import converge
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

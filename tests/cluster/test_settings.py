@@ -9,8 +9,8 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.traffic import steady_udp
-from laboratory.echo_servers import serve_udp
 from laboratory.policies import Policies
+from laboratory.traffic.echo_servers import serve_udp
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 

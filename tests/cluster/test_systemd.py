@@ -11,16 +11,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.traffic import steady_udp
-from laboratory.attempts import reaches_icmp
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from laboratory.programs.systemd import UNITS, Machine, boot, write_toml
 from laboratory.runtimes.plugin import cilia_cni
-from laboratory.streams import steady_connections
-from laboratory.systemd import UNITS, Machine, boot, write_toml
+from laboratory.traffic.attempts import reaches_icmp
+from laboratory.traffic.echo_servers import echoing
+from laboratory.traffic.streams import steady_connections
 from laboratory.wait import block_until, wait_until
 from services.agent.config import Config as AgentConfig
 from services.agent.endpoint.veth import GATEWAY_MAC

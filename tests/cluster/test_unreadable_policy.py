@@ -8,8 +8,8 @@ import pytest
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import PolicyObject
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import echoing
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until
 from tests.cluster.convergence import etcdctl, read_etcd
 

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from laboratory.debian import NoPackages, unpack_unstable
+from laboratory.programs.debian import NoPackages, unpack_unstable
 from tools.kernels.images import CannotPrepare, run
 from tools.tree import ROOT
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from cilia.notify import Broadcast
+from cilia.concurrency.notify import Broadcast
 
 
 @dataclass

@@ -9,7 +9,8 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
-from cilia.deadline import require_time
+from cilia.concurrency.deadline import require_time
+from cilia.concurrency.notify import Broadcast
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore import (
     Batch,
@@ -27,7 +28,6 @@ from cilia.kvstore import (
     put,
 )
 from cilia.kvstore.watch import SILENCE_SECONDS
-from cilia.notify import Broadcast
 
 _VALUE = 3  # Compare.CompareTarget
 _NOTHING = Record("", b"", 0, 0)

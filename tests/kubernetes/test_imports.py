@@ -11,7 +11,7 @@ from cilia.contracts.keys import Keys
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.kubernetes.double.objects import namespace
 from laboratory.kubernetes.double.storage import Json
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until, wait_while
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import FlowBatch
-from cilia.observation import encode_batch
+from cilia.flows.observation import encode_batch
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.kubernetes.double.objects import namespace, node, pod
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.exports import flow_events
 from services.kubernetes.nodes.marks import TAINT

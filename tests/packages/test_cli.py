@@ -66,7 +66,7 @@ def test_the_cli_accepts_the_examples_and_rejects_a_misspelt_policy(cli, no_comp
 
 
 def test_every_command_imports_without_linux_and_without_the_full_dependencies(cli):
-    assert "cilia.commands.install" in cli.run("python", "-c", LIBRARY + IMPORT_WITHOUT_LINUX).split()
+    assert "cilia.commands.admin.install" in cli.run("python", "-c", LIBRARY + IMPORT_WITHOUT_LINUX).split()
     assert "install" in cli.run("cilia", "completion", "bash")
 
 

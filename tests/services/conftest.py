@@ -9,8 +9,8 @@ import pytest
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from laboratory.servers import Server, start_etcd, start_nats
-from laboratory.services import Stage
+from laboratory.programs.servers import Server, start_etcd, start_nats
+from laboratory.programs.services import Stage
 
 
 @pytest.fixture(scope="session")

@@ -1,12 +1,12 @@
 """Builds travel from heartbeats and replicas to ``cilia version``, over a real bus."""
 
-from cilia.commands.running_builds import request_builds
+from cilia.commands.admin.running_builds import request_builds
 from cilia.commands.session import Session
 from cilia.contracts.builds import Build, BuildGroup
 from cilia.contracts.ipam import Heartbeat
 from cilia.contracts.messages import Empty
-from cilia.reports import BUILD
-from laboratory.services import Stage
+from cilia.rpc.reports import BUILD
+from laboratory.programs.services import Stage
 from tests.services.ask import ask, register
 
 

@@ -18,7 +18,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import NODES, ONE_SHARD
 from cilia.errors import Refused
 from cilia.table.subscriber import TableSubscriber
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from tests.fakes.clock import end
 from tests.fakes.encrypting_agent import EncryptingAgent

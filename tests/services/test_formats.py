@@ -3,9 +3,9 @@
 import pytest
 
 from cilia.contracts.keys import Keys
-from cilia.formats import FORMAT_VERSION, UnsupportedFormat
+from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat
 from cilia.localcluster.processes import SERVICES
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 
 NEWER = FORMAT_VERSION + 1

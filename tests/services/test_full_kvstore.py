@@ -22,8 +22,8 @@ from cilia.contracts.tables import NODES, ONE_SHARD
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
 from cilia.table.subscriber import TableSubscriber
-from laboratory.servers import start_etcd, start_nats
-from laboratory.services import Stage
+from laboratory.programs.servers import start_etcd, start_nats
+from laboratory.programs.services import Stage
 from tests.services.ask import ask, publish, register
 
 N1 = NodeName("n1")

@@ -8,7 +8,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
 from cilia.errors import BadConfig, Refused
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from tests.services.ask import allocate, ask, publish, register
 
 

@@ -23,7 +23,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.tables import Endpoint
 from cilia.errors import BadConfig, Refused
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from tests.services.ask import ask, publish, register
 
 SMALL = {"pools": "default=10.244.0.0/24/26"}

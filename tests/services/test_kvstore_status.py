@@ -10,8 +10,8 @@ import pytest
 from cilia.bus import BusConfig, connect_bus
 from cilia.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
 from laboratory.command_line import cilia
-from laboratory.servers import Server, free_port, start_nats
-from laboratory.services import Stage
+from laboratory.programs.servers import Server, free_port, start_nats
+from laboratory.programs.services import Stage
 from laboratory.wait import block_until
 
 QUOTA_BYTES = 4_000_000

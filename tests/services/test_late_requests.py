@@ -11,7 +11,6 @@ from contextlib import contextmanager
 import msgspec
 import pytest
 
-from cilia.calls import serve
 from cilia.contracts.identity_service import AllocatePrefixes, Published, PublishEndpoint
 from cilia.contracts.ids import EndpointId, Incarnation, NodeName, Revision
 from cilia.contracts.ids import Identity as Number
@@ -20,7 +19,8 @@ from cilia.contracts.messages import Revised
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Endpoint, PolicyObject
 from cilia.errors import Unavailable
-from laboratory.services import Stage
+from cilia.rpc.calls import serve
+from laboratory.programs.services import Stage
 from tests.services.ask import address_of, ask, publish, register
 
 N1 = NodeName("n1")

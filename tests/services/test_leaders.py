@@ -13,9 +13,9 @@ from urllib.request import urlopen
 import pytest
 
 from cilia.contracts.keys import Keys
-from laboratory.link import Link, Way, linked
-from laboratory.servers import free_port
-from laboratory.services import Service, Stage
+from laboratory.faults.link import Link, Way, linked
+from laboratory.programs.servers import free_port
+from laboratory.programs.services import Service, Stage
 from laboratory.wait import wait_until
 
 pytestmark = pytest.mark.chaos

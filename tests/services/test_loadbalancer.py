@@ -6,7 +6,7 @@ from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.services import SERVICES, shard_of
 from cilia.table.subscriber import ALL, TableSubscriber
 from laboratory.balancing.manifests import Manifest
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from tests.fakes.clock import end
 from tests.services.ask import ask
 from tests.unit.loadbalancer.world import balancer, pool, text_of

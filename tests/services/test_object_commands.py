@@ -10,7 +10,7 @@ import pytest
 
 from cilia.contracts.inspection import InspectPolicies, PolicyStates
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from tests.services.ask import ask
 from tests.unit.commands.test_objects import KEYS, MIXED
 

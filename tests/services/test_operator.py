@@ -8,7 +8,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS, ONE_SHARD, PolicyObject
 from cilia.table.subscriber import TableSubscriber
 from laboratory.command_line import cilia
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from tests.services.ask import register
 from tests.unit.agent.loops import running

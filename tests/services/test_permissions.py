@@ -22,8 +22,7 @@ import pytest
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus, connect_bus
-from cilia.calls import Calls, serve_node
-from cilia.commands.pki_servers import compare_holders
+from cilia.commands.admin.pki_servers import compare_holders
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.flows import FlowPage, ListFlows, RecordFlows
 from cilia.contracts.history import RevertPolicies, RollbackPolicies
@@ -60,19 +59,20 @@ from cilia.contracts.tables import (
     Endpoint,
 )
 from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.fanout import Fanout, take_census
 from cilia.kvstore import Record, connect_kvstore
 from cilia.kvstore.users import enforce_permissions
 from cilia.localcluster.credentials import make_credentials
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 from cilia.relay.live import meanwhile
+from cilia.rpc.calls import Calls, serve_node
+from cilia.rpc.fanout import Fanout, take_census
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode
 from laboratory.balancing import manifests
 from laboratory.command_line import cilia
-from laboratory.secured import as_client_of, as_client_of_etcd, start_secure_etcd, start_secure_nats
-from laboratory.servers import free_port
-from laboratory.services import Stage
+from laboratory.programs.secured import as_client_of, as_client_of_etcd, start_secure_etcd, start_secure_nats
+from laboratory.programs.servers import free_port
+from laboratory.programs.services import Stage
 from tests.services.ask import address_of, ask, register
 
 N1, N2 = NodeName("n1"), NodeName("n2")

@@ -17,7 +17,7 @@ from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from services.policy.__main__ import run
 from services.policy.config import Config
 from tests.services.ask import ask

@@ -18,8 +18,8 @@ from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from cilia.owner.history import History
-from laboratory.servers import start_etcd
-from laboratory.services import Stage
+from laboratory.programs.servers import start_etcd
+from laboratory.programs.services import Stage
 from services.policy.resolution.stored import StoredPolicy
 from tests.services.ask import ask
 from tests.services.test_policy_explain import POLICY, place, policy_service

@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from cilia.bus import Bus, BusConfig
-from cilia.calls import Calls, serve_node
 from cilia.contracts.agent import AwaitPolicy
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
@@ -22,11 +21,12 @@ from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
 from cilia.contracts.tables import Endpoint, Node, PolicyEntry, PolicyKey, PolicyObject, SubjectKey
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig
-from cilia.lifecycle import supervise
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.names import NameLists
 from cilia.policy.stored.directory import RemoteRows
-from laboratory.services import Stage
+from cilia.process.lifecycle import supervise
+from cilia.rpc.calls import Calls, serve_node
+from laboratory.programs.services import Stage
 from services.policy.changes.reading import ReadPolicies
 from services.policy.config import Config
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent

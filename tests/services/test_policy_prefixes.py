@@ -14,8 +14,8 @@ from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
 from cilia.errors import Refused
-from laboratory.servers import free_port
-from laboratory.services import Stage
+from laboratory.programs.servers import free_port
+from laboratory.programs.services import Stage
 from tests.services.ask import ask, publish, register
 
 POLICY = """

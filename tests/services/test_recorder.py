@@ -25,8 +25,8 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.errors import Unavailable
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from laboratory.servers import start_etcd
-from laboratory.services import Stage
+from laboratory.programs.servers import start_etcd
+from laboratory.programs.services import Stage
 from services.recorder.flow_store import PIECE, SPARE_PIECES, FlowStore
 from services.recorder.flow_table import FlowTable, key_of
 from tests.services.ask import ask

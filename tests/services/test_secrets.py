@@ -28,7 +28,7 @@ from cilia.kvstore import connect_kvstore
 from cilia.kvstore.errors import NotAuthorised
 from laboratory.certificates import secret_manifest, self_signed
 from laboratory.command_line import cilia
-from laboratory.secured import as_client_of_etcd
+from laboratory.programs.secured import as_client_of_etcd
 from laboratory.wait import wait_until
 from services.agent.proxy.secrets import SecretCache
 from services.policy.secrets.store import SecretStore, StoredSecret

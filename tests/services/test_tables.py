@@ -9,9 +9,9 @@ from cilia.contracts.ids import EndpointId, NodeName
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POOLS, EndpointKey, Pool, Table
-from cilia.lifecycle import supervise
+from cilia.process.lifecycle import supervise
 from cilia.table.subscriber import ALL, TableSubscriber
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from tests.services.ask import ask, publish, register
 
 Subscriber = TableSubscriber[Any, Any]

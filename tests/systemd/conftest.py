@@ -10,7 +10,7 @@ import pytest
 
 from cilia.localcluster.namespaces import create_namespace, delete_namespace, ip
 from cilia.localcluster.programs import find_program
-from laboratory.systemd import boot
+from laboratory.programs.systemd import boot
 from laboratory.wait import block_until
 from tools.dist import build_packages
 from tools.tree import ROOT

@@ -1,16 +1,18 @@
 """Settings, flags, JSON fields and Python names of earlier releases keep their meaning."""
 
 import json
+import subprocess
+import sys
 from importlib import import_module
 from pkgutil import resolve_name
 
 import msgspec
 import pytest
 
-from cilia.aliases import ALIASES
+from cilia.aliases import ALIASES, MODULES
 from cilia.commands.cli import build_parser
 from cilia.commands.screen.data import as_data
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts import explanations, identities, messages
 from cilia.errors import BadConfig
 from services.agent.config import Config as AgentConfig
@@ -63,6 +65,24 @@ def test_an_explanation_has_its_old_fields_on_the_bus():
 def test_each_old_python_name_is_the_current_object(module):
     for name, place in ALIASES[module].items():
         assert getattr(import_module(module), name) is resolve_name(place)
+
+
+@pytest.mark.parametrize(("old", "current"), MODULES.items())
+def test_each_old_module_path_imports_the_current_module(old, current):
+    assert import_module(old) is import_module(current)
+    assert import_module(old).__spec__.name == current
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "import cilia.config; cilia.config.load",
+        "from cilia import config; config.load",
+        "from cilia.config import load",
+    ],
+)
+def test_every_form_of_import_finds_an_old_module_in_a_new_process(program):
+    assert subprocess.run([sys.executable, "-W", "error", "-c", program], check=False).returncode == 0
 
 
 def test_a_name_that_never_existed_is_still_an_error():

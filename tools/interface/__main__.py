@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
-from laboratory.former_tree import former_tree
+from laboratory.programs.former_tree import former_tree
 from tools.interface import Inventory
 from tools.interface.comparison import find_removals
 from tools.interface.inventory import collect, parse_inventory

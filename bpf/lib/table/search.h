@@ -19,7 +19,7 @@
 #include "maps/conntrack.h"
 #include "maps/table.h"
 
-#define NO_SLOT TABLE_MOST_SLOTS
+#define NO_SLOT TABLE_MAX_SLOTS
 
 /* A struct ct4_key or struct ct6_key, as the 64-bit words by which it is hashed and compared. */
 struct ct_key {

@@ -51,7 +51,7 @@ __noinline __u64 age_of(__u32 family, __u32 line, __u32 position)
 {
 	const struct table_line *set = line_at(family, line);
 	__u32 cell = set ? cell_at(set, position) : 0;
-	const struct ct_entry *entry = cell ? entry_at(family, cell % TABLE_MOST_SLOTS) : NULL;
+	const struct ct_entry *entry = cell ? entry_at(family, cell % TABLE_MAX_SLOTS) : NULL;
 	__s32 idle;
 
 	if (!entry)
@@ -79,7 +79,7 @@ __noinline __u32 evict(__u32 family, __u32 line, __u32 sets)
 	}
 	if (!oldest || !swap_cell(line_at(family, found), 0, oldest, 0))
 		return NO_SLOT;
-	return oldest % TABLE_MOST_SLOTS;
+	return oldest % TABLE_MAX_SLOTS;
 }
 
 /* Make a cell point to a slot that already holds `key` and its entry. Returns 0, or frees the slot

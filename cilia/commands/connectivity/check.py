@@ -15,6 +15,7 @@ from cilia.commands.connectivity.ways import Exposure, Party, Role, Way, find_se
 from cilia.commands.output import name_some, note
 from cilia.commands.policy.changes import await_realised
 from cilia.commands.session import Session
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
@@ -23,7 +24,6 @@ from cilia.contracts.policies import ApplyPolicies, DeletePolicies
 from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe
 from cilia.contracts.tables import POLICIES, Node
 from cilia.errors import Failure, Refused, Unavailable
-from cilia.notify import Broadcast
 
 T = TypeVar("T")
 

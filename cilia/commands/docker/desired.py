@@ -5,7 +5,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.commands.containers import (
+from cilia.commands.docker.inventory import Member, Network, Summary
+from cilia.commands.local.containers import (
     CLUSTER,
     COMPOSE,
     DNS,
@@ -19,8 +20,7 @@ from cilia.commands.containers import (
     is_from_compose,
     refuse_inherited,
 )
-from cilia.commands.docker.inventory import Member, Network, Summary
-from cilia.commands.engine import Container
+from cilia.commands.local.engine import Container
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import LABEL_IN_WORDS, is_label

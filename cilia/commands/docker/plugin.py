@@ -27,7 +27,7 @@ from cilia.commands.docker.desired import (
 from cilia.commands.docker.host import Host
 from cilia.commands.docker.inventory import Member, Network, Summary, read_containers, read_network
 from cilia.commands.docker.resolver import set_resolver
-from cilia.commands.engine import read_image_labels
+from cilia.commands.local.engine import read_image_labels
 from cilia.commands.session import Session
 from cilia.contracts.agent import AgentStatus, EndpointReference, LocalEndpoint, staged_interface
 from cilia.contracts.docker import FreeAddresses

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.commands.containers import CLUSTER, DNS, NODE, OURS, describe_endpoint, refuse_inherited
 from cilia.commands.docker.desired import (
     ATTACHMENTS,
     attachment_of,
@@ -24,7 +23,8 @@ from cilia.commands.docker.desired import (
 from cilia.commands.docker.host import Host
 from cilia.commands.docker.inventory import Member, Network, Summary, read_containers, read_networks
 from cilia.commands.docker.resolver import set_resolver
-from cilia.commands.engine import Container, NotConnectable, find_container, read_image_labels
+from cilia.commands.local.containers import CLUSTER, DNS, NODE, OURS, describe_endpoint, refuse_inherited
+from cilia.commands.local.engine import Container, NotConnectable, find_container, read_image_labels
 from cilia.commands.output import note
 from cilia.commands.session import Session
 from cilia.contracts.agent import (

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from cilia.commands.docker.inventory import read_containers, read_networks
-from cilia.commands.engine import call_engine, find_container
+from cilia.commands.local.engine import call_engine, find_container
 from cilia.commands.output import note
 from cilia.errors import Failure
 

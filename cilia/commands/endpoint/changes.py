@@ -16,9 +16,9 @@ from cilia.commands.arguments import (
     parse_pair,
     qualify,
 )
-from cilia.commands.containers import CLUSTER, NODE, join_containers
 from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
-from cilia.commands.engine import find_container
+from cilia.commands.local.containers import CLUSTER, NODE, join_containers
+from cilia.commands.local.engine import find_container
 from cilia.commands.output import note
 from cilia.commands.session import Session, with_session
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, LocalEndpoint

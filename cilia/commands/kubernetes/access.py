@@ -10,7 +10,7 @@ from msgspec import Struct
 from cilia.commands.kubernetes.programs import ProgramFailed, programs_for
 from cilia.contracts.installation import ADMIN_SECRET, CLUSTER_KEY, URLS_KEY
 from cilia.errors import Unavailable
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 
 
 class _Secret(Struct, frozen=True):

@@ -19,9 +19,9 @@ from cilia.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.commands.output import note, warn
 from cilia.contracts.installation import AUTHORITY_SECRET, TRUST_SECRET
 from cilia.errors import BadInput
+from cilia.net.tls import AUTHORITIES
 from cilia.pki.errors import WrongPhase
 from cilia.pki.secret import PENDING, also_trusted, begin_step
-from cilia.tls import AUTHORITIES
 
 ROLLOUT_SECONDS: Final = 600.0
 _DONE: Final = {

@@ -19,8 +19,8 @@ from cilia.commands.remotes import remotes_of, survey
 from cilia.commands.session import Session, with_session
 from cilia.contracts.mesh import Membership
 from cilia.contracts.mesh_service import MeshReport, PeerCredentials
-from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadInput, Failure
+from cilia.files.encoding import BadEncoding, decode_text
 
 
 class Invitation(Struct, frozen=True):

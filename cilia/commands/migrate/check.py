@@ -13,7 +13,7 @@ from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.migrate import cluster
 from cilia.commands.migrate.files import read_text, read_texts
-from cilia.commands.node_check import parse_network
+from cilia.commands.network.node_check import parse_network
 from cilia.commands.output import note, note_if_slow, say, warn
 from cilia.contracts.migration import MigrationReport, Support
 from cilia.errors import BadInput

@@ -8,12 +8,12 @@ from typing import Final
 import msgspec
 
 import cilia
+from cilia.commands.admin.cleanup import NotConfirmed
 from cilia.commands.arguments import Nouns, add_output, add_seconds, command
-from cilia.commands.cleanup import NotConfirmed
 from cilia.commands.full_package import require_agent
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.migrate.nodes import PROGRAM, clean_nodes
-from cilia.commands.node_check import parse_network
+from cilia.commands.network.node_check import parse_network
 from cilia.commands.output import note
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
 from cilia.errors import BadInput, Failure

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from cilia.contracts.migration import MigrationFinding, Support
-from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadInput
+from cilia.files.encoding import BadEncoding, decode_text
 
 _SUFFIXES: Final = (".yaml", ".yml", ".json", ".yaml.j2", ".yml.j2", ".yaml.gotmpl")
 

@@ -13,7 +13,7 @@ from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unknown
-from cilia.selection import End, PeerSelection
+from cilia.flows.selection import End, PeerSelection
 
 MAX_LOCATED: Final = 256
 """Size of a network up to which its addresses are looked up one by one."""

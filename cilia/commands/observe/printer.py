@@ -16,7 +16,7 @@ from cilia.commands.screen.terminal import show, width_of
 from cilia.commands.session import Session
 from cilia.contracts.flow_events import Flow
 from cilia.errors import Unavailable
-from cilia.selection import ends_of
+from cilia.flows.selection import ends_of
 
 COLUMNS: Final = {"TIME": 12, "NODE": 10, "SOURCE": 30, "DESTINATION": 30, "PACKET": 18, "VERDICT": 0}
 """Columns and their widths, which can't wait for the rows; the last has the rest."""

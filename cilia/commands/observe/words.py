@@ -10,10 +10,10 @@ from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
 from cilia.dns.message import Rcode
+from cilia.flows.selection import End, ends_of
+from cilia.flows.traffic import entity_of
 from cilia.hubble.events import events_of
 from cilia.hubble.http import http_summary
-from cilia.selection import End, ends_of
-from cilia.traffic import entity_of
 
 BY_DEFAULT: Final = "policy-denied"
 BY_RULE: Final = "denied-by-rule"

@@ -37,12 +37,12 @@ from cilia.contracts.names import display_key
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
+from cilia.diagnostics.telemetry import TelemetryConfig, open_telemetry, span
 from cilia.errors import BadInput, Unknown
 from cilia.policy.language.http_warnings import overlap_warnings
 from cilia.policy.language.name_warnings import missing_dns_rules
 from cilia.policy.language.parse import ParsedPolicy, put_in_shadow
 from cilia.policy.language.warnings import policy_warnings
-from cilia.telemetry import TelemetryConfig, open_telemetry, span
 
 
 class ValidObject(Struct, frozen=True):

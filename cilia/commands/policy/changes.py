@@ -20,8 +20,8 @@ from cilia.contracts.names import display_key
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, Staleness, policy_name
+from cilia.diagnostics.metrics import percentile
 from cilia.errors import Unavailable
-from cilia.metrics import percentile
 from cilia.policy.language.documents import describe_enforced_part
 from cilia.policy.stored.recovery import decode_document
 

@@ -8,8 +8,8 @@ from typing import TypeVar
 
 from cilia.commands.grammar import OBJECT_KINDS
 from cilia.commands.output import count, note, note_if_slow, warn
-from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadInput, Failure
+from cilia.files.encoding import BadEncoding, decode_text
 from cilia.policy.language.manifests import Manifests, PolicyManifests
 from cilia.policy.language.parse import ParsedPolicy
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.commands.fqdn import read_records
+from cilia.commands.network.fqdn import read_records
 from cilia.commands.output import format_time, warn
 from cilia.commands.session import Session, if_known
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector

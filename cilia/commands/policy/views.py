@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
-from cilia.commands.map_entries import describe_peer, describe_protocol
+from cilia.commands.network.map_entries import describe_peer, describe_protocol
 from cilia.commands.origins import with_origins
 from cilia.commands.output import format_age, note, warn
 from cilia.commands.policy.changes import as_yaml

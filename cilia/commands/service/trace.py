@@ -29,7 +29,7 @@ from cilia.contracts.mesh import cluster_of
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.sharing import Sharing
 from cilia.errors import BadInput
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 
 MAX_EVALUATED = 16
 """Backends, the likeliest, about which policy is asked."""

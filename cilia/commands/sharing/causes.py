@@ -18,7 +18,7 @@ from cilia.contracts.mesh_service import MeshReport, RemoteReport
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import BackendState, Service
 from cilia.contracts.sharing import Offer, Sharing
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 
 
 class Cause(StrEnum):

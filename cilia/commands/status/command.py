@@ -10,8 +10,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
-from cilia.commands.cluster import look_at_machine
 from cilia.commands.kubernetes.choice import KUBERNETES, is_kubernetes, is_only_kubernetes
+from cilia.commands.local.cluster import look_at_machine
 from cilia.commands.output import Output, count, format_age, format_bytes, join_addresses, note, note_if_slow, say
 from cilia.commands.screen import terminal
 from cilia.commands.session import open_session

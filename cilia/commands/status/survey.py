@@ -18,7 +18,7 @@ from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall
 from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness
 from cilia.errors import Failure, Refused, Unavailable
-from cilia.fanout import Census, take_census
+from cilia.rpc.fanout import Census, take_census
 
 R = TypeVar("R")
 ANSWER_SECONDS: Final = 3.0

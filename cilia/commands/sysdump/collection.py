@@ -12,7 +12,7 @@ from typing import IO, Any, TypeVar
 import msgspec
 
 from cilia.commands.screen.data import as_data
-from cilia.redaction import redact
+from cilia.diagnostics.redaction import redact
 
 R = TypeVar("R")
 

@@ -17,8 +17,8 @@ from cilia.commands.screen.terminal import clear_screen, show
 from cilia.commands.session import Session, if_known, note_listening, with_session
 from cilia.commands.top.frames import GROUPS, ORDERS, TrafficFrame, lay_out_frame, rates_of
 from cilia.contracts.flow_events import FlowFilter, FlowKind
+from cilia.flows.traffic import Tally
 from cilia.relay.live import Backlog, observe
-from cilia.traffic import Tally
 
 RATE: Final = 10_000
 """Flows a second that a node may send."""

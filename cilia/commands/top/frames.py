@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from cilia.commands.output import count, format_time, format_volume
 from cilia.commands.screen.tables import GAP
-from cilia.traffic import Pair, Traffic
+from cilia.flows.traffic import Pair, Traffic
 
 GROUPS: Final[Mapping[str, Callable[[Pair], set[Pair]]]] = {
     "workload": lambda pair: {(end, "") for end in pair},

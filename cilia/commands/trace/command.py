@@ -13,7 +13,7 @@ from cilia.commands.session import Session, note_listening, with_session
 from cilia.commands.trace.tracer import trace_drops
 from cilia.contracts.kernel_drops import EndpointPlace, KernelDrop
 from cilia.errors import BadInput, Failure
-from cilia.netns import boot_id
+from cilia.net.netns import boot_id
 
 BY_PROGRAMS: Final = ("TC_INGRESS", "TC_EGRESS")
 """Reasons that the kernel gives for what the data plane drops."""

@@ -12,7 +12,7 @@
 #include "../../../bpf/maps/table.h"
 #include "native.h"
 
-#define NO_SLOT      TABLE_MOST_SLOTS
+#define NO_SLOT      TABLE_MAX_SLOTS
 #define SETS_AT_ONCE 32768 /* that a read goes through, however few flows they have: 0.2 ms */
 #define TAG_BYTES    8U    /* `generation` and `stamp` of struct ct_entry */
 
@@ -51,7 +51,7 @@ static __u32 read_cell(const struct cilia_table *table, const __u32 *word, void 
 
 	do {
 		cell = __atomic_load_n(word, __ATOMIC_SEQ_CST);
-		slot = cell % TABLE_MOST_SLOTS;
+		slot = cell % TABLE_MAX_SLOTS;
 		if (!cell || bpf_map_lookup_elem(table->slots, &slot, copy))
 			return 0;
 		__atomic_thread_fence(__ATOMIC_ACQUIRE); /* the copy precedes the second load */
@@ -100,7 +100,7 @@ static __u32 claim_slot(struct cilia_table *table)
 
 static int release_slot(const struct cilia_table *table, __u32 cell)
 {
-	__u32 slot = cell % TABLE_MOST_SLOTS;
+	__u32 slot = cell % TABLE_MAX_SLOTS;
 
 	__sync_fetch_and_and(&bits_of(table)[slot / 64], ~(1ULL << slot % 64));
 	return 0;

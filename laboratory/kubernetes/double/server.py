@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 from aiohttp import web
 
-from cilia.notify import Broadcast
+from cilia.concurrency.notify import Broadcast
 from laboratory.kubernetes.double.patches import merge
 from laboratory.kubernetes.double.storage import Json, Refusal, Storage, key_of, plural_of
 

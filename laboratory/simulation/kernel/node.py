@@ -12,8 +12,8 @@ from typing import Final, cast
 
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import TICKS_PER_SECOND
-from cilia.lifecycle import Loop
 from cilia.netlink.tc import TcBlocks
+from cilia.process.lifecycle import Loop
 from laboratory.simulation.kernel.devices import MemoryDevices, MemoryWorker, no_pause
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.change import settle_changes

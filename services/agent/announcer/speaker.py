@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Set
 from typing import Final
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from services.agent.announcer.adverts import Advert
 from services.agent.announcer.election import Election
 from services.agent.announcer.neighbours import ETHERNET, announcement, answer_arp, answer_solicitation

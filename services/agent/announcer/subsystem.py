@@ -7,11 +7,11 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.announcements import Announcements, L2Rule
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.notify import Wakeup
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.address import text, unpacked
 from services.agent.announcer.candidacy import Candidacy, applies_to
 from services.agent.announcer.neighbours import solicited_group

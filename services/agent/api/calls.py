@@ -2,7 +2,6 @@
 
 import asyncio
 
-from cilia.calls import Calls
 from cilia.contracts.agent import (
     AgentStatus,
     AuditEndpoint,
@@ -27,7 +26,8 @@ from cilia.contracts.messages import Empty, OwnCertificate, Problem, ProblemCode
 from cilia.contracts.node_addresses import AwaitNodeAddresses
 from cilia.datapath.objects import LoadedObject
 from cilia.errors import Refused
-from cilia.netns import boot_id, own_netns_cookie
+from cilia.net.netns import boot_id, own_netns_cookie
+from cilia.rpc.calls import Calls
 from services.agent.api.mapview import LAYOUTS, contents, summarise
 from services.agent.api.problems import refusing
 from services.agent.api.status import Status

@@ -4,11 +4,11 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from cilia.calls import Calls
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.docker import REPORT_SECONDS, DockerReport, FreeAddresses
 from cilia.contracts.messages import Empty
 from cilia.dns.resolv_conf import ResolvConf
+from cilia.rpc.calls import Calls
 from services.agent.api.problems import refusing
 from services.agent.config import NamesConfig
 from services.agent.endpoint.store import Endpoints

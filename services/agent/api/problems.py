@@ -7,7 +7,7 @@ from cilia.contracts.labels import BadLabel
 from cilia.contracts.messages import Message, Problem, ProblemCode
 from cilia.datapath.errors import DatapathError, MapFull
 from cilia.errors import Refused
-from cilia.netns import NoNetworkNamespace
+from cilia.net.netns import NoNetworkNamespace
 from services.agent.errors import (
     AddressTaken,
     AgentError,

@@ -7,11 +7,11 @@ from typing import Any, Final
 
 import msgspec
 
-from cilia.calls import BUSY, Calls, invalid
 from cilia.contracts.agent import Call, MonitorFilter
 from cilia.contracts.messages import Message, Problem, ProblemCode, Reply
+from cilia.diagnostics.telemetry import span
 from cilia.errors import Refused, Unavailable
-from cilia.telemetry import span
+from cilia.rpc.calls import BUSY, Calls, invalid
 from services.agent.api.listener import Listener
 from services.agent.api.monitor import stream_flows
 from services.agent.flows.reader import Sink

@@ -10,9 +10,9 @@ from cilia.contracts.agent import AgentState, AgentStatus, TableStatus
 from cilia.contracts.encryption import NodeEncryption
 from cilia.contracts.messages import OwnCertificate
 from cilia.contracts.node_health import NodeHealth
-from cilia.metrics import Metrics, measure_process, rss_bytes
-from cilia.settings import RunningSettings
-from cilia.tls import own_certificate
+from cilia.diagnostics.metrics import Metrics, measure_process, rss_bytes
+from cilia.net.tls import own_certificate
+from cilia.rpc.settings import RunningSettings
 from services.agent.config import Config
 from services.agent.endpoint.subsystem import EndpointSubsystem
 from services.agent.metrics.version import measure_version

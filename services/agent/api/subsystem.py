@@ -3,12 +3,12 @@
 from functools import partial
 from pathlib import Path
 
-from cilia.calls import Calls, serve_node
 from cilia.contracts.tables import ONE_SHARD
-from cilia.health import serve_health
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.reports import report_calls
+from cilia.diagnostics.health import serve_health
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls, serve_node
+from cilia.rpc.reports import report_calls
 from services.agent.api.calls import Api
 from services.agent.api.socket import Socket
 from services.agent.api.status import Status

@@ -6,11 +6,11 @@ from typing import cast
 
 from msgspec import Raw
 
-from cilia.calls import Calls
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.flow_events import FlowStatus
 from cilia.contracts.messages import Empty
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall, encode_summaries
+from cilia.rpc.calls import Calls
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from struct import iter_unpack
 from typing import Final
 
+from cilia.concurrency.pace import Steps
 from cilia.datapath.raw_map import RawMap
-from cilia.pace import Steps
 from services.agent.balancer.entries import (
     LAYOUTS,
     PARTS,

@@ -11,7 +11,7 @@ from struct import iter_unpack
 from typing import Final
 
 from cilia.abi.structs import FrontendKey
-from cilia.pace import Pace
+from cilia.concurrency.pace import Pace
 from services.agent.address import text, unpacked
 from services.agent.balancer.entries import FRONTENDS, LAYOUTS, NO_ENTRIES, Entries, parts_of, service_of, split_pairs
 from services.agent.balancer.maps import ServiceMaps

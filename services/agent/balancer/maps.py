@@ -11,10 +11,10 @@ from typing import Final
 from cilia.abi import structs
 from cilia.abi.codec import U32
 from cilia.abi.enums import BackendFlag
+from cilia.concurrency.pace import Steps
 from cilia.contracts.services import AGENT_IDS
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
-from cilia.pace import Steps
 from cilia.reconcile.plan import WriteResult
 from services.agent.balancer.adoption import read_services
 from services.agent.balancer.entries import (

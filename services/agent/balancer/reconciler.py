@@ -12,9 +12,9 @@ from itertools import count
 from typing import Final
 
 from cilia.abi.maps import BACKENDS as BACKENDS_MAP
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.services import AGENT_IDS, shard_of
-from cilia.pace import in_steps
 from cilia.reconcile.plan import Plan, Status
 from cilia.reconcile.reconciler import Reconciler
 from services.agent.balancer.desired import entries_of

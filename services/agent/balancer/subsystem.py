@@ -12,15 +12,15 @@ from itertools import islice
 from typing import Any, Final, Self
 
 from cilia.abi.structs import FrontendKey
-from cilia.calls import Calls
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
 from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL
 from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.rcu import synchronize_rcu
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.pace import in_steps
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls
 from cilia.table.shard import Change
 from cilia.table.stream import TableStream
 from services.agent.balancer.directory import ServiceDirectory, ServiceView

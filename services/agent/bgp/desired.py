@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from cilia.bird.config import RouteClass
 from cilia.contracts.announcements import Attributes, Export
 from cilia.contracts.services import BackendState
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.agent.balancer.directory import ServiceView
 
 GRACEFUL_SHUTDOWN: Final = (65535, 0)

@@ -10,8 +10,8 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from typing import Final, NamedTuple
 
 from cilia.contracts.announcements import Announcements
+from cilia.net.spans import family_of
 from cilia.netlink.rtnetlink import RtNetlink, attributes
-from cilia.spans import family_of
 from services.agent.bgp.table import RTA_PRIORITY
 from services.agent.netlink.addresses import read_addresses
 from services.agent.netlink.queries import device_name

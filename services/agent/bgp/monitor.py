@@ -11,8 +11,8 @@ from cilia.bird.control import CommandRefused, SessionState, parse_bfd, parse_ro
 from cilia.contracts.announcements import Peering
 from cilia.contracts.bgp import ESTABLISHED, BgpPeer, BgpPeers, BgpRoute, BgpRoutes, ListBgpRoutes
 from cilia.contracts.messages import Empty
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
-from cilia.metrics import Metrics
 
 PAGE_ROUTES: Final = 2500
 LIST_SECONDS: Final = 10.0

@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from cilia.bird.config import Session
+from cilia.concurrency.pace import Pace
 from cilia.contracts.announcements import Export
-from cilia.pace import Pace
 from services.agent.balancer.directory import ServiceView
 from services.agent.bgp.desired import DesiredRoutes, Drain, Wish, service_wishes
 from services.agent.bgp.speaker import Speaker

@@ -8,7 +8,7 @@ from cilia.bird.config import Session, is_quotable
 from cilia.contracts.announcements import Peering
 from cilia.contracts.bgp import Passwords
 from cilia.errors import Failure
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.agent.bgp.host import Host
 
 

@@ -14,8 +14,8 @@ from msgspec import Struct
 from cilia.bird.config import RouteClass, Session, render_config
 from cilia.bird.control import CommandRefused, run_command
 from cilia.bird.speaker import BASE_CONFIG, CONFIG_FILE
-from cilia.disk import replace_file, set_aside, sync_files
 from cilia.errors import Unavailable
+from cilia.files.disk import replace_file, set_aside, sync_files
 from services.agent.bgp.table import read_routes, write_routes
 
 DIRECTORY: Final = "bgp"

@@ -9,14 +9,14 @@ from typing import Final
 from cilia.bird.config import Session
 from cilia.bird.control import CommandRefused
 from cilia.bus import Bus
-from cilia.calls import Calls
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.announcements import Announcements, Peering
 from cilia.contracts.bgp import ListBgpRoutes, Passwords
 from cilia.contracts.messages import Empty
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.notify import Wakeup
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from cilia.reconcile.plan import Status
+from cilia.rpc.calls import Calls
 from services.agent.balancer.directory import ServiceView
 from services.agent.balancer.subsystem import BalancerSubsystem
 from services.agent.bgp.desired import Drain, network_wishes

@@ -5,7 +5,7 @@ from http import HTTPStatus
 import msgspec
 
 from cilia.contracts.services import BackendState
-from cilia.health import http_response
+from cilia.diagnostics.health import http_response
 from services.agent.balancer.directory import ServiceView
 
 

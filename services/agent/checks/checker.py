@@ -9,12 +9,12 @@ from itertools import islice
 from typing import Final
 from weakref import WeakValueDictionary
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import ReportHealth
+from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused, Unavailable
-from cilia.metrics import counter
-from cilia.notify import Wakeup
 from services.agent.balancer.directory import ServiceView
 from services.agent.checks.findings import Finding, Target, targets_of
 from services.agent.keyed_loops import KeyedLoops

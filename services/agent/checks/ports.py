@@ -8,9 +8,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, cast
 
-from cilia.backoff import Backoff
-from cilia.health import REQUEST_SECONDS
-from cilia.listener import accept
+from cilia.concurrency.backoff import Backoff
+from cilia.diagnostics.health import REQUEST_SECONDS
+from cilia.net.listener import accept
 from services.agent.balancer.directory import ServiceView
 from services.agent.checks.answer import answers_of
 from services.agent.keyed_loops import KeyedLoops

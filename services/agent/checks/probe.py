@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import quote
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.reach.patience import patience
 from services.agent.checks.findings import Target
 

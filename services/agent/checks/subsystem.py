@@ -8,8 +8,8 @@ from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import ONE_SHARD
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.balancer.directory import ServiceDirectory
 from services.agent.checks.checker import Checker
 from services.agent.checks.findings import Target

@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.disk import set_aside
+from cilia.files.disk import set_aside
 from services.agent.cni.errors import CniError
 from services.agent.cni.request import Command, Request, read_request
 from services.agent.cni.socket import read_message

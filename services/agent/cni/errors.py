@@ -9,7 +9,7 @@ from cilia.contracts.labels import BadLabel
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
-from cilia.netns import NoNetworkNamespace
+from cilia.net.netns import NoNetworkNamespace
 from services.agent.api.problems import problem_of
 from services.agent.errors import AgentError
 

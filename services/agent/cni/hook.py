@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE_LABELS, Label, is_platform_key
-from cilia.netns import netns_cookie
+from cilia.net.netns import netns_cookie
 from services.agent.api.validation import check_endpoint
 from services.agent.cni.attachment import annotated_labels, join_labels, name_of
 from services.agent.cni.errors import CniError, Code

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 import cilia
-from cilia.disk import set_aside, sync_files
+from cilia.files.disk import set_aside, sync_files
 from services.agent.cni.request import ANNOTATIONS, HOOK, PLUGIN, VERSIONS
 from services.agent.config import CniConfig
 

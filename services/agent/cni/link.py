@@ -3,8 +3,8 @@
 import os
 from ipaddress import ip_address
 
+from cilia.net.netns import NoNetworkNamespace, inside, netns_cookie
 from cilia.netlink.rtnetlink import RtNetlink
-from cilia.netns import NoNetworkNamespace, inside, netns_cookie
 from services.agent.cni.unprotected import oldest_processes
 from services.agent.endpoint.store import Pod
 from services.agent.netlink.addresses import read_addresses

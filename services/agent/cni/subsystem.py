@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.cni.deletions import Deletions
 from services.agent.cni.installation import install, places
 from services.agent.cni.link import has_process, problem_of_link

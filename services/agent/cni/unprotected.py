@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cilia.concurrency.notify import Wakeup
+from cilia.net.netns import NoNetworkNamespace, open_netns
 from cilia.netlink.rtnetlink import RtNetlink
-from cilia.netns import NoNetworkNamespace, open_netns
-from cilia.notify import Wakeup
 from services.agent.netlink.notices import Notices
 from services.agent.netlink.queries import netns_id, read_links
 from services.agent.netlink.worker import Worker

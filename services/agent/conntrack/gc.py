@@ -19,6 +19,7 @@ from cilia.abi import maps
 from cilia.abi.codec import Buffer, K
 from cilia.abi.enums import CtRole, CtState, TcpFlag
 from cilia.abi.structs import Backend, Ct4Key, Ct6Key, CtEntry
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod
 from cilia.contracts.ids import Identity
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
@@ -26,8 +27,7 @@ from cilia.datapath.errors import MapError
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.triage import FlowTriage, MinLifetimes
-from cilia.metrics import counter
-from cilia.notify import Wakeup
+from cilia.diagnostics.metrics import counter
 from services.agent.address import MAPPED, packed, unpacked
 from services.agent.config import TimeoutConfig
 from services.agent.conntrack.external import ExternalFlows

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from cilia.abi import maps
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.datapath.clock import CoarseClock
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.settings import Live
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.settings import Live
 from services.agent.config import Config, TimeoutConfig
 from services.agent.conntrack.gc import Conntrack
 from services.agent.conntrack.quota import FlowQuota, endpoint_of

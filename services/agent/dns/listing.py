@@ -8,14 +8,14 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from cilia.calls import Calls
+from cilia.concurrency.pace import Pace
 from cilia.contracts.fqdn import FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.dns_cache import DnsCaches, LearntAddress
 from cilia.datapath.objects import LoadedObject
 from cilia.dns.patterns import EVERY_NAME, matches, normalize_pattern
 from cilia.errors import Refused
-from cilia.pace import Pace
+from cilia.rpc.calls import Calls
 from services.agent.address import parse_packed, text, unpacked
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.subsystem import Subsystem

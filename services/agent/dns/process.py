@@ -15,13 +15,13 @@ import msgspec
 
 from cilia.abi import maps
 from cilia.abi.structs import DnsProxy
+from cilia.concurrency.notify import Wakeup
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.maps import Map
-from cilia.disk import replace_file
 from cilia.dns.files import NAMES_FILE, PROXY_FILE, STATUS_SOCKET, ProxySettings, dns_directory
 from cilia.dns.message import Rcode
-from cilia.lifecycle import Loop
-from cilia.notify import Wakeup
+from cilia.files.disk import replace_file
+from cilia.process.lifecycle import Loop
 from services.agent.companion import read_socket, start_detached
 from services.agent.config import Config
 from services.agent.subsystem import Subsystem

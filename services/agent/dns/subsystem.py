@@ -8,8 +8,8 @@ from typing import Final
 from cilia.abi import maps
 from cilia.abi.enums import DnsOutcome
 from cilia.datapath.dns_cache import DnsCaches
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics, Series
+from cilia.diagnostics.metrics import Metrics, Series
+from cilia.process.lifecycle import Loop
 from services.agent.kernel import Kernel
 from services.agent.subsystem import Entries, Subsystem
 

@@ -13,8 +13,8 @@ import msgspec
 from cilia.bus import Bus
 from cilia.contracts.drift import ForeignChange
 from cilia.contracts.ids import NodeName
+from cilia.diagnostics.metrics import counter
 from cilia.errors import Unavailable
-from cilia.metrics import counter
 
 log = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.drift.loop import DriftLoop, Look, Sleep
 from services.agent.drift.reporter import DriftReporter
 from services.agent.subsystem import Subsystem

@@ -8,17 +8,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.backoff import Backoff
-from cilia.calls import Calls
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.encryption import NodeEncryption, Phase, Plan, PublishKeys, SyncEncryption
 from cilia.contracts.ipam import Registered
 from cilia.contracts.tables import WireguardKey
 from cilia.datapath.errors import DatapathError
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Refused, Unavailable
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
 from cilia.netlink.rtnetlink import HEADER
-from cilia.notify import Broadcast, Wakeup
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls
 from services.agent.config import Config
 from services.agent.encryption.datapath import Datapath
 from services.agent.encryption.desired import has_missed_a_key

@@ -11,13 +11,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, RelabelEndpoint
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
-from cilia.netns import NoNetworkNamespace, boot_id, netns_cookie
-from cilia.notify import Broadcast
+from cilia.net.netns import NoNetworkNamespace, boot_id, netns_cookie
 from services.agent.endpoint.parts import Parts
 from services.agent.endpoint.stages import (
     check_repeated,

@@ -1,6 +1,6 @@
 """Checks pod links when the kernel reports a deleted device, and periodically as a fallback."""
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from services.agent.drift.loop import Look
 from services.agent.endpoint.drift import LinkDrift
 from services.agent.netlink.notices import Notices

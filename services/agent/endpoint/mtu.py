@@ -5,9 +5,9 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from cilia.net.netns import NoNetworkNamespace, inside
 from cilia.netlink.requests import IFINFOMSG, IFLA_MTU, RTM_GETLINK, set_mtu
 from cilia.netlink.rtnetlink import RtNetlink, attributes
-from cilia.netns import NoNetworkNamespace, inside
 
 log = logging.getLogger(__name__)
 

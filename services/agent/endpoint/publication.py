@@ -9,8 +9,9 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.agent import AwaitAddresses
 from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
@@ -18,7 +19,6 @@ from cilia.contracts.messages import Empty, ProblemCode, Revised
 from cilia.contracts.realisation import Realised, WaitKnown
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused, Unavailable
-from cilia.notify import Wakeup
 from services.agent.endpoint.store import Pod
 
 log = logging.getLogger(__name__)

@@ -16,10 +16,10 @@ from typing import Final
 
 import msgspec
 
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import EndpointId
-from cilia.disk import replace_file, set_aside, sync_files
-from cilia.metrics import counter
-from cilia.notify import Wakeup
+from cilia.diagnostics.metrics import counter
+from cilia.files.disk import replace_file, set_aside, sync_files
 from services.agent.endpoint.store import Pod
 from services.agent.errors import NotRecorded
 

@@ -5,9 +5,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import EndpointId
-from cilia.notify import Wakeup
 from services.agent.errors import AgentError
 
 log = logging.getLogger(__name__)

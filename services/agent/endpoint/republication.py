@@ -17,10 +17,10 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import EndpointId, NodeName, Revision
 from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
-from cilia.notify import Wakeup
 from cilia.table.subscriber import TableSubscriber
 from services.agent.endpoint.parts import Parts
 from services.agent.endpoint.publication import row_of

@@ -2,7 +2,7 @@
 
 import logging
 
-from cilia.netns import NoNetworkNamespace, boot_id
+from cilia.net.netns import NoNetworkNamespace, boot_id
 from services.agent.address import number
 from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.parts import Parts

@@ -8,9 +8,9 @@ from typing import Self
 
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity, NodeName, Revision
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics, Series
+from cilia.diagnostics.metrics import Metrics, Series
 from cilia.netlink.requests import RTM_DELLINK
+from cilia.process.lifecycle import Loop
 from services.agent.address import number
 from services.agent.config import Config
 from services.agent.drift.loop import Look

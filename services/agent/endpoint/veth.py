@@ -26,6 +26,7 @@ from typing import Final
 
 from cilia.abi import defaults
 from cilia.contracts.agent import staged_interface
+from cilia.net.netns import NoNetworkNamespace, inside, open_netns
 from cilia.netlink.requests import (
     add_address,
     add_default_route,
@@ -42,7 +43,6 @@ from cilia.netlink.requests import (
 )
 from cilia.netlink.rtnetlink import Request, RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
-from cilia.netns import NoNetworkNamespace, inside, open_netns
 from services.agent.errors import DefaultRouteTaken, InterfaceTaken, LinkFailed
 from services.agent.loader.devices import HOST
 from services.agent.loader.sysctls import enable_ipv6

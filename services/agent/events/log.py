@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.agent_events import AgentEvent, AgentEventKind
 from cilia.contracts.ids import NodeName
-from cilia.notify import Wakeup
 
 RING_BYTES: Final = 32_768
 """JSON that is kept of each kind: 100 to 250 events."""

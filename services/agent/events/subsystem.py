@@ -8,12 +8,12 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.calls import Calls
 from cilia.contracts.agent_events import AgentEventKind, AgentEvents, RecallEvents
 from cilia.contracts.ids import NodeName
+from cilia.diagnostics.metrics import Metrics, counter
 from cilia.errors import Unavailable
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics, counter
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls
 from services.agent.events.log import EventLog
 from services.agent.subsystem import Subsystem
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from cilia.abi.enums import DropReason, EventKind, TcpFlag
 from cilia.abi.structs import Event
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import DnsDetails, Flow
 from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict
@@ -25,10 +26,9 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_of
 from cilia.contracts.protocols import ICMP_ANSWERS
+from cilia.diagnostics.metrics import counter
 from cilia.dns.message import Rcode
 from cilia.dns.quota import NameQuota
-from cilia.metrics import counter
-from cilia.notify import Wakeup
 from cilia.proxy.quota import RequestQuota, summarise, without_example
 from services.agent.flows.sides import sides_of
 

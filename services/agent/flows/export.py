@@ -12,8 +12,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.flows import RecordFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty

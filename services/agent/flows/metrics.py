@@ -13,10 +13,10 @@ from typing import Any, Final
 
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.identities import Reserved
+from cilia.diagnostics.metrics import Histogram, Labels, Metrics, Series
 from cilia.errors import Refused, Unavailable
-from cilia.metrics import Histogram, Labels, Metrics, Series
+from cilia.flows.selection import ends_of
 from cilia.proxy.access_log import Head
-from cilia.selection import ends_of
 from services.agent.config import FlowMetricsConfig
 from services.agent.flows.http.metric_labels import DURATION, http_series_of
 from services.agent.flows.metric_context import Peer, end_of

@@ -11,11 +11,11 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
+from cilia.concurrency.pace import Steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
-from cilia.notify import Wakeup
-from cilia.pace import Steps
-from cilia.selection import too_costly
+from cilia.flows.selection import too_costly
 from services.agent.flows.stream import Stream
 
 log = logging.getLogger(__name__)

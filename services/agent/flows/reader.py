@@ -26,16 +26,16 @@ from msgspec.structs import replace
 
 from cilia.abi.structs import EVENT, Event
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import Drained
+from cilia.diagnostics.metrics import counter
 from cilia.errors import TooLarge, Unavailable
-from cilia.metrics import counter
-from cilia.notify import Broadcast, Wakeup
-from cilia.observation import encode_batch
-from cilia.pace import in_steps
+from cilia.flows.observation import encode_batch
 from services.agent.flows.dns_messages import read_messages
 from services.agent.flows.dns_names import DnsNames, Learnt
 from services.agent.flows.namer import Namer

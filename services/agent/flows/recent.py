@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from cilia.pace import Steps
-from cilia.selection import Selection, too_costly
+from cilia.flows.selection import Selection, too_costly
 
 ANSWER_BYTES: Final = 256 << 10
 RATE_SECONDS: Final = 60

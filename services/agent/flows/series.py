@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 
-from cilia.metrics import Series, counter
+from cilia.diagnostics.metrics import Series, counter
 
 Pairs: TypeAlias = tuple[tuple[str, str], ...]
 """Labels, as names and values."""

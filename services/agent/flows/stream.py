@@ -5,10 +5,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows, StreamPosition
 from cilia.contracts.ids import NodeName
-from cilia.pace import Steps
-from cilia.selection import Selection
+from cilia.flows.selection import Selection
 
 STEP: Final = 32
 BATCH_FLOWS: Final = 512

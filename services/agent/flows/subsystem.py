@@ -7,16 +7,16 @@ from cilia import __version__
 from cilia.abi.enums import DnsOutcome
 from cilia.abi.maps import DNS_EVENTS, DNS_METRICS, EVENTS
 from cilia.abi.structs import DNS_EVENT, EVENT, Event
-from cilia.calls import Calls
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.dns_cache import DnsCaches, LearntAddress
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.pace import in_steps
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls
 from services.agent.balancer.subsystem import BalancerSubsystem
 from services.agent.config import Config
 from services.agent.conntrack.subsystem import ConntrackSubsystem

@@ -10,9 +10,9 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Protocol
 
+from cilia.concurrency.notify import Wakeup
 from cilia.datapath.errors import DatapathError
-from cilia.netns import NoNetworkNamespace
-from cilia.notify import Wakeup
+from cilia.net.netns import NoNetworkNamespace
 from cilia.reach.sockets import Client, Host, open_socket
 from services.agent.config import Config
 from services.agent.drift.loop import check_interval

@@ -11,7 +11,7 @@ from typing import Final
 
 from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.contracts.identities import Reserved
-from cilia.netns import new_netns
+from cilia.net.netns import new_netns
 from services.agent.address import number
 from services.agent.endpoint.maps import EndpointMap
 from services.agent.endpoint.veth import PodLink, PodLinks, random_mac

@@ -18,9 +18,9 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.node_health import PeerHealth
-from cilia.metrics import counter
-from cilia.notify import Wakeup
+from cilia.diagnostics.metrics import counter
 from services.agent.config import Config
 from services.agent.health.paths import Answers, Probe, judge, plan_endpoint_probes, plan_probes
 from services.agent.health.peers import VISITS_PER_ROUND, Member, Peers

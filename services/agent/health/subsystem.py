@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import NodeHealth, PeerHealth
 from cilia.contracts.tables import Node
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics, Series
+from cilia.diagnostics.metrics import Metrics, Series
+from cilia.process.lifecycle import Loop
 from services.agent.config import Config
 from services.agent.health.endpoint import HealthEndpoint
 from services.agent.health.peers import Peers

@@ -8,13 +8,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import Incarnation, NodeName
 from cilia.contracts.ipam import TellAddresses
 from cilia.contracts.messages import ProblemCode, Revised
 from cilia.errors import Refused, Unavailable
-from cilia.notify import Wakeup
 
 log = logging.getLogger(__name__)
 

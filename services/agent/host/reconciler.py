@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, Protocol
 
 from cilia.abi.enums import HostAddressKind
-from cilia.backoff import Backoff
-from cilia.notify import Wakeup
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler, Target
 from services.agent.address import text

@@ -7,9 +7,9 @@ from cilia.abi import maps
 from cilia.abi.enums import HostAddressKind
 from cilia.abi.structs import HostAddressKey
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from cilia.netlink.rtnetlink import RtNetlink
+from cilia.process.lifecycle import Loop
 from services.agent.address import Prefix, packed, unpacked
 from services.agent.drift.loop import Look
 from services.agent.host.addresses import HostAddresses

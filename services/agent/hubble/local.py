@@ -8,14 +8,14 @@ from functools import partial
 from typing import TypeVar, cast
 
 from cilia.bus import Bus
-from cilia.calls import Calls
 from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.flow_events import ObserveFlows, RecallFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 from cilia.contracts.tables import Node
-from cilia.observation import ANNOUNCE_SECONDS
+from cilia.flows.observation import ANNOUNCE_SECONDS
 from cilia.relay.live import Backlog, meanwhile
+from cilia.rpc.calls import Calls
 from services.agent.events.log import EventLog
 from services.agent.flows.observers import Observers
 from services.agent.flows.reader import PUBLISH_SECONDS

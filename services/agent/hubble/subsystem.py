@@ -6,7 +6,7 @@ from cilia.contracts.tables import Node
 from cilia.errors import BadConfig
 from cilia.hubble.api import hubble_api
 from cilia.hubble.transport import GrpcServer
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from cilia.relay.relay import Relay
 from services.agent.config import Config
 from services.agent.events.subsystem import EventSubsystem

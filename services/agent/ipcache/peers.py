@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from enum import Enum, auto
 from typing import Final, Generic, Protocol, TypeVar
 
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PodAddresses, PodKey
-from cilia.notify import Wakeup
 from cilia.table.subscriber import TableSubscriber
 from services.agent.ipcache.interest import Interest
 

@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.identities import Reserved, is_own_node, is_remote_node, is_reserved
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.tables import ONE_SHARD, Node, PodAddresses, PodKey, PrefixRow
-from cilia.notify import Broadcast
 from cilia.reconcile.plan import Plan, Status
 from cilia.reconcile.reconciler import Reconciler, Target
 from cilia.table.subscriber import TableSubscriber

@@ -6,8 +6,8 @@ from cilia.abi import maps
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import ONE_SHARD, Node
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.address import Prefix, number
 from services.agent.config import Config
 from services.agent.drift.loop import Look

@@ -17,7 +17,7 @@ from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import ensure_bpffs, kernel_version, reads_kernel_context
 from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
-from cilia.netns import own_netns_cookie
+from cilia.net.netns import own_netns_cookie
 from services.agent.address import ipv4_number, number, packed
 from services.agent.config import Config, Dispatch, DnsDenial, HostRouting, NativeFallback, RoutingMode
 from services.agent.loader.devices import NodeDevices

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Self
 import msgspec
 
 from cilia.contracts.encryption import DEVICES, Phase, Plan, Step
-from cilia.disk import replace_file, sync_files
+from cilia.files.disk import replace_file, sync_files
 from services.agent.netlink.queries import ifindex
 
 log = logging.getLogger(__name__)

@@ -9,9 +9,9 @@ import logging
 from collections.abc import Callable, Sequence, Set
 from typing import Final
 
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.datapath.errors import DatapathError
 from cilia.netlink.tc import TcBlocks
-from cilia.notify import Broadcast, Wakeup
 from services.agent.config import Config
 from services.agent.drift.loop import check_interval
 from services.agent.errors import AgentError

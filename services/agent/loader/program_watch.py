@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from services.agent.directory_watch import DirectoryWatch
 from services.agent.netlink.notices import TYPE, Notices, Subject
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from cilia.abi.enums import IpcacheFlag
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from services.agent.address import Prefix
 from services.agent.ipcache.location import Location
 from services.agent.routes.desired import Abroad, Network, Route

@@ -15,10 +15,10 @@ from typing import Final
 
 from cilia.abi.enums import IpcacheFlag
 from cilia.abi.structs import Numbering
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import ONE_SHARD, Node
-from cilia.notify import Broadcast, Wakeup
 from cilia.table.subscriber import TableSubscriber
 from services.agent.address import Prefix
 from services.agent.ipcache.reconciler import IpcacheReconciler

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Set
 
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.address import unpacked
 from services.agent.balancer.directory import ServiceDirectory
 from services.agent.config import Config, RoutingMode

@@ -8,10 +8,10 @@ from typing import Final
 
 from cilia.abi.enums import DropReason, Hook
 from cilia.abi.structs import Event
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import Identity
 from cilia.datapath.errors import MapError
-from cilia.notify import Wakeup
 from services.agent.address import unpacked
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.flows.reader import Sink

@@ -10,7 +10,7 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.abi.structs import Metric
 from cilia.datapath.objects import LoadedObject
-from cilia.metrics import Metrics, Series
+from cilia.diagnostics.metrics import Metrics, Series
 from services.agent.metrics.reasons import WORDINGS
 
 FRESH_SECONDS: Final = 1.0

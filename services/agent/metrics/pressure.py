@@ -10,7 +10,7 @@ from cilia.abi import maps
 from cilia.abi.codec import MapLayout
 from cilia.abi.kinds import MapKind
 from cilia.datapath.objects import LoadedObject
-from cilia.metrics import Metrics, Series
+from cilia.diagnostics.metrics import Metrics, Series
 
 HOLDING: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE, MapKind.TABLE})
 """Kinds that fill; an array always has all of its elements."""

@@ -3,8 +3,8 @@
 import os
 from typing import Final
 
-from cilia.metrics import Metrics
-from cilia.reports import BUILD
+from cilia.diagnostics.metrics import Metrics
+from cilia.rpc.reports import BUILD
 
 ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 """The kernel's name -> Go's name, which Cilium reports."""

@@ -15,8 +15,8 @@ from cilia.contracts.tables import ONE_SHARD, EndpointKey
 from cilia.dns.files import NAMES_FILE, dns_directory
 from cilia.dns.resolv_conf import DNS_PORT
 from cilia.dns.zone import ZONE_DIRECTORY, ResolverSettings
-from cilia.lifecycle import Loop
-from cilia.socket_store import store_sockets
+from cilia.net.socket_store import store_sockets
+from cilia.process.lifecycle import Loop
 from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.agent.balancer.directory import ServiceView

@@ -13,10 +13,10 @@ from typing import Final
 
 import msgspec
 
-from cilia.disk import replace_file
+from cilia.concurrency.notify import Wakeup
 from cilia.dns.files import NAMES_FILE
 from cilia.dns.zone import ResolverSettings, Shard, ZoneRecord, read_shard, shard_of, shard_paths
-from cilia.notify import Wakeup
+from cilia.files.disk import replace_file
 
 log = logging.getLogger(__name__)
 

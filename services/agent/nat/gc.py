@@ -22,7 +22,7 @@ from cilia.datapath.errors import MapError
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
 from cilia.datapath.triage import doubtful_mappings
-from cilia.metrics import counter
+from cilia.diagnostics.metrics import counter
 from services.agent.conntrack.twins import key_between
 
 log = logging.getLogger(__name__)

@@ -7,7 +7,7 @@ is complete.
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, Protocol
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.reconcile.plan import Plan

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from enum import IntFlag
 from typing import Final, Self
 
+from cilia.concurrency.notify import wait_readable
 from cilia.netlink.requests import IFINFOMSG, IFLA_IFNAME, RTM_DELLINK, RTM_NEWLINK
 from cilia.netlink.rtnetlink import HEADER, RECEIVE_BYTES, attributes
-from cilia.notify import wait_readable
 
 TYPE: Final = struct.Struct("=4xH")
 """Type of a message, behind its length."""

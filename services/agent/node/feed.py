@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
-from cilia.notify import Broadcast
 from cilia.table.shard import Change
 
 SLICE: Final = 32

@@ -18,12 +18,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.ipam import Heartbeat, Registered, RegisterNode
 from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
-from cilia.reports import BUILD
+from cilia.rpc.reports import BUILD
 
 NOT_YET: Final = "not registered yet"
 FIRST_PAUSE_SECONDS: Final = 0.2

@@ -13,7 +13,7 @@ from cilia.contracts.announcements import selects
 from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE, POOLS
 from cilia.contracts.pod_pools import FAMILY_POOLS, IP_POOL, REQUIRE_MATCH, PoolChoice
 from cilia.contracts.tables import Pool, PoolBinding
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.agent.errors import BadField
 from services.agent.node.pool import Wish
 

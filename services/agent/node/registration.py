@@ -14,14 +14,14 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
 from cilia.contracts.ipam import Granted, GrowBlocks, Registered, RegisterNode, ShrinkBlocks
 from cilia.contracts.messages import Empty, ProblemCode, Revised
-from cilia.disk import replace_file, set_aside, sync_files
 from cilia.errors import Refused, Unavailable
-from cilia.notify import Broadcast, Wakeup
+from cilia.files.disk import replace_file, set_aside, sync_files
 from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
 from services.agent.node.membership import MAX_PAUSE_SECONDS, NOT_YET, Action, Membership
 from services.agent.node.pool import ANY, Addresses, AddressPool, Wish

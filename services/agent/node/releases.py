@@ -14,8 +14,8 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from cilia.disk import replace_file, set_aside
-from cilia.netns import boot_id
+from cilia.files.disk import replace_file, set_aside
+from cilia.net.netns import boot_id
 
 log = logging.getLogger(__name__)
 

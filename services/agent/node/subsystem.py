@@ -13,8 +13,8 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.contracts.tables import ONE_SHARD, Node
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from cilia.table.shard import Change
 from cilia.table.subscriber import TableSubscriber
 from services.agent.address import number

@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
 from msgspec.structs import replace
 
 from cilia.abi.enums import PolicyPrecedence
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import NamePatterns, PolicyEntry
 from cilia.datapath.errors import MapFull
 from cilia.dns.automaton import TooManyStates
 from cilia.dns.patterns import size_problem
-from cilia.notify import Wakeup
 from services.agent.drift.reporter import Drift
 from services.agent.errors import PatternsDoNotFit
 from services.agent.policy.automaton_maps import (

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from services.agent.policy.instructions import AwaitGracePeriod, DeleteEntries, Instruction
 from services.agent.policy.maps import PolicyMaps
 

@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable, Iterable
 
 from cilia.contracts.ids import Identity
-from cilia.metrics import Histogram
-from cilia.telemetry import traceparent
+from cilia.diagnostics.metrics import Histogram
+from cilia.diagnostics.telemetry import traceparent
 
 
 class Delays:

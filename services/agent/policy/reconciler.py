@@ -21,13 +21,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, SubjectKey
-from cilia.metrics import counter
-from cilia.notify import Broadcast, Wakeup
+from cilia.diagnostics.metrics import counter
+from cilia.diagnostics.telemetry import span
 from cilia.table.subscriber import TableSubscriber
-from cilia.telemetry import span
 from services.agent.errors import NoSlot, PatternsDoNotFit, PolicyDoesNotFit
 from services.agent.policy.automata import Automata
 from services.agent.policy.automaton_maps import automaton_id, automaton_of, entry_for

@@ -8,8 +8,8 @@ from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity
 from cilia.datapath.rcu import synchronize_rcu
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.config import Config
 from services.agent.drift.loop import Look
 from services.agent.kernel import Kernel

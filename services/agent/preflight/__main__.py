@@ -14,7 +14,7 @@ from ipaddress import ip_network
 
 import msgspec
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts.host_checks import HostFinding
 from cilia.errors import BadConfig, Failure
 from services.agent.config import Config, NativeFallback

@@ -10,10 +10,10 @@ from cilia.contracts.services import NODE_PORTS
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import kernel_version, reads_kernel_context
 from cilia.datapath.objects import LoadOptions, load
+from cilia.net.netns import inside, new_netns
 from cilia.netlink.requests import new_local_veth, new_vxlan
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
-from cilia.netns import inside, new_netns
 from services.agent.config import Config, SocketScope
 from services.agent.loader.datapath import OBJECT, defences_off, variables
 from services.agent.loader.devices import NodeDevices

@@ -9,16 +9,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.calls import Calls
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.agent import CreateEndpoint, EndpointReference
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe, ProbeProtocol
 from cilia.errors import Refused
-from cilia.lifecycle import Loop
-from cilia.netns import new_netns
-from cilia.notify import Wakeup
+from cilia.net.netns import new_netns
+from cilia.process.lifecycle import Loop
 from cilia.reach.attempts import Outcome, try_icmp, try_tcp, try_tcp_request, try_udp
 from cilia.reach.sockets import Host
+from cilia.rpc.calls import Calls
 from services.agent.api.problems import refusing
 from services.agent.api.validation import check_endpoint
 from services.agent.endpoint.store import Pod

@@ -13,14 +13,14 @@ from typing import Final
 import msgspec
 from nats.aio.msg import Msg
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import NodeName
 from cilia.contracts.layer7 import SecretRef
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.secrets import FetchSecrets, SecretsBeacon, SecretsFetched
 from cilia.errors import Refused, Unavailable
-from cilia.notify import Wakeup
 from cilia.proxy.files import Secrets
 
 log = logging.getLogger(__name__)

@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Layer7
 from cilia.contracts.tables import PolicyEntry, PolicyKey
+from cilia.diagnostics.metrics import Metrics
 from cilia.dns.automaton import TooManyStates
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.notify import Broadcast, Wakeup
+from cilia.process.lifecycle import Loop
 from cilia.proxy.files import LogSettings, ProxySettings, ProxyState
 from services.agent.config import Config
 from services.agent.errors import PatternsDoNotFit

@@ -11,10 +11,10 @@ from typing import Final
 from cilia.abi import maps
 from cilia.abi.enums import EntryNodeLimit
 from cilia.abi.structs import EntryNode
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler
 from services.agent.address import parse_packed

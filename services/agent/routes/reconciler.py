@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import asynccontextmanager
 from typing import Any, Final, Protocol
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.reconcile.plan import Plan

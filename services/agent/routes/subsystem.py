@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AsyncExitStack
 from typing import Final, Self
 
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
-from cilia.notify import Wakeup
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from services.agent.config import Config, RoutingMode
 from services.agent.drift.loop import Look
 from services.agent.drift.rationed import DECODED_PER_LOOK

@@ -13,7 +13,7 @@ from cilia.abi.structs import BACKEND, Backend
 from cilia.datapath.descriptor import Descriptor, get_pinned
 from cilia.datapath.maps import Map
 from cilia.datapath.raw_map import RawMap
-from cilia.netns import NoNetworkNamespace, inside, own_netns_cookie
+from cilia.net.netns import NoNetworkNamespace, inside, own_netns_cookie
 from services.agent.netlink.sock_diag import Connected, SockDiag
 
 CONNECTIONS, UDP_BACKENDS = "socket_connections", "socket_udp_backends"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from cilia.abi.structs import Backend
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from services.agent.balancer.subsystem import BalancerSubsystem
 from services.agent.config import Config, SocketScope
 from services.agent.drift.loop import Look

@@ -12,9 +12,9 @@ from typing import Final
 from cilia.abi import maps
 from cilia.abi.enums import BackendFlag
 from cilia.abi.structs import Backend
+from cilia.concurrency.notify import Broadcast
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.objects import LoadedObject
-from cilia.notify import Broadcast
 from services.agent.sockets.stale import is_unsupported
 
 log = logging.getLogger(__name__)

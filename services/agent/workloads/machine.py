@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.workloads import Machine
-from cilia.disk import replace_file, set_aside, sync_files
+from cilia.files.disk import replace_file, set_aside, sync_files
 from services.agent.config import Config
 from services.agent.node.registration import Registration
 from services.agent.workloads.desired import description_of

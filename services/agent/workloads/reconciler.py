@@ -9,14 +9,14 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import EndpointId
 from cilia.contracts.labels import BadLabel
 from cilia.contracts.workloads import Workload
 from cilia.datapath.errors import DatapathError
 from cilia.errors import Refused, Unavailable
-from cilia.notify import Wakeup
 from cilia.reconcile.plan import Plan, WriteResult
 from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.store import Endpoints, Pod

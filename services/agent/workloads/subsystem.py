@@ -10,7 +10,7 @@ from cilia.contracts.agent import LoopStatus
 from cilia.contracts.identities import Reserved
 from cilia.contracts.tables import RESOLVED
 from cilia.contracts.workloads import MACHINES, WORKLOADS
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.balancer.subsystem import BalancerSubsystem
 from services.agent.config import Config

@@ -11,7 +11,7 @@ import msgspec
 from cilia.dns.resolv_conf import DNS_PORT
 from cilia.dns.zone import ResolverSettings
 from cilia.errors import Failure
-from cilia.socket_store import StoreClient
+from cilia.net.socket_store import StoreClient
 from services.dns.names.server import Resolver
 from services.dns.role import Role
 

@@ -14,6 +14,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any, Final
 
+from cilia.concurrency.notify import wait_readable
 from cilia.dns.message import (
     EDNS_UDP_BYTES,
     HEADER_BYTES,
@@ -27,7 +28,6 @@ from cilia.dns.message import (
     parse,
 )
 from cilia.dns.zone import ResolverSettings
-from cilia.notify import wait_readable
 from services.dns.names.upstream import MAX_MESSAGE_BYTES, Upstreams, read_framed
 from services.dns.names.zone import Zone
 

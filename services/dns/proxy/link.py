@@ -9,7 +9,7 @@ from cilia.abi.structs import DnsProxy
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.maps import Map
 from cilia.dns.files import PROXY_DEVICE, ProxySettings
-from cilia.proxy_link import ProxyVeth
+from cilia.net.proxy_link import ProxyVeth
 
 _INNER_MAC: Final = bytes.fromhex("02c111a00053")
 

@@ -10,7 +10,7 @@ import msgspec
 from cilia.datapath.errors import DatapathError
 from cilia.dns.files import ProxySettings
 from cilia.errors import Failure
-from cilia.netns import inside, new_netns
+from cilia.net.netns import inside, new_netns
 from services.dns.privileges import Capability
 from services.dns.proxy.inspector import PinnedProgram
 from services.dns.proxy.link import ProxyLink

@@ -20,11 +20,11 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from cilia.deadline import require_time
-from cilia.disk import set_aside
+from cilia.concurrency.deadline import require_time
+from cilia.diagnostics.metrics import counter
 from cilia.errors import Unavailable
-from cilia.formats import FORMAT_VERSION, UnsupportedFormat, check_format
-from cilia.metrics import counter
+from cilia.files.disk import set_aside
+from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat, check_format
 
 log = logging.getLogger(__name__)
 

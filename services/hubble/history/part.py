@@ -11,14 +11,14 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from cilia.bus import Bus
-from cilia.calls import Calls
 from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Coverage, Span
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
 from cilia.policy.engine.options import Options
+from cilia.process.lifecycle import Loop
 from cilia.relay.recovery import observe_with_recovery
+from cilia.rpc.calls import Calls
 from services.hubble.history.config import HistoryConfig
 from services.hubble.history.database import FOREVER
 from services.hubble.history.flows.archive import FlowArchive

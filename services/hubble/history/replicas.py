@@ -19,14 +19,14 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.calls import Calls, serve_alone
+from cilia.concurrency.deadline import seconds_left
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.flow_events import RecalledFlows, RecallFlows
 from cilia.contracts.messages import Message, ProblemCode
 from cilia.contracts.timeline import Coverage, ExplainAt, ListAt
-from cilia.deadline import seconds_left
 from cilia.errors import Refused, Unavailable
-from cilia.lifecycle import Loop
-from cilia.notify import Wakeup
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls, serve_alone
 from services.hubble.history.database import FOREVER
 from services.hubble.history.flows.pages import merge_pages, with_downtime
 

@@ -6,10 +6,10 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct, json
 
-from cilia.config import Secret
+from cilia.configuration.config import Secret
 from cilia.contracts.flow_events import FlowFilter, ObserveFlows
 from cilia.errors import BadConfig
-from cilia.selection import Selection, too_costly
+from cilia.flows.selection import Selection, too_costly
 
 
 class OtlpConfig(Struct, frozen=True, kw_only=True):

@@ -15,12 +15,12 @@ from aiohttp import ClientError, ClientResponse, ClientSession, ClientTimeout
 from google.protobuf.message import DecodeError
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceResponse
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import Pace
 from cilia.contracts.flow_events import Flow
-from cilia.http_response import AbortingResponse
-from cilia.metrics import Metrics, counter
-from cilia.pace import Pace
+from cilia.diagnostics.metrics import Metrics, counter
+from cilia.net.http_response import AbortingResponse
 from cilia.relay.live import Backlog
 from cilia.relay.recovery import observe_with_recovery
 from services.hubble.otlp.config import OtlpConfig

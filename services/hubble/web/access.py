@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from cilia.contracts.principals import HUBBLE_HOST
-from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadConfig
+from cilia.files.encoding import BadEncoding, decode_text
 from services.hubble.clients import Clients
 from services.hubble.web.config import WebConfig
 

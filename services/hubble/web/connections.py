@@ -16,7 +16,7 @@ from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.identities import is_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
-from cilia.traffic import goes_on_to_a_pod
+from cilia.flows.traffic import goes_on_to_a_pod
 
 MAX_CONNECTIONS: Final = 4096
 WAIT_SECONDS: Final = 0.5

@@ -11,17 +11,17 @@ from msgspec.structs import replace
 
 from cilia.commands.observe.record import as_event
 from cilia.commands.session import Session
+from cilia.concurrency.notify import Wakeup
+from cilia.concurrency.pace import Pace
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter
 from cilia.contracts.flows import FlowPage, ListFlows
 from cilia.contracts.names import is_label
 from cilia.errors import Refused, Unavailable
-from cilia.notify import Wakeup
-from cilia.pace import Pace
+from cilia.flows.selection import Selection
 from cilia.relay.census import read_namespaces
 from cilia.relay.notices import Item, Listening
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
-from cilia.selection import Selection
 from services.hubble.web.choice import Choice
 from services.hubble.web.connections import RETRY_NS, WAIT_SECONDS, is_attempt
 from services.hubble.web.joined_view import JoinedView

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind
-from cilia.selection import Selection
+from cilia.flows.selection import Selection
 from services.hubble.web.choice import Choice
 from services.hubble.web.connections import (
     MAX_CONNECTIONS,

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
-from cilia.traffic import Pair, goes_on_to_a_pod, named_pair_of, pair_of
+from cilia.flows.traffic import Pair, goes_on_to_a_pod, named_pair_of, pair_of
 from services.hubble.web.messages import Link, Question
 from services.hubble.web.rows import cause_of, kind_of, packet_of, port_of, question_of
 
@@ -34,7 +34,7 @@ def _request_in(question: Question | None) -> Question | None:
 class Links:
     """Links with the verdict of their latest flow, in whatever order flows come.
 
-    As in :mod:`cilia.traffic`, a flow that is let out towards a pod counts where it arrives.
+    As in :mod:`cilia.flows.traffic`, a flow that is let out towards a pod counts where it arrives.
 
     Args:
         unix_ns: Gives the time. No flow counts as later, or its verdict would stand until then.

@@ -9,12 +9,12 @@ from cilia.commands.session import Session
 from cilia.commands.status.command import report_on
 from cilia.commands.status.report import Level, StatusReport
 from cilia.commands.status.survey import ANSWER_SECONDS, take_survey
+from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.node_health import WHOLE_ROW, PeerHealth, Reachability
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.errors import Failure, Refused, Unavailable
-from cilia.notify import Broadcast, Wakeup
 from services.hubble.web.messages import NodeRow, Overview, Path
 
 MAX_ROWS: Final = 32

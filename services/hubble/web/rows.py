@@ -19,10 +19,10 @@ from cilia.commands.observe.words import (
 from cilia.contracts.flow_events import TLS, Flow, FlowKind, FlowVerdict
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import policy_name
+from cilia.flows.selection import End
+from cilia.flows.traffic import named_pair_of
 from cilia.hubble.events import events_of
 from cilia.proxy.access_log import MAX_PATH
-from cilia.selection import End
-from cilia.traffic import named_pair_of
 from services.hubble.web.messages import Decision, Party, Question, Row
 
 MAX_TEXT_LENGTH: Final = 400

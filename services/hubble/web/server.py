@@ -17,10 +17,10 @@ from aiohttp.typedefs import Handler
 from cilia.bus import BusConfig
 from cilia.commands.session import Session
 from cilia.errors import BadConfig
-from cilia.lifecycle import Loop
-from cilia.listener import accept, listen
+from cilia.net.listener import accept, listen
+from cilia.net.tls import Credentials
+from cilia.process.lifecycle import Loop
 from cilia.relay.relay import Relay
-from cilia.tls import Credentials
 from services.hubble.clients import Clients
 from services.hubble.web.access import HEADERS, Gate, read_token
 from services.hubble.web.api import Api

@@ -13,8 +13,8 @@ from msgspec import json
 from cilia.commands.output import name_some
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.ids import NodeName
+from cilia.flows.traffic import Pair, Tally
 from cilia.relay.notices import Caveat, Horizon, Item, Listening, Loss, LossCause, NodeNotice, NodeState
-from cilia.traffic import Pair, Tally
 from services.hubble.web.choice import Choice
 from services.hubble.web.links import MAX_LINKS, Links
 from services.hubble.web.messages import Update, Volume

@@ -15,14 +15,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.calls import serve_alone
 from cilia.contracts.encryption import EncryptionStatus, Plan, Progress, Step, Straggler
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Empty
+from cilia.diagnostics.metrics import Metrics, Series
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Compare
-from cilia.metrics import Metrics, Series
+from cilia.rpc.calls import serve_alone
 from services.ipam.cache import IpamCache
 from services.ipam.encryption import lockstep, steps
 from services.ipam.encryption.poller import Poller

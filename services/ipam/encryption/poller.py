@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Set
 from typing import Final
 
-from cilia.backoff import Backoff
 from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.encryption import NodeEncryption, Phase, Plan, SyncEncryption
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty

@@ -4,13 +4,13 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from cilia.calls import Calls
 from cilia.contracts.encryption import ChangeEncryption, Phase, Plan, PublishKeys, key_problem
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node, WireguardKey
 from cilia.errors import Refused
+from cilia.rpc.calls import Calls
 from services.ipam.encryption import steps
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore, UnreadablePlan
@@ -28,7 +28,7 @@ class EncryptionRequests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "encryption-keys": (PublishKeys, self.publish_keys),
             "encryption-change": (ChangeEncryption, self.change),

@@ -11,7 +11,7 @@ import aiohttp
 import msgspec
 
 from cilia.errors import BadConfig
-from cilia.http_response import AbortingResponse
+from cilia.net.http_response import AbortingResponse
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.credentials import Credentials, read_credentials
 from services.kubernetes.api.errors import Away, Cut, Deposed, error_of

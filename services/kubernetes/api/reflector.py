@@ -18,10 +18,10 @@ import aiohttp
 import msgspec
 from msgspec import Raw
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import Pace
+from cilia.concurrency.split_dict import SplitDict
 from cilia.errors import Unavailable
-from cilia.pace import Pace
-from cilia.split_dict import SplitDict
 from services.kubernetes.api.client import JSON, Client, Request
 from services.kubernetes.api.errors import Away, Cut, Expired, NotFound, error_of
 from services.kubernetes.api.objects import Metadata, Object, Page, Part, Status, WatchEvent

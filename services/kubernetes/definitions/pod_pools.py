@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from cilia.balancing.pod_pools import EDGE_FIELDS, LONGEST_MASKS, MAX_CIDRS
+from cilia.balancing.pod_pools import EDGE_FIELDS, MASK_LENGTH_LIMITS, MAX_CIDRS
 from services.kubernetes.definitions.blocks import BOOLEAN, Schema, integer, items, mapping
 from services.kubernetes.definitions.selectors import ADDRESS, CIDR, SELECTOR
 
@@ -13,7 +13,7 @@ _RESERVED: Final = mapping({"cidr": CIDR, "reservedRanges": items(_RANGE)}, requ
 def _family(version: int) -> Schema:
     fields = {
         "cidrs": items(CIDR, MAX_CIDRS) | {"minItems": 1},
-        "maskSize": integer(1, LONGEST_MASKS[version]),
+        "maskSize": integer(1, MASK_LENGTH_LIMITS[version]),
         "pool": items(_RESERVED, MAX_CIDRS),
     }
     return mapping(fields, required=("cidrs", "maskSize"))

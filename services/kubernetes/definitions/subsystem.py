@@ -8,7 +8,7 @@ import asyncio
 import logging
 from typing import Final
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.errors import Unavailable
 from services.kubernetes.api import resources
 from services.kubernetes.api.client import Request

@@ -2,9 +2,9 @@
 
 from signal import SIGINT, SIGTERM
 
-from cilia.health import serve_health
-from cilia.lifecycle import run_service, stop_on_signals, supervise
-from cilia.metrics import Metrics, measure_process
+from cilia.diagnostics.health import serve_health
+from cilia.diagnostics.metrics import Metrics, measure_process
+from cilia.process.lifecycle import run_service, stop_on_signals, supervise
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.enrolment.config import Config
 from services.kubernetes.enrolment.issuer import Issuer

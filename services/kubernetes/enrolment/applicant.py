@@ -18,13 +18,13 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.installation import ENROLMENT_PATH
-from cilia.disk import replace_file, sync_files
+from cilia.diagnostics.logs import LogConfig
 from cilia.errors import Unavailable
-from cilia.lifecycle import run_service, stop_on_signals, supervise
-from cilia.logs import LogConfig
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY, Pair
+from cilia.files.disk import replace_file, sync_files
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY, Pair
+from cilia.process.lifecycle import run_service, stop_on_signals, supervise
 
 log = logging.getLogger(__name__)
 

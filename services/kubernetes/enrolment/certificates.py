@@ -8,8 +8,8 @@ from datetime import datetime
 from cryptography.x509 import ExtensionNotFound
 
 from cilia.contracts.principals import SERVERS, Principal
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.pki.authority import LIFE, Holder, Issued, expiry, issue, key_id, read_certificate
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 
 Files = Mapping[str, bytes]
 """Content of a Secret or a directory, by name."""

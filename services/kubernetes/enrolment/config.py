@@ -4,7 +4,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from cilia.logs import LogConfig
+from cilia.diagnostics.logs import LogConfig
 from services.kubernetes.api.config import ApiConfig
 
 

@@ -9,15 +9,15 @@ from typing import Final
 
 import msgspec
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.principals import Principal, Role
 from cilia.contracts.subjects import Subjects
-from cilia.disk import replace_file
 from cilia.errors import Unavailable
+from cilia.files.disk import replace_file
 from cilia.kvstore import EtcdConfig
 from cilia.kvstore.errors import KvstoreError
 from cilia.kvstore.users import enforce_permissions
-from cilia.notify import Wakeup
 from cilia.pki.directory import NATS_CONFIG, nats_config
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.reflector import Reflector

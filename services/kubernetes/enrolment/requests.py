@@ -15,7 +15,7 @@ from aiohttp import web
 from cilia.contracts.installation import ENROLMENT_PATH
 from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
-from cilia.tls import Credentials
+from cilia.net.tls import Credentials
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import Resource

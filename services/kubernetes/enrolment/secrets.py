@@ -22,9 +22,9 @@ from cilia.contracts.installation import (
 )
 from cilia.contracts.principals import ELECTED, Principal, Role
 from cilia.errors import BadConfig
+from cilia.net.tls import AUTHORITIES, CERTIFICATE
 from cilia.pki.authority import Issued, make_authority, read_certificate
 from cilia.pki.secret import NAMES, also_trusted
-from cilia.tls import AUTHORITIES, CERTIFICATE
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import Conflict, NotFound
 from services.kubernetes.api.objects import Metadata, Part

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, Final
 
 from cilia.bus import Bus
+from cilia.concurrency.pace import Pace
 from cilia.contracts import tables
 from cilia.contracts.names import node_name
-from cilia.lifecycle import Loop
-from cilia.pace import Pace
+from cilia.process.lifecycle import Loop
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CILIUM_NODES
 from services.kubernetes.api.store import Store

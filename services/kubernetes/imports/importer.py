@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import Pace
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.service_objects import ServiceSpec
+from cilia.diagnostics.metrics import counter
 from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.metrics import counter
-from cilia.pace import Pace
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.objects import Rank
 from services.kubernetes.imports.owners import Client, TermOver

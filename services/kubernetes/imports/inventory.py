@@ -12,6 +12,8 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 from msgspec import Struct
 
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.pace import Pace
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.origins import is_imported
@@ -20,8 +22,6 @@ from cilia.contracts.services import Service
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Event, Reset, replicate
-from cilia.notify import Broadcast
-from cilia.pace import Pace
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT
 
 log = logging.getLogger(__name__)

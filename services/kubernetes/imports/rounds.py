@@ -5,7 +5,7 @@ import heapq
 import math
 from typing import Final
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 
 FIRST_PAUSE_SECONDS: Final = 0.5
 MAX_PAUSE_SECONDS: Final = 16.0

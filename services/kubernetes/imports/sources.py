@@ -7,7 +7,7 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from cilia.pace import Pace
+from cilia.concurrency.pace import Pace
 from services.kubernetes.api import resources
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.imports.objects import Imported, Rank, read_specified

@@ -9,9 +9,9 @@ from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import PoolSpec
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
-from cilia.lifecycle import Loop, LoopFailed, supervise
-from cilia.metrics import Metrics
+from cilia.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
 from services.kubernetes.imports.inventory import Inventory

@@ -25,7 +25,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.names import node_name
 from cilia.contracts.tables import NODES, STALE_NODES
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.writer import Patch

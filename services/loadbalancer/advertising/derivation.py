@@ -7,14 +7,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AnnouncementSpec
 from cilia.contracts.announcements import Announcements, Condition, ServiceChoice
 from cilia.contracts.node_labels import NodeLabels, selectable_labels
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.services import Service
 from cilia.contracts.tables import Node
-from cilia.pace import Steps
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.loadbalancer.advertising import conditions
 from services.loadbalancer.advertising.objects import LabelledPool, Objects, Resolution
 from services.loadbalancer.state.catalog import Catalog, pool_with

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
-from cilia.spans import address_at, family_of, number_of
+from cilia.net.spans import address_at, family_of, number_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import BadObject, NoRoom, Taken
 from services.loadbalancer.state.catalog import pool_with

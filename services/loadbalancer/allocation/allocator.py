@@ -11,11 +11,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.redirects import ROW_SUFFIX, RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import RESOLVER_ID, Service, ServiceType
-from cilia.pace import Steps
-from cilia.spans import Span, family_of
+from cilia.net.spans import Span, family_of
 from services.loadbalancer.allocation import addresses, pools, ports
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.redirects import check_redirects

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.service_objects import ServiceSpec
-from cilia.spans import Span, address_at
+from cilia.net.spans import Span, address_at
 from services.loadbalancer.allocation.networks import Networks
 from services.loadbalancer.errors import Taken
 from services.loadbalancer.state.catalog import Catalog, service_of

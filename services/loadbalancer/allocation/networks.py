@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from cilia.spans import Span, number_of
+from cilia.net.spans import Span, number_of
 from services.loadbalancer.config import Config
 from services.loadbalancer.state.readers import PodPool
 from services.loadbalancer.state.topology import Topology

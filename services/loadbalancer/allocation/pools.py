@@ -9,11 +9,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.names import suggest
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import Service, ServiceType
-from cilia.pace import Steps
-from cilia.spans import address_at, family_of
+from cilia.net.spans import address_at, family_of
 from services.loadbalancer.allocation.addresses import check_external, claim_frontends
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.sharing import shareable, why_not_shared

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import NODE_PORTS, Service, ServicePort, ServiceType
-from cilia.spans import Span
+from cilia.net.spans import Span
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import NoRoom, Taken
 from services.loadbalancer.state.records import NODES, Claim

@@ -4,10 +4,10 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec
-from cilia.pace import Steps
-from cilia.spans import number_of
+from cilia.net.spans import number_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import BadObject, Taken
 from services.loadbalancer.state.catalog import pool_with

@@ -4,11 +4,11 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import MAX_BACKENDS
-from cilia.pace import Steps
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import NoRoom
 from services.loadbalancer.state.catalog import Catalog, key_of, service_of

@@ -3,11 +3,11 @@
 from collections.abc import Collection
 from contextlib import suppress
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.loadbalancer import MarkBackend, ReportHealth
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.services import BackendKey, BackendState
-from cilia.pace import Steps
-from cilia.spans import address_at, family_of, number_of
+from cilia.net.spans import address_at, family_of, number_of
 from services.loadbalancer.changes.plan import Plan
 from services.loadbalancer.errors import BadObject, Missing
 from services.loadbalancer.state.catalog import key_of

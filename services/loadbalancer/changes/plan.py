@@ -6,13 +6,13 @@ from typing import Final
 
 from msgspec import Struct
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.owner.origins import OtherOrigin
-from cilia.pace import Steps
 from services.loadbalancer.allocation.allocator import allocate
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.networks import Networks

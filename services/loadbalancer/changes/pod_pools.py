@@ -4,12 +4,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import AnySpec
 from cilia.contracts.tables import Pool
+from cilia.net.spans import Span, number_of
 from cilia.owner.pod_pools import PoolConflict
-from cilia.pace import Steps
-from cilia.spans import Span, number_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import Taken
 from services.loadbalancer.state.index import assign

@@ -8,6 +8,8 @@ from typing import Final
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from cilia.concurrency.deadline import require_time
+from cilia.concurrency.pace import Steps, in_steps
 from cilia.contracts.history import PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import ServicesChanged
@@ -15,12 +17,10 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.origins import Fence
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.principals import Role
-from cilia.deadline import require_time
 from cilia.errors import Refused
 from cilia.kvstore import Compare, TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
 from cilia.owner.history import record_change
 from cilia.owner.origins import fence_conditions, require_fence
-from cilia.pace import Steps, in_steps
 from services.loadbalancer.changes.plan import Plan
 from services.loadbalancer.changes.precedence import Precedence
 from services.loadbalancer.errors import BadObject

@@ -5,13 +5,13 @@ from typing import Final
 
 from cilia.balancing.annotations import GLOBAL
 from cilia.balancing.warnings import object_warnings
+from cilia.concurrency.pace import Steps
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import Affinity, Service
 from cilia.label_filter import read_label_filter
-from cilia.pace import Steps
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.state.catalog import key_of, service_of
 from services.loadbalancer.tables.cache import Cache

@@ -7,7 +7,7 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
-from cilia.spans import Span, number_of
+from cilia.net.spans import Span, number_of
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.records import Allocation, Claim, Mark
 

@@ -9,11 +9,11 @@ from typing import Final
 
 import msgspec
 
+from cilia.concurrency.pace import Steps, drain
+from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.tables import Endpoint
-from cilia.pace import Steps, drain
-from cilia.split_dict import SplitDict
 from services.loadbalancer.state.index import Index, assign
 
 Terms = tuple[str, ...]

@@ -12,9 +12,9 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, Pool
+from cilia.net.spans import Span, number_of
 from cilia.owner.pod_pools import check_stored
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
-from cilia.spans import Span, number_of
 from services.loadbalancer.state.catalog import BalancerPool
 from services.loadbalancer.state.records import Allocation
 

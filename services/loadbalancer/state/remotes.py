@@ -9,7 +9,7 @@ from msgspec.json import decode
 
 from cilia.contracts.mesh import SharedBackend, Standing
 from cilia.contracts.names import is_label, is_subdomain
-from cilia.spans import address_at, number_of
+from cilia.net.spans import address_at, number_of
 from services.loadbalancer.state.index import Index
 
 MAX_NAME_LENGTH: Final = 253

@@ -13,7 +13,7 @@ import msgspec
 
 from cilia.contracts.services import ZONE_LABEL
 from cilia.contracts.tables import Node
-from cilia.spans import Span, number_of
+from cilia.net.spans import Span, number_of
 from services.loadbalancer.state.index import Index, assign
 
 HASHES: Final = 1 << 56

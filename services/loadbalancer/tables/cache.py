@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.announcements import Condition
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_addresses import API_SERVICE, CriterionKind, held_keys
@@ -21,10 +22,9 @@ from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.tables import Node
 from cilia.kvstore import Event, Record
+from cilia.net.spans import Span, number_of
 from cilia.owner.pod_pools import AddressSpace
 from cilia.owner.unreadable import Unreadable
-from cilia.pace import Steps
-from cilia.spans import Span, number_of
 from services.loadbalancer.advertising.derivation import Advertising
 from services.loadbalancer.state.catalog import Catalog
 from services.loadbalancer.state.index import assign

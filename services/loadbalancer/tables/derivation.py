@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import Steps, drain
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.node_addresses import API_SERVICE
 from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
-from cilia.pace import Steps, drain
-from cilia.spans import Span
+from cilia.net.spans import Span
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.pods import Pod, Pods

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from cilia.contracts.services import MAX_BACKENDS, Service
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
 from services.loadbalancer.tables.members import SEVERITY, Member

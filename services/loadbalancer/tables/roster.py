@@ -5,7 +5,7 @@ from operator import attrgetter
 from typing import Final
 
 from cilia.contracts.services import Backend, BackendKey, BackendState, Service
-from cilia.spans import number_of
+from cilia.net.spans import number_of
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.records import Mark
 from services.loadbalancer.state.topology import Topology, node_point, ring_point

@@ -4,10 +4,10 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.services import BackendState, Service
 from cilia.contracts.sharing import Offer, Sharing
-from cilia.pace import Steps
-from cilia.spans import family_of
+from cilia.net.spans import family_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.roster import UNMARKED, Roster
 

@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import chain
 
+from cilia.concurrency.pace import Steps
+from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.keys import ExportKeys
 from cilia.contracts.mesh_service import Counts
-from cilia.pace import Steps
-from cilia.split_dict import SplitDict
 
 Write = tuple[str, bytes | None]
 """A key and its value; None: it is removed."""

@@ -12,6 +12,8 @@ from typing import Final, Self
 import msgspec
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import Steps, drain
+from cilia.concurrency.split_dict import SplitDict
 from cilia.contracts.encryption import Progress
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import ExportKeys
@@ -19,8 +21,6 @@ from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label, from_canonical
 from cilia.contracts.mesh import Membership
 from cilia.contracts.tables import Endpoint, Node
-from cilia.pace import Steps, drain
-from cilia.split_dict import SplitDict
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog
 

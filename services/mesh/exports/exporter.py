@@ -24,16 +24,16 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, replace
 
+from cilia.concurrency.notify import Wakeup
+from cilia.concurrency.pace import collect, in_steps
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Pulse
 from cilia.contracts.principals import Role
+from cilia.diagnostics.metrics import Metrics, counter
 from cilia.errors import Unavailable
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, put, unchanged
 from cilia.kvstore.client import LARGE_READ_RETRIES
 from cilia.kvstore.listing import Listing
-from cilia.metrics import Metrics, counter
-from cilia.notify import Wakeup
-from cilia.pace import collect, in_steps
 from services.mesh.config import Config
 from services.mesh.exports.backlog import Backlog, Write
 from services.mesh.exports.shares import Shares

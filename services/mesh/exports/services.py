@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from cilia.bus import Bus
 from cilia.contracts.services import BACKENDS, SERVICES
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import ALL, TableSubscriber
 from services.mesh.exports.shares import Shares
 

@@ -7,9 +7,9 @@ from urllib.parse import urlsplit
 from cilia.contracts.keys import ExportKeys
 from cilia.errors import BadConfig
 from cilia.kvstore.channel import Channel
-from cilia.listener import listen
+from cilia.net.listener import listen
+from cilia.net.tls import Credentials
 from cilia.pki.revoked import Revoked
-from cilia.tls import Credentials
 from services.mesh.config import Config
 from services.mesh.gateway.peers import Peers
 from services.mesh.gateway.server import Gateway

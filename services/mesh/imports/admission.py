@@ -10,9 +10,9 @@ from collections.abc import Hashable, Iterable, Mapping
 from itertools import islice
 from typing import TypeAlias
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.mesh_service import Counts
-from cilia.pace import Steps
-from cilia.spans import Span
+from cilia.net.spans import Span
 from services.mesh.imports.bounds import Bounds, shown
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.quota import COUNTED, Quota, weight

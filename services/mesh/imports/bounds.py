@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.mesh import Membership
-from cilia.spans import Span
+from cilia.net.spans import Span
 from services.mesh.imports.networks import Networks
 
 ADVICE: Final = "if this is intended, reconnect the cluster"

@@ -11,8 +11,8 @@ from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.principals import MESH_HOST
 from cilia.errors import BadInput
 from cilia.kvstore import Etcd, EtcdConfig, Stranger, connect_kvstore
+from cilia.net.tls import Pair
 from cilia.pki.authority import expiry
-from cilia.tls import Pair
 
 MAX_MESSAGE_BYTES: Final = 32 << 20
 """Size of one answer of a remote cluster, and of the changes of one revision."""

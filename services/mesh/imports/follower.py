@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from itertools import count, groupby
 from typing import Final, TypeAlias
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import Steps
 from cilia.contracts.keys import ExportKeys
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore import Batch, Compacted, Etcd, Event, KvstoreRefused, NotAuthorised, Record, Restored
-from cilia.pace import Steps
 from services.mesh.imports.bounds import Bounds, shown
 from services.mesh.imports.inbox import Inbox
 from services.mesh.imports.metrics import Counters

@@ -14,7 +14,7 @@ from typing import Final
 
 from cilia.contracts.mesh import Reach, Remote, Standing
 from cilia.contracts.mesh_service import RemoteReport
-from cilia.lifecycle import supervise
+from cilia.process.lifecycle import supervise
 from services.mesh.config import Config
 from services.mesh.imports.admission import Admission, Rows
 from services.mesh.imports.bounds import Bounds

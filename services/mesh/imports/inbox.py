@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from services.mesh.imports.proof import Overflow, Step
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final
 
-from cilia.spans import IPV6, Span
+from cilia.net.spans import IPV6, Span
 
 _MAPPED: Final = Span.of("::ffff:0:0/96")
 """IPv4 addresses in the guise of IPv6."""

@@ -20,7 +20,7 @@ from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, c
 from cilia.contracts.mesh import SharedBackend, remote_node
 from cilia.contracts.names import is_label, is_owner, is_subdomain
 from cilia.contracts.tables import Endpoint, Node
-from cilia.spans import Span
+from cilia.net.spans import Span
 from services.mesh.imports.bounds import ADVICE, Bounds, shown
 from services.mesh.imports.networks import canonical_number_of
 

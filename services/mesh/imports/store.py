@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Standing
 from cilia.errors import Unavailable

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
 
-from cilia.cancellation import end
+from cilia.concurrency.cancellation import end
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.contracts.tables import Node
+from cilia.diagnostics.metrics import Metrics
 from cilia.kvstore import Compare, Etcd, Txn, absent, unchanged
-from cilia.metrics import Metrics
 from services.mesh.cache import Connection, MeshCache
 from services.mesh.config import Config
 from services.mesh.imports.bounds import Bounds

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from cilia.pace import Steps
+from cilia.concurrency.pace import Steps
 
 T = TypeVar("T")
 

@@ -25,7 +25,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.policies import NodeForecast
 from cilia.contracts.tables import policy_cookie
 from cilia.errors import Failure
-from cilia.fanout import Fanout
+from cilia.rpc.fanout import Fanout
 from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
 from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodeNames, names_by_node
 from services.policy.resolution.identity_nodes import IdentityNodes

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from cilia.contracts.origins import Fence, is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange, SyncPolicies
 from cilia.contracts.tables import PolicyObject, policy_object_key
+from cilia.diagnostics.telemetry import traceparent
 from cilia.owner.origins import OtherOrigin
 from cilia.policy.stored.policies import prefixes_of
 from cilia.policy.stored.recovery import load_policy
-from cilia.telemetry import traceparent
 from services.policy.changes.errors import ChangedMeanwhile, NoSuchPolicies, OwnedByOthers
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.trial import DesiredPolicies

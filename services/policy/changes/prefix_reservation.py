@@ -19,8 +19,8 @@ from cilia.contracts.identity_service import AllocatePrefixes
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.node_addresses import AwaitNodeAddresses, Criterion, CriterionKind
-from cilia.fanout import Fanout
 from cilia.policy.stored.policies import has_unlisted_criteria, node_criteria_of
+from cilia.rpc.fanout import Fanout
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.trial import DesiredPolicies
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import ApplyPolicies, ChangeOfPolicies
 from cilia.contracts.tables import PolicyObject
+from cilia.diagnostics.telemetry import traceparent
 from cilia.errors import Refused
 from cilia.owner.history import check_text
 from cilia.policy.engine.rules import Policy
@@ -14,7 +15,6 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import find_oversized, parse_policies, put_in_shadow
 from cilia.policy.language.warnings import policy_warnings
 from cilia.policy.stored.policies import prefixes_of
-from cilia.telemetry import traceparent
 from services.policy.changes.plan import ChangeCause
 from services.policy.resolution.parse_cache import ParseCache
 

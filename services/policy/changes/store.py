@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.contracts.history import HistoryQuery, RevertPolicies, RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys

@@ -10,11 +10,11 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.principals import Role
 from cilia.contracts.tables import PolicyObject
+from cilia.diagnostics.telemetry import traceparent
 from cilia.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
 from cilia.owner.history import record_change
 from cilia.owner.origins import fence_conditions
 from cilia.policy.stored.policies import unreadable_row
-from cilia.telemetry import traceparent
 from services.policy.changes.plan import ChangeCause, ChangePlan
 from services.policy.resolution.stored import StoredPolicy
 

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from msgspec import structs
 
-from cilia.calls import Calls
+from cilia.concurrency.pace import Pace
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.inspection import (
     Condition,
@@ -33,7 +33,6 @@ from cilia.contracts.inspection import (
 )
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import PolicyObject
-from cilia.pace import Pace
 from cilia.policy.engine.rules import Clusters, Selector, ServiceReference
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.mismatch import describe_selector, describe_service
@@ -42,6 +41,7 @@ from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.language.name_warnings import stored_policy_warnings
 from cilia.policy.stored.recovery import load_policy
+from cilia.rpc.calls import Calls
 from services.policy.changes.layer7 import stored_layer7_warnings
 from services.policy.changes.plan import object_key
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
@@ -72,7 +72,7 @@ class Inspector:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "states": (InspectPolicies, self.states),
             "summary": (Empty, self.summary),

@@ -8,10 +8,10 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.pace import Pace
 from cilia.contracts.ids import NodeName
 from cilia.contracts.realisation import Acknowledgement
-from cilia.notify import Broadcast
-from cilia.pace import Pace
 from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from itertools import repeat
 from typing import Final, Protocol
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised, Realised
 from cilia.contracts.shared_sets import is_shared_set
-from cilia.pace import Steps
 from services.policy.realisation.sequences import Sequences, Subjects
 from services.policy.realisation.shared_sets import SetHolders
 

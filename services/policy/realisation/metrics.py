@@ -5,10 +5,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import Realised
-from cilia.metrics import Histogram, Metrics
-from cilia.notify import Broadcast
+from cilia.diagnostics.metrics import Histogram, Metrics
 
 PAUSE_SECONDS: Final = 1.0
 MAX_TIME_FRACTION: Final = 0.05

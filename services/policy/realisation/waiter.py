@@ -16,15 +16,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.pace import Pace, in_steps
 from cilia.contracts.agent import AwaitPolicy
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised, WaitKnown, WaitRealised
 from cilia.errors import Failure
-from cilia.fanout import Fanout
 from cilia.kvstore import Restored
-from cilia.notify import Broadcast
-from cilia.pace import Pace, in_steps
+from cilia.rpc.fanout import Fanout
 from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)

@@ -17,6 +17,8 @@ from typing import Final, Protocol
 
 import msgspec
 
+from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.pace import Pace
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Revision
@@ -25,13 +27,11 @@ from cilia.contracts.node_addresses import address_keys
 from cilia.contracts.policy_edits import EditsListed, ListEdits
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
+from cilia.diagnostics.metrics import Counters
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Reset
-from cilia.metrics import Counters
-from cilia.notify import Broadcast
 from cilia.owner.mirror import Mirror
 from cilia.owner.unreadable import Unreadable
-from cilia.pace import Pace
 from cilia.policy.engine.engine import Engine
 from cilia.policy.explain.parties import ENTITIES
 from cilia.policy.stored.directory import RemoteRows

@@ -21,8 +21,8 @@ from cilia.contracts.labels import from_canonical
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.node_addresses import AddressLabels
 from cilia.contracts.tables import Node, PolicyEntry, PolicyObject, SubjectKey
+from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused
-from cilia.metrics import counter
 from cilia.policy.engine import events as engine
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.layer7 import capacity_problem, listeners_in, merge_alone

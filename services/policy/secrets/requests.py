@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.calls import Calls
+from cilia.concurrency.tempo import wait_for_beat
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.names import suggest
@@ -34,7 +34,7 @@ from cilia.contracts.secrets import (
 from cilia.errors import Refused, Unavailable
 from cilia.owner.history import check_text
 from cilia.policy.engine.rules import Policy
-from cilia.tempo import wait_for_beat
+from cilia.rpc.calls import Calls
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.secrets.store import SecretStore, Snapshot, StoredSecret
 from services.policy.secrets.usage import SecretUsage, secrets_in
@@ -56,7 +56,7 @@ class SecretRequests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "secret-apply": (ApplySecret, self._apply),
             "secret-delete": (DeleteSecret, self._delete),

@@ -9,7 +9,7 @@ from bench.scale.rows import block_of, endpoint_row
 from cilia.abi import maps
 from cilia.abi.structs import HostAddressKey
 from cilia.contracts.ids import Incarnation
-from cilia.netns import boot_id
+from cilia.net.netns import boot_id
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.endpoint.publication import row_of
 from services.agent.endpoint.records import PodRecords

@@ -20,8 +20,8 @@ from cilia.datapath.features import has_tcx
 from cilia.datapath.links import AttachType, Link
 from cilia.datapath.objects import LoadedObject
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.net.netns import inside
 from cilia.netlink.tc import Side, TcBlocks, TrafficControl
-from cilia.netns import inside
 from services.agent.loader import attachments
 from services.agent.loader.attachments import AttachPoint, attach_all, drop_filters, drop_former_links, drop_links
 

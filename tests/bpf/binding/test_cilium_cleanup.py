@@ -12,7 +12,7 @@ import pytest
 from cilia.datapath.attachments import attached_programs, program_name
 from cilia.datapath.features import has_tcx
 from cilia.datapath.links import AttachType
-from cilia.netns import inside
+from cilia.net.netns import inside
 from tests.bpf.binding.cilium_node import CILIUM, OTHERS, SOURCE, STATE, CiliumNode
 from tools.build import compile_bpf
 

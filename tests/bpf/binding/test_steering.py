@@ -10,9 +10,9 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.structs import HandshakeKey
 from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from cilia.net.netns import inside, new_netns
 from cilia.netlink import requests
 from cilia.netlink.rtnetlink import RtNetlink
-from cilia.netns import inside, new_netns
 from cilia.proxy.processes import EnvoyRecord
 from services.proxy.process import EnvoyProcess
 from services.proxy.steering import Steering

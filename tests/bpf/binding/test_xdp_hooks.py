@@ -16,7 +16,7 @@ from cilia.datapath.features import kernel_version
 from cilia.datapath.links import Link
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.offloads import Offload, serve_xdp_peer, set_offload
-from cilia.netns import inside, new_netns
+from cilia.net.netns import inside, new_netns
 from services.agent.config import BalancerConfig, Config
 from services.agent.loader import datapath
 from services.agent.loader.attachments import XDP_LINKS

@@ -15,7 +15,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.services import Backend, Balancing
 from cilia.datapath.objects import OBJECTS, LoadOptions, load
 from cilia.localcluster.namespaces import ip
-from cilia.netns import inside, netns_cookie, new_netns
+from cilia.net.netns import inside, netns_cookie, new_netns
 from cilia.reach.sockets import open_socket
 from laboratory.service_maps import WEB, service_view, set_services
 from services.agent.address import parse_packed

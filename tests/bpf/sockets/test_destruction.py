@@ -11,7 +11,7 @@ from cilia.abi import maps
 from cilia.abi.codec import U64
 from cilia.abi.structs import Backend
 from cilia.datapath.raw_map import RawMap
-from cilia.netns import inside
+from cilia.net.netns import inside
 from services.agent.address import parse_packed
 from services.agent.netlink.sock_diag import MAX_FILTERED, Connected, Peer, SockDiag
 from services.agent.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.abi import maps
 from cilia.datapath.links import Link, LinkInfo
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.runtimes.cgroups import remove_empty
 from laboratory.service_maps import service_view, set_services
 from services.agent import teardown

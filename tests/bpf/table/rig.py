@@ -62,7 +62,7 @@ class Flows:
         (header, lines), size = self.index(), TABLE_LINE.size
         cells = lines[size : header.first_bits * size].cast("I")
         bits = int.from_bytes(lines[header.first_bits * size : header.first_hand * size], "little")
-        taken = [cell % TableLimit.MOST_SLOTS for cell in cells if cell]
+        taken = [cell % TableLimit.MAX_SLOTS for cell in cells if cell]
         for spare, word in struct.iter_unpack("=QI52x", lines[header.first_hand * size :]):
             taken += (word * 64 + bit for bit in range(64) if spare >> bit & 1)
         assert sorted(taken) == [slot for slot in range(self.agent.info.max_entries) if bits >> slot & 1]

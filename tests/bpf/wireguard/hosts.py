@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from cilia.contracts.encryption import DEVICES
-from cilia.netns import inside, new_netns
+from cilia.net.netns import inside, new_netns
 from services.agent.wireguard.driver import Driver
 from services.agent.wireguard.kernel import KernelDriver
 from services.agent.wireguard.userspace import UserspaceDriver

@@ -19,10 +19,10 @@ import msgspec
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.flow_events import FlowFilter, FlowKind, ObserveFlows
-from cilia.netns import inside
-from cilia.observation import announce, decode_batch
-from laboratory.forked import Forked, fork
-from laboratory.servers import Server, start_nats
+from cilia.flows.observation import announce, decode_batch
+from cilia.net.netns import inside
+from laboratory.programs.forked import Forked, fork
+from laboratory.programs.servers import Server, start_nats
 from laboratory.wait import wait_until, wait_while
 from tests.cluster.agent.owners import Owners
 

@@ -8,8 +8,8 @@ from cilia.contracts.agent import LocalEndpoint, LocalEndpoints
 from cilia.contracts.messages import Empty
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.namespaces import delete_namespace
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import echoing
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until
 
 pytestmark = pytest.mark.cluster

@@ -10,8 +10,8 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.net.netns import inside
 from cilia.netlink.tc import TcBlocks
-from cilia.netns import inside
 from services.agent.endpoint.veth import PodLink, PodLinks
 
 pytestmark = pytest.mark.cluster

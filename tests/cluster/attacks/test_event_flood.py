@@ -14,9 +14,9 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from laboratory.flood import flooding
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from laboratory.traffic.flood import flooding
 from laboratory.wait import wait_until
 
 pytestmark = pytest.mark.cluster

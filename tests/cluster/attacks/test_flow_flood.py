@@ -12,10 +12,10 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
-from laboratory.echo_servers import echoing
-from laboratory.flood import flooding
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from laboratory.traffic.echo_servers import echoing
+from laboratory.traffic.flood import flooding
 from laboratory.wait import wait_until
 from tests.cluster.convergence import converge
 

@@ -8,9 +8,9 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
+from laboratory.faults.stranger import Stranger, stranger_on
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from laboratory.stranger import Stranger, stranger_on
 from tests.cluster.attacks.datagrams import HONEST, HOST_ONLY, ONE_CLIENT, PORT, datagram, heard, only_honest
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

@@ -14,7 +14,7 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from laboratory.raw_frames import sending_frames
+from laboratory.traffic.raw_frames import sending_frames
 
 pytestmark = pytest.mark.cluster
 

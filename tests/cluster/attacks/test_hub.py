@@ -9,7 +9,7 @@ import pytest
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import HUB_ADDRESS, netns_path
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.command_line import cilia
 from laboratory.policies import Policies
 

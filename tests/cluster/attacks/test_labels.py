@@ -9,9 +9,9 @@ from cilia.contracts.messages import Empty
 from cilia.errors import Refused
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing
 
 pytestmark = pytest.mark.cluster
 

@@ -18,11 +18,11 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.pod import Pod
-from cilia.netns import inside
+from cilia.net.netns import inside
 from cilia.reach.patience import patience
-from laboratory.echo_servers import echoing
-from laboratory.flood import flooding
 from laboratory.pool import Configuration
+from laboratory.traffic.echo_servers import echoing
+from laboratory.traffic.flood import flooding
 from laboratory.wait import wait_until
 from services.agent.address import number as address_number
 from services.agent.address import packed

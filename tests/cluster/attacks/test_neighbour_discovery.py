@@ -7,11 +7,11 @@ import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, IPv6
 
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_udp
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from laboratory.raw_frames import sending_frames
+from laboratory.traffic.attempts import reaches_udp
+from laboratory.traffic.echo_servers import echoing
+from laboratory.traffic.raw_frames import sending_frames
 from laboratory.wait import wait_until
 
 pytestmark = pytest.mark.cluster

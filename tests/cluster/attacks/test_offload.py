@@ -13,10 +13,10 @@ from scapy.packet import Raw
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.offloads import Offload, set_offload
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from laboratory.raw_frames import sending_frames
+from laboratory.traffic.raw_frames import sending_frames
 
 pytestmark = pytest.mark.cluster
 

@@ -12,10 +12,10 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.pod import Pod
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until
 from tests.cluster.attacks.datagrams import HOST_ONLY, PORT, only_honest
 

@@ -5,9 +5,9 @@ import socket
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
+from laboratory.faults.stranger import stranger_on
 from laboratory.policies import Policies
 from laboratory.pool import Configuration, in_both_modes
-from laboratory.stranger import stranger_on
 from tests.cluster.attacks.datagrams import HOST_ONLY, PORT, datagram, only_honest
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

@@ -8,7 +8,7 @@ from itertools import product
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
-from cilia.netns import inside
+from cilia.net.netns import inside
 from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
 from laboratory.balancing.clients import (
     ANSWER_SECONDS,

@@ -9,7 +9,7 @@ from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.maps import Map
 from cilia.errors import Refused
 from laboratory.balancing.site import Site
-from laboratory.etcd_backups import restore_snapshot, save_snapshot
+from laboratory.faults.etcd_backups import restore_snapshot, save_snapshot
 from tests.cluster.balancing.flows import expect, open_flows
 from tests.unit.loadbalancer.world import service, text_of
 

@@ -8,7 +8,7 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.offloads import Offload, set_offload
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.balancing.clients import Flow, ask
 from laboratory.balancing.site import Site
 from laboratory.command_line import cilia

@@ -7,8 +7,8 @@ import pytest
 from cilia.bird.speaker import DEFAULT_DIRECTORY
 from cilia.localcluster import processes
 from cilia.localcluster.layout import netns_path
-from cilia.netns import inside
-from laboratory.systemd import boot
+from cilia.net.netns import inside
+from laboratory.programs.systemd import boot
 from laboratory.wait import block_until
 from services.agent.bgp.speaker import remove_bgp
 from tests.cluster.bgp.network import NODES

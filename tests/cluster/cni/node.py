@@ -6,8 +6,8 @@ from cilia.contracts.agent import AgentStatus, LocalEndpoint, LocalEndpoints, Ma
 from cilia.contracts.messages import Empty
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
+from cilia.net.netns import inside
 from cilia.netlink.rtnetlink import RtNetlink
-from cilia.netns import inside
 from services.agent.netlink.queries import read_links
 
 COUNTED: Final = frozenset({"cilia_endpoints", "cilia_gateways"})

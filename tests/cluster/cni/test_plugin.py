@@ -16,10 +16,10 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import delete_namespace
-from cilia.netns import inside
-from laboratory.attempts import reaches_icmp
-from laboratory.bulk_transfer import transfer
+from cilia.net.netns import inside
 from laboratory.runtimes.plugin import Plugin
+from laboratory.traffic.attempts import reaches_icmp
+from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
 from services.agent.netlink.rates import BURST_SECONDS
 from tests.cluster.cni.conftest import NODE

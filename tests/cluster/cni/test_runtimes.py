@@ -21,15 +21,15 @@ import pytest
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
-from cilia.netns import inside
-from laboratory.attempts import reaches_icmp, reaches_tcp
-from laboratory.bulk_transfer import transfer
-from laboratory.echo_servers import echoing
+from cilia.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.runtimes.containerd import Containerd
 from laboratory.runtimes.image import IMAGE
 from laboratory.runtimes.plugin import DEBIANS
 from laboratory.runtimes.podman import Podman
+from laboratory.traffic.attempts import reaches_icmp, reaches_tcp
+from laboratory.traffic.bulk_transfer import transfer
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import block_until, wait_until
 from services.agent.netlink.rates import BURST_SECONDS
 from tests.cluster.cni.conftest import NODE

@@ -10,9 +10,9 @@ from cilia.localcluster.external_host import route_by_hub
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import delete_namespace, ip
 from cilia.localcluster.underlay import plug_node
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.encryption import encrypt
-from laboratory.firewalls import USUAL, set_firewall
+from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.wait import block_until
 from services.agent.wireguard.kernel import KernelDriver
 from services.agent.wireguard.userspace import UserspaceDriver

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from laboratory.attempts import reaches_udp
-from laboratory.echo_servers import echoing
 from laboratory.encryption import encrypt, through_wireguard
 from laboratory.pool import in_both_modes
+from laboratory.traffic.attempts import reaches_udp
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import block_until
 from tests.cluster.encryption import CLUSTER_CONFIG
 from tests.cluster.encryption.traffic import PORT, Datagrams, marked_traffic, pods_on

@@ -3,10 +3,10 @@
 import pytest
 
 from cilia.localcluster.namespaces import ip
-from laboratory.attempts import reaches_udp
-from laboratory.capture import capture
-from laboratory.echo_servers import echoing
 from laboratory.pool import in_both_modes
+from laboratory.traffic.attempts import reaches_udp
+from laboratory.traffic.capture import capture
+from laboratory.traffic.echo_servers import echoing
 from tests.cluster.encryption import CLUSTER_CONFIG
 from tests.cluster.encryption.traffic import PORT, lossy_traffic, marked_traffic, pods_on
 

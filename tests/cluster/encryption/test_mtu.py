@@ -5,8 +5,8 @@ import socket
 import pytest
 
 from cilia.localcluster.namespaces import ip
-from laboratory.capture import MARKER
 from laboratory.pool import in_both_modes
+from laboratory.traffic.capture import MARKER
 from laboratory.wait import PATIENCE_SECONDS, block_until
 from tests.cluster.encryption import CLUSTER_CONFIG
 from tests.cluster.encryption.nodes import NODES, devices_of, mtu_of, show

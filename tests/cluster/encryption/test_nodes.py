@@ -8,13 +8,13 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import ip
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import endpoint_slices, service
-from laboratory.bulk_transfer import transfer
-from laboratory.capture import capture
 from laboratory.encryption import encrypt, through_wireguard
 from laboratory.pool import Configuration
+from laboratory.traffic.bulk_transfer import transfer
+from laboratory.traffic.capture import capture
 from laboratory.wait import PATIENCE_SECONDS
 from tests.cluster.encryption.nodes import devices_of, frozen
 from tests.cluster.encryption.traffic import lossy_traffic, marked_traffic, no_clear_text, pods_on

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from cilia.localcluster.layout import netns_path
+from cilia.net.netns import inside
 from cilia.netlink.generic import GENLMSGHDR, NETLINK_GENERIC, find_family
 from cilia.netlink.rtnetlink import RtNetlink, attributes
-from cilia.netns import inside
-from laboratory.capture import capture
 from laboratory.encryption import encrypt
-from laboratory.etcd_backups import save_snapshot
+from laboratory.faults.etcd_backups import save_snapshot
+from laboratory.traffic.capture import capture
 from services.agent.wireguard import messages
 from tests.cluster.encryption.nodes import NODES, control_socket, device_of, devices_of, reconfigured
 from tests.cluster.encryption.traffic import lossless_traffic, pods_on

@@ -5,10 +5,10 @@ import socket
 import pytest
 
 from cilia.localcluster.namespaces import ip
-from laboratory.capture import MARKER, VXLAN_PORT
 from laboratory.encryption import encrypt
+from laboratory.faults.stranger import stranger_on
 from laboratory.pool import in_both_modes
-from laboratory.stranger import stranger_on
+from laboratory.traffic.capture import MARKER, VXLAN_PORT
 from laboratory.wait import PATIENCE_SECONDS, block_until
 from tests.cluster.attacks.datagrams import datagram
 from tests.cluster.encryption import CLUSTER_CONFIG

@@ -17,9 +17,9 @@ from threading import Event
 
 from cilia.localcluster.machine import Machine
 from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
-from laboratory.capture import MARKER, capture
-from laboratory.echo_servers import echoing
 from laboratory.encryption import through_wireguard
+from laboratory.traffic.capture import MARKER, capture
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import NotInTime, block_until, wait_until
 
 PORT = 8080

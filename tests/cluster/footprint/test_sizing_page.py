@@ -21,4 +21,4 @@ def test_the_local_example_runs():
             printed += done.stdout
     finally:
         remove(Layout(name))
-    assert "info policy cilia.settings: settings changed" in printed
+    assert "info policy cilia.rpc.settings: settings changed" in printed

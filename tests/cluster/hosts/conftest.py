@@ -2,7 +2,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from laboratory.firewalls import USUAL, set_firewall
+from laboratory.faults.firewalls import USUAL, set_firewall
 from tests.cluster.balancing.conftest import shared_site, site  # noqa: F401
 
 

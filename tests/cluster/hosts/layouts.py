@@ -13,7 +13,7 @@ from cilia.datapath.maps import Map
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import NetworkFailed, create_namespace, delete_namespace, ip
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.wait import block_until
 from services.agent.netlink.queries import ifindex
 

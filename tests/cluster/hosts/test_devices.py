@@ -13,7 +13,7 @@ from cilia.localcluster.external_host import route_by_hub
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.underlay import plug_device
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.balancing.clients import Way, distinct_flow
 from laboratory.wait import block_until
 from services.agent.balancer.frontends import Kind

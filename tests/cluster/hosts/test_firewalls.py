@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 
 from cilia.abi.enums import DeviceRole
-from laboratory import firewalls
 from laboratory.balancing.clients import REFUSED, Target, Way, outcome
 from laboratory.balancing.manifests import TARGET_PORT
+from laboratory.faults import firewalls
 from laboratory.wait import block_until
 from services.agent.balancer.frontends import Kind
 from tests.cluster.hosts.checks import ailment, connectivity_test, failed, failures, sources, usual_ways, ways_to

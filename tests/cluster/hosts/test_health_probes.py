@@ -16,7 +16,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.node_health import PeerHealth
 from cilia.datapath.links import Link
 from cilia.localcluster.cluster import LocalCluster
-from laboratory import firewalls
+from laboratory.faults import firewalls
 from laboratory.partitions import partition
 from laboratory.wait import block_until
 from services.agent.health.link import HEALTH_DEVICE

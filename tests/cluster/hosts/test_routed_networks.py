@@ -14,7 +14,7 @@ from cilia.localcluster.namespaces import ip, set_sysctls
 from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, Target, Way, distinct_flow, outcome
 from laboratory.balancing.manifests import PUBLIC_NETWORKS
 from laboratory.balancing.site import Site
-from laboratory.firewalls import set_firewall
+from laboratory.faults.firewalls import set_firewall
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until

@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from laboratory.envoy import envoy_path
+from laboratory.programs.envoy import envoy_path
 from tests.cluster.http.web import PORT, serving
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
-from laboratory.firewalls import KUBE_PROXY
+from laboratory.faults.firewalls import KUBE_PROXY
 from tests.cluster.http import CLUSTER_CONFIG
 from tests.cluster.http.web import PORT, PUBLIC, assert_filtered, connect, policy, status
 

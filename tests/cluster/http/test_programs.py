@@ -14,8 +14,8 @@ from cilia.localcluster.layout import netns_path
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import service
 from laboratory.dns.servers import inside
-from laboratory.envoy import grpcurl_path
-from laboratory.nginx import nginx_command
+from laboratory.programs.envoy import grpcurl_path
+from laboratory.programs.nginx import nginx_command
 from laboratory.wait import block_until
 from tests.cluster.http.web import PORT, connect, policy
 from tests.proxy.resources.test_programs import PROTO, grpc_server, websocket_server

@@ -12,9 +12,9 @@ import pytest
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
 from cilia.localcluster.procfs import resident_bytes
-from laboratory.flood import flooding
+from laboratory.faults.stepped_clock import stepped_clock
 from laboratory.hubble_client import HubbleClient, Json, open_client
-from laboratory.stepped_clock import stepped_clock
+from laboratory.traffic.flood import flooding
 from laboratory.wait import wait_until
 from tests.cluster.commands.shell import Shell, isolate, pings
 from tests.cluster.hubble.test_api import next_of

@@ -12,8 +12,8 @@ from cilia.contracts.times import format_rfc3339
 from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from laboratory.connectivity import HTTP, OTHER, reaches, serving
 from laboratory.hubble_client import open_client
+from laboratory.traffic.connectivity import HTTP, OTHER, reaches, serving
 from laboratory.wait import block_until, wait_while
 from tests.cluster.commands.shell import Shell, isolate
 

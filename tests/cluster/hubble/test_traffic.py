@@ -14,7 +14,7 @@ from cilia.contracts.flow_events import Flow
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.pod import Pod
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from tests.cluster.commands.shell import isolate, pings

@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
-from laboratory.attempts import reaches_tcp, reaches_udp
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_tcp, reaches_udp
+from laboratory.traffic.echo_servers import echoing
 
 PORTS: Final = (80, 81)
 SECONDS: Final = 0.7

@@ -28,7 +28,7 @@ from cilia.localcluster.processes import GATEWAY_PORTS
 from cilia.reach.sockets import listen
 from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, outcome
 from laboratory.balancing.manifests import TARGET_PORT, service
-from laboratory.stranger import stranger_on
+from laboratory.faults.stranger import stranger_on
 from laboratory.wait import block_until
 from tests.cluster.attacks.datagrams import PORT, datagram
 from tests.cluster.convergence import converge, read_etcd

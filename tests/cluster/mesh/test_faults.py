@@ -13,10 +13,10 @@ from cilia.contracts.mesh import Reach
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.mesh import connect
 from laboratory.balancing.clients import Way
-from laboratory.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot
+from laboratory.faults.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot
+from laboratory.faults.stepped_clock import stepped_clock
 from laboratory.partitions import Plane, cut
 from laboratory.partitions import Way as Direction
-from laboratory.stepped_clock import stepped_clock
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, offer_remote_services, wait_for_backends, ways_to

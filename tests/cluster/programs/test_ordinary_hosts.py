@@ -13,9 +13,9 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import create_namespace
-from laboratory import firewalls
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
+from laboratory.faults import firewalls
 from laboratory.partitions import partition
 from laboratory.policies import Policies
 from laboratory.wait import block_until

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.pod import Pod
-from laboratory.attempts import reaches_icmp, reaches_tcp, reaches_udp
-from laboratory.echo_servers import echoing
+from laboratory.traffic.attempts import reaches_icmp, reaches_tcp, reaches_udp
+from laboratory.traffic.echo_servers import echoing
 
 PORT = 7000
 WAYS = tuple(f"{protocol} over IPv{version}" for version in (4, 6) for protocol in ("tcp", "udp", "icmp"))

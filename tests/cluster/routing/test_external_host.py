@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_icmp
+from laboratory.traffic.attempts import reaches_icmp
 from tests.cluster.routing.peers import WAYS, answering, reached
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

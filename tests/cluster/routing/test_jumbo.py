@@ -9,7 +9,7 @@ import pytest
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import ip
-from laboratory.bulk_transfer import transfer
+from laboratory.traffic.bulk_transfer import transfer
 from tests.cluster.routing.peers import PORT, Peers, answering, is_native, make_peers, unfragmented
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

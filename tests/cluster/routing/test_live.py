@@ -13,8 +13,8 @@ from cilia.contracts.agent import MapContents, MapQuery
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.traffic import Tally, steady_udp
-from cilia.netns import inside
-from laboratory.streams import steady_connections
+from cilia.net.netns import inside
+from laboratory.traffic.streams import steady_connections
 from laboratory.wait import wait_while
 from tests.cluster.routing.peers import ALL, PORT, Peers, answering, reached_by
 

@@ -12,7 +12,7 @@ import pytest
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.external_host import PORT
 from cilia.localcluster.machine import Machine
-from laboratory.bulk_transfer import transfer
+from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
 from services.agent.loader.nat_ports import local_ports, masquerade_ports
 from tests.cluster.routing.peers import PORT as ECHO

@@ -10,7 +10,7 @@ from ipaddress import IPv4Network, ip_network
 import pytest
 
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.netns import inside
+from cilia.net.netns import inside
 from services.agent.routes.desired import NEXT_HOP, Network, Route
 from services.agent.routes.table import RouteTable, is_as_wanted
 

@@ -14,9 +14,9 @@ import pytest
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.machine import Machine
-from laboratory.attempts import reaches_udp
-from laboratory.bulk_transfer import transfer
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_udp
+from laboratory.traffic.bulk_transfer import transfer
 from tests.cluster.routing.peers import ALL, NONE, PORT, WAYS, Peers, answering, is_native, reached, reached_by
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -144,7 +144,7 @@ def serving_load(server: Machine) -> Iterator[None]:
         f"--net={netns_path(server.network)}",
         sys.executable,
         "-m",
-        "laboratory.short_connections",
+        "laboratory.traffic.short_connections",
         "serve",
     ]
     process = subprocess.Popen([*command, *LOAD_PORTS], stdout=subprocess.PIPE, text=True)
@@ -172,7 +172,7 @@ def connect(client: Machine, address: str, count: int) -> dict[str, object]:
         f"--net={netns_path(client.network)}",
         sys.executable,
         "-m",
-        "laboratory.short_connections",
+        "laboratory.traffic.short_connections",
         "connect",
     ]
     run = subprocess.run(

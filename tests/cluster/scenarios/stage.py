@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
-from laboratory.attempts import reaches_icmp, reaches_tcp, reaches_udp
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
+from laboratory.traffic.attempts import reaches_icmp, reaches_tcp, reaches_udp
+from laboratory.traffic.echo_servers import echoing
 from tests.cluster.scenarios.table import CLIENT_SIDE, EVERYTHING, SERVER_SIDE, Scenario
 
 SECONDS: Final = 0.7

@@ -31,8 +31,8 @@ from cilia.datapath.table import Table
 from cilia.kvstore.election import LONG_LEASE_SECONDS
 from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.former_tree import ROOT, former_tree
 from laboratory.policies import Policies
+from laboratory.programs.former_tree import ROOT, former_tree
 from services.agent.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic

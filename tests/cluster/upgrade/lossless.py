@@ -20,9 +20,9 @@ from cilia.localcluster.machine import Machine
 from cilia.localcluster.traffic import Tally, steady_udp
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, service
-from laboratory.echo_servers import serve_udp
-from laboratory.former_tree import ROOT
 from laboratory.policies import Policies
+from laboratory.programs.former_tree import ROOT
+from laboratory.traffic.echo_servers import serve_udp
 from laboratory.wait import wait_until
 from services.agent.conntrack.quota import FAMILIES
 from tests.cluster.test_faults import Watched, count_drops

@@ -11,7 +11,7 @@ from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.state import StartedProcess
 from laboratory.command_line import COMMAND_SECONDS, PROGRAM, cilia
-from laboratory.former_tree import ROOT
+from laboratory.programs.former_tree import ROOT
 
 REVISIONS: Final = {1: "12a859c", 2: "36902125"}
 """Format version -> the commit of its release."""

@@ -14,7 +14,7 @@ from cilia.localcluster.machine import Machine
 from cilia.localcluster.traffic import steady_udp
 from laboratory.balancing.control import text_of
 from laboratory.balancing.manifests import NAMESPACE, PORT, TARGET_PORT, address_pool, service
-from laboratory.echo_servers import serve_udp
+from laboratory.traffic.echo_servers import serve_udp
 from tests.cluster.test_faults import Watched, count_drops
 from tests.cluster.upgrade.lossless import NODE_PORT, new_flows
 

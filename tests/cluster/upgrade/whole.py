@@ -20,13 +20,13 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.times import format_rfc3339
 from cilia.errors import Failure
-from cilia.formats import FORMAT_VERSION
+from cilia.files.formats import FORMAT_VERSION
 from cilia.localcluster.cluster import STARTUP_SECONDS, LocalCluster, remove
 from cilia.localcluster.health import wait_until_healthy
 from cilia.localcluster.layout import Layout
 from cilia.localcluster.processes import authorize
-from laboratory.etcd_backups import restore_snapshot
-from laboratory.former_tree import ROOT
+from laboratory.faults.etcd_backups import restore_snapshot
+from laboratory.programs.former_tree import ROOT
 from laboratory.wait import block_until
 from tests.cluster.convergence import converge, etcdctl
 from tests.cluster.test_faults import OTHER, Watched

@@ -13,13 +13,13 @@ from cilia.contracts.services import SERVICES
 from cilia.contracts.workloads import Workload
 from cilia.localcluster.agent_client import AgentUnreachable
 from cilia.localcluster.cluster import LocalCluster
-from laboratory.attempts import reaches_tcp, reaches_udp
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import PORT as SERVICE_PORT
 from laboratory.balancing.manifests import TARGET_PORT, endpoint_slices, service
-from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from laboratory.traffic.attempts import reaches_tcp, reaches_udp
+from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import wait_until, wait_while
 from tests.cluster.workloads.site import POD_CIDRS, Site, is_of
 

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from cilia.commands.kubernetes.release import chart
-from cilia.config import load, settings_of
+from cilia.configuration.config import load, settings_of
 from cilia.contracts.principals import ELECTED
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer

@@ -15,11 +15,11 @@ from cilia.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
-from cilia.identify import identify
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from cilia.kvstore.errors import NotAuthorised
+from cilia.net.identify import identify
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.servers import free_port
+from laboratory.programs.servers import free_port
 from laboratory.wait import block_until, wait_until
 from services.kubernetes.enrolment import applicant
 from tests.kubernetes.installation.chart import containers, render, values

@@ -8,13 +8,13 @@ import pytest
 from cilia.commands.kubernetes.programs import NAMESPACE
 from cilia.commands.status.checks import check_control_plane
 from cilia.commands.status.survey import Survey
-from cilia.config import load, settings_of
+from cilia.configuration.config import load, settings_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.errors import Unavailable
-from cilia.resources import EXAMPLES
+from cilia.files.resources import EXAMPLES
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.ipam.pools import parse_pools
 from services.kubernetes.api.client import connect_api

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.commands.kubernetes.programs import NAMESPACE
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.api import resources
 from services.kubernetes.api.client import Request, connect_api

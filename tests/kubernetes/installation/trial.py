@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cilia.contracts.keys import Keys
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import NotFound

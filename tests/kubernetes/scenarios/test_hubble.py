@@ -16,7 +16,7 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from cilia.localcluster.layout import netns_path
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.hubble_client import open_client
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.wait import block_until

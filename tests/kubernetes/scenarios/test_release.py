@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from cilia.commands.kubernetes.objects import CONTROL_PLANE
-from laboratory.former_tree import former_tree
 from laboratory.kubernetes.cluster import KubernetesCluster
+from laboratory.programs.former_tree import former_tree
 from laboratory.wait import block_until
 from tests.cluster.upgrade.releases import REVISIONS
 from tests.kubernetes.images import LIBRARY, VERSION, load_images

@@ -10,10 +10,10 @@ import subprocess
 from contextlib import ExitStack
 
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
-from cilia.netns import inside, new_netns
+from cilia.net.netns import inside, new_netns
 from cilia.proxy.access_log import parse_line
 from cilia.proxy.files import ACCESS_LOG, Listener, ProxySettings
-from laboratory.envoy import envoy_path
+from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
 from services.proxy.resources import bootstrap, resources_for, shared_resources
 from tests.proxy.resources.xds import TYPES, Xds

@@ -13,9 +13,9 @@ from websockets.sync.client import connect
 from websockets.sync.server import serve
 
 from cilia.contracts.layer7 import HttpRule, Layer7Rule, Unmatched
-from cilia.netns import inside
-from laboratory.envoy import grpcurl_path
-from laboratory.nginx import nginx_command
+from cilia.net.netns import inside
+from laboratory.programs.envoy import grpcurl_path
+from laboratory.programs.nginx import nginx_command
 from laboratory.wait import block_until
 from tests.proxy.resources.certificates import CA, context, handshake
 from tests.proxy.resources.peers import accept, read_until, request

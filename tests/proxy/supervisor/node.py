@@ -21,12 +21,12 @@ from cilia.abi.structs import HandshakeKey
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import OBJECTS, LoadOptions, load
-from cilia.disk import replace_file
-from cilia.netns import inside, new_netns
+from cilia.files.disk import replace_file
+from cilia.net.netns import inside, new_netns
+from cilia.net.proxy_link import FAMILIES
 from cilia.proxy.files import CONTROL_SOCKET, PROXY_DEVICE, STATE_FILE, Listener, ProxySettings, ProxyState, ProxyStatus
 from cilia.proxy.processes import MAX_ENVOYS, kill_envoys, read_record
-from cilia.proxy_link import FAMILIES
-from laboratory.envoy import envoy_path
+from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
 
 FIRST, SECOND = ProxyRule.LISTENER + 2, ProxyRule.LISTENER + 4

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.proxy.files import PROXY_DEVICE, STATE_FILE
 from cilia.proxy.processes import LOOKUP_PIN, read_birth
-from laboratory.envoy import envoy_path
+from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
 from tests.proxy.supervisor.node import SECOND, get, ip, listener
 from tools.tree import ROOT

@@ -11,10 +11,10 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import ProxyLink
 from cilia.contracts.layer7 import Unmatched
-from cilia.netns import inside
+from cilia.net.netns import inside
 from cilia.proxy.files import ACCESS_LOG, PROXY_DEVICE
 from cilia.proxy.processes import LOOKUP_PIN
-from laboratory.envoy import ENVOY_VERSION
+from laboratory.programs.envoy import ENVOY_VERSION
 from laboratory.wait import block_until
 from services.proxy.configuration import FIRST_PORT
 from tests.proxy.supervisor.node import CLIENT, FIRST, SECOND, get, ip, listener

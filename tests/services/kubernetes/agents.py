@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from cilia.bus import Bus
-from cilia.calls import serve_node
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ipam import Heartbeat, Registered, RegisterNode
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import node_name
 from cilia.errors import Refused, Unavailable
+from cilia.rpc.calls import serve_node
 from tests.fakes.clock import end
 
 STALE = {"stale_seconds": "1.5"}

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.errors import Unavailable
-from cilia.identify import identify
+from cilia.net.identify import identify
 from cilia.pki.directory import NATS_CONFIG
-from laboratory.servers import Server, free_port, start_nats
+from laboratory.programs.servers import Server, free_port, start_nats
 from laboratory.wait import wait_until
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.enrolment import applicant

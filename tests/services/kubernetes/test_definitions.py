@@ -1,7 +1,7 @@
 """Registration of the definitions with the double."""
 
 from laboratory.kubernetes.double.server import Double
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, EDITION_LABEL
 

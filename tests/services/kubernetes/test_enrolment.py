@@ -11,7 +11,7 @@ import pytest
 from aiohttp import web
 
 from cilia.errors import Unavailable
-from cilia.identify import identify
+from cilia.net.identify import identify
 from laboratory.kubernetes.double.objects import node
 from laboratory.kubernetes.double.server import Call, Double
 from laboratory.wait import wait_until

@@ -12,7 +12,7 @@ from cilia.errors import Refused, Unavailable
 from laboratory.kubernetes.double.objects import node, pod
 from laboratory.kubernetes.double.server import Double
 from laboratory.kubernetes.double.storage import Json
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.definitions.resources import DEFINITIONS
 from services.kubernetes.exports.desired import MANAGER

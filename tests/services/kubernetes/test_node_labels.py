@@ -11,7 +11,7 @@ from cilia.contracts.node_labels import NodeLabels
 from cilia.errors import Refused
 from laboratory.kubernetes.double.objects import node
 from laboratory.kubernetes.double.server import Double
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from tests.services.kubernetes.agents import register
 

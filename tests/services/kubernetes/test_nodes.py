@@ -10,7 +10,7 @@ from cilia.errors import Refused
 from laboratory.kubernetes.double.objects import node
 from laboratory.kubernetes.double.server import Call, Double
 from laboratory.kubernetes.double.storage import Json
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.nodes.marks import TAINT
 from tests.services.kubernetes.agents import STALE, agent, register

@@ -13,7 +13,7 @@ from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine, Workload, Wo
 from cilia.table.subscriber import TableSubscriber
 from laboratory.kubernetes.double.objects import namespace, node, pod
 from laboratory.kubernetes.double.server import Double, start_double
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from tests.fakes.clock import end
 

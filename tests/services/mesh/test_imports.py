@@ -12,9 +12,9 @@ import pytest
 
 from cilia.contracts.mesh import Reach
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from laboratory.link import Link, linked
-from laboratory.servers import Server, start_etcd
-from laboratory.services import Stage
+from laboratory.faults.link import Link, linked
+from laboratory.programs.servers import Server, start_etcd
+from laboratory.programs.services import Stage
 from services.mesh.imports import dial, follower
 from tests.unit.mesh.imports.exports import SMALL, backend, endpoint, gone, identity, keys_of, membership, node
 from tests.unit.mesh.imports.rig import KEYS, Export, Home, open_home

@@ -13,7 +13,7 @@ from cilia.contracts.tables import ONE_SHARD
 from cilia.errors import Refused
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import TableSubscriber
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from tests.services.ask import ask
 from tests.unit.agent.loops import running

@@ -1,6 +1,6 @@
 import pytest
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.errors import BadConfig
 from services.agent.config import Config, RoutingMode
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.ids import NodeName
-from cilia.formats import FORMAT_VERSION, UnsupportedFormat, check_json_format
+from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat, check_json_format
 from services.agent import lock as module
 from services.agent.config import Config
 from services.agent.errors import AgentRuns, CannotStart

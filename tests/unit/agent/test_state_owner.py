@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.ids import NodeName
-from cilia.formats import FORMAT_VERSION
+from cilia.files.formats import FORMAT_VERSION
 from services.agent.config import Config
 from services.agent.errors import ForeignState
 from services.agent.state_owner import StateOwner, claim_state, owner_file, read_owner

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from cilia.lifecycle import Loop
+from cilia.process.lifecycle import Loop
 from services.agent.subsystem import Subsystem, join_loops
 
 

@@ -15,7 +15,6 @@ import pytest
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus, BusConfig, connect_bus, open_bus
-from cilia.calls import serve
 from cilia.contracts.ids import Incarnation, NodeName
 from cilia.contracts.ipam import Granted, GrowBlocks
 from cilia.contracts.messages import ProblemCode
@@ -23,11 +22,12 @@ from cilia.contracts.principals import Principal, Role, read_principal
 from cilia.contracts.tables import NODES, ONE_SHARD, POOLS
 from cilia.errors import Refused, Unavailable
 from cilia.localcluster.credentials import make_credentials
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.pki.authority import LIFE
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
-from laboratory.secured import as_client_of, start_secure_nats
-from laboratory.servers import Server, start_nats
+from cilia.rpc.calls import serve
+from laboratory.programs.secured import as_client_of, start_secure_nats
+from laboratory.programs.servers import Server, start_nats
 from laboratory.wait import wait_until
 from tests.unit.bus.test_connection import grow
 

@@ -7,12 +7,12 @@ import nats
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.calls import serve
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import ApplyPolicies
 from cilia.localcluster.credentials import make_credentials
-from laboratory.secured import as_client_of, start_secure_nats
-from laboratory.servers import start_nats
+from cilia.rpc.calls import serve
+from laboratory.programs.secured import as_client_of, start_secure_nats
+from laboratory.programs.servers import start_nats
 from tests.fakes.clock import end
 
 SUBJECT = "cilia.v1.test.request.policy.apply"

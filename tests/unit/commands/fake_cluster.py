@@ -17,6 +17,7 @@ from cilia.bus.client import BusCounters
 from cilia.bus.refusals import Refusals
 from cilia.commands.cli import main
 from cilia.commands.session import Session
+from cilia.concurrency.pace import at_once
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.identity_service import LocatePods, PodsLocated
 from cilia.contracts.ids import Revision
@@ -24,7 +25,6 @@ from cilia.contracts.messages import Empty, Message, Problem, ProblemCode, Reply
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import ENDPOINTS, Table
 from cilia.errors import NoResponders, Refused, Unavailable
-from cilia.pace import at_once
 from services.identity.endpoints import EndpointIndex
 from services.identity.search import search_endpoints
 from tests.fakes.clock import FakeTimeLoop
@@ -206,7 +206,7 @@ class FakeCluster:
     connected: bool = True
 
     def __post_init__(self) -> None:
-        for module in ("session", "policy.recorded", "policy.edit", "running_builds", "status.command"):
+        for module in ("session", "policy.recorded", "policy.edit", "admin.running_builds", "status.command"):
             self.monkeypatch.setattr(f"cilia.commands.{module}.open_session", self._open)
         self.monkeypatch.setattr("asyncio.events.new_event_loop", FakeTimeLoop)
         self.monkeypatch.delenv("CILIA_CLUSTER", raising=False)

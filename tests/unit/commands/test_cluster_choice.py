@@ -18,7 +18,7 @@ def test_cleanup_runs_only_for_the_cluster_of_the_agent(
     cluster: FakeCluster, tmp_path: Path, variable: str, option: str, code: int
 ) -> None:
     teardown = Mock(return_value=Mock(returncode=0))
-    cluster.monkeypatch.setattr("cilia.commands.cleanup.subprocess.run", teardown)
+    cluster.monkeypatch.setattr("cilia.commands.admin.cleanup.subprocess.run", teardown)
     cluster.monkeypatch.setenv("CILIA_CLUSTER", variable)
     (config := tmp_path / "agent.toml").write_text('cluster = "east"')
     run = cluster.run("cleanup", "--yes", "--config", str(config), *option.split())

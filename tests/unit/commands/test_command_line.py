@@ -181,7 +181,7 @@ def test_how_a_command_ends_is_its_exit_code(
     def fail(_: argparse.Namespace) -> None:
         raise error
 
-    monkeypatch.setattr("cilia.commands.version.show", fail)
+    monkeypatch.setattr("cilia.commands.admin.version.show", fail)
     run = cilia("version")
     assert (run.code, run.out, run.err) == (code, "", said)
 
@@ -190,14 +190,14 @@ def test_a_bug_keeps_its_traceback(cilia: Cilia, monkeypatch: pytest.MonkeyPatch
     def fail(_: argparse.Namespace) -> None:
         raise KeyError("bug")
 
-    monkeypatch.setattr("cilia.commands.version.show", fail)
+    monkeypatch.setattr("cilia.commands.admin.version.show", fail)
     with pytest.raises(KeyError):
         cilia("version")
 
 
 def test_a_command_may_return_nothing_or_its_exit_code(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     for returned, code in ((None, 0), (0, 0), (1, 1), (3, 3)):
-        monkeypatch.setattr("cilia.commands.version.show", lambda _, value=returned: value)
+        monkeypatch.setattr("cilia.commands.admin.version.show", lambda _, value=returned: value)
         assert cilia("version").code == code
 
 

@@ -10,9 +10,9 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from cilia.commands import containers
-from cilia.commands.containers import join_containers
-from cilia.commands.engine import NotConnectable, find_container
+from cilia.commands.local import containers
+from cilia.commands.local.containers import join_containers
+from cilia.commands.local.engine import NotConnectable, find_container
 from cilia.commands.session import Session
 from cilia.contracts.agent import CreateEndpoint
 from cilia.errors import Unavailable

@@ -11,7 +11,7 @@ from cilia.commands.observe.record import as_event
 from cilia.contracts.flow_events import Flow, FlowKind, RecalledFlows, RecallFlows
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.ids import Identity
-from cilia.selection import Selection
+from cilia.flows.selection import Selection
 from tests.unit.commands.fake_cluster import FakeCluster
 from tests.unit.commands.samples import ENDPOINTS, IDENTITIES, NODE1, NODES
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cilia.commands import pki
+from cilia.commands.admin import pki
 from cilia.commands.cli import build_parser
 from cilia.errors import BadInput
 from cilia.localcluster import discovery as local_clusters

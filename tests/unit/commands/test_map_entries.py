@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.commands.map_entries import Legend
+from cilia.commands.network.map_entries import Legend
 from services.agent.api.mapview import LAYOUTS, _fields
 
 

@@ -10,7 +10,7 @@ import yaml
 
 from cilia.commands.cli import main
 from cilia.contracts.migration import MigrationReport, Support
-from cilia.resources import EXAMPLES
+from cilia.files.resources import EXAMPLES
 from services.kubernetes.imports.services import read_service
 
 Check = Callable[..., MigrationReport]

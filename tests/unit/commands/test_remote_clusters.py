@@ -12,9 +12,9 @@ from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node
+from cilia.flows.selection import Selection
+from cilia.flows.traffic import Tally, Traffic
 from cilia.policy.observed.flows import name_of
-from cilia.selection import Selection
-from cilia.traffic import Tally, Traffic
 from tests.unit.commands.fake_cluster import FakeCluster
 from tests.unit.commands.samples import DROP, ENDPOINTS, IDENTITIES, NODE1, NODES
 from tests.unit.commands.test_monitor import SUBJECT, lines

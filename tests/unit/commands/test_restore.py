@@ -8,10 +8,10 @@ import pytest
 
 from cilia.commands.cli import main
 from cilia.contracts.keys import Keys
-from cilia.formats import FORMAT_VERSION
+from cilia.files.formats import FORMAT_VERSION
 from cilia.kvstore import EtcdConfig, Txn, connect_kvstore, put
 from cilia.kvstore.snapshot import BadSnapshot, save_snapshot
-from laboratory.servers import start_etcd
+from laboratory.programs.servers import start_etcd
 
 
 async def save(directory: Path, key: str, name: str = "backup.db", value: bytes = b"value") -> Path:

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from cilia.bus import BusConfig
-from cilia.calls import serve_alone
 from cilia.commands import session
 from cilia.commands.session import Session, open_session, with_session
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict
@@ -25,7 +24,8 @@ from cilia.contracts.tables import Table
 from cilia.errors import Refused, Unavailable, Unknown
 from cilia.localcluster import discovery as local_clusters
 from cilia.owner.config import OwnerConfig
-from cilia.settings import RunningSettings
+from cilia.rpc.calls import serve_alone
+from cilia.rpc.settings import RunningSettings
 from cilia.table.publisher import TablePublisher
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now

@@ -13,15 +13,15 @@ from cilia.commands.output import format_volume
 from cilia.commands.screen.terminal import Terminal, clear_screen
 from cilia.commands.top.frames import TrafficFrame, TrafficRate, lay_out_frame, rates_of
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows, Totals
-from cilia.observation import encode_batch
+from cilia.flows.observation import encode_batch
+from cilia.flows.selection import Selection
+from cilia.flows.traffic import Traffic
 from cilia.relay.live import Backlog, meanwhile
-from cilia.selection import Selection
-from cilia.traffic import Traffic
 from tests.fakes.clock import now
 from tests.unit.commands.fake_cluster import FakeCluster
 from tests.unit.commands.samples import NODE1, NODE2, NODES
 from tests.unit.commands.test_monitor import SUBJECT
-from tests.unit.test_traffic import ARRIVED, LEFT, dropped, record
+from tests.unit.flows.test_traffic import ARRIVED, LEFT, dropped, record
 
 PAIRS = {
     ("shop/web", "shop/db"): Traffic(2, 0, 4000),

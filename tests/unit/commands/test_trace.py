@@ -15,7 +15,7 @@ from cilia.commands.trace.kernel import KernelFacts, read_facts
 from cilia.contracts.kernel_drops import EndpointPlace
 from cilia.datapath.btf import HEADER, MAGIC, Btf
 from cilia.errors import Unavailable
-from cilia.netns import boot_id
+from cilia.net.netns import boot_id
 from tests.unit.commands.fake_cluster import FakeCluster
 from tests.unit.commands.samples import ENDPOINTS
 from tests.unit.commands.test_monitor import lines

@@ -6,10 +6,10 @@ import logging
 
 import pytest
 
-from cilia import logs
+from cilia.diagnostics import logs
+from cilia.diagnostics.metrics import Metrics, measure_process
 from cilia.errors import BadConfig, BadInput
-from cilia.hosting import open_stop_event, report_started
-from cilia.metrics import Metrics, measure_process
+from cilia.process.hosting import open_stop_event, report_started
 from laboratory.wait import wait_until
 from services.control_plane.__main__ import run
 from services.control_plane.config import Config

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.abi.enums import DnsLimit, DnsOutcome
 from cilia.abi.structs import DNS_REQUEST, DnsRequest
-from cilia.cancellation import end
+from cilia.concurrency.cancellation import end
 from cilia.dns.message import Rcode
 from laboratory.dns.streams import Streams, answer, frame, id_and_rcode, query
 from services.dns.proxy import relay, server, session, sockets

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from cilia.commands.observe.filters import add_filters, wanted_flows
 from cilia.commands.observe.words import describe_flow
 from cilia.contracts.flow_events import ObserveFlows
+from cilia.flows.selection import Selection
 from cilia.hubble.filters import read_filter
 from cilia.hubble.flows import as_hubble
 from cilia.hubble.schema import message_class
-from cilia.selection import Selection
 from services.hubble.otlp.records import record_of
 from services.hubble.web.rows import row_of
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS

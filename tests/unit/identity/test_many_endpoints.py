@@ -6,13 +6,13 @@ import msgspec
 import pytest
 
 from cilia.commands.session import Session
+from cilia.concurrency.pace import at_once
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, Endpoint
 from cilia.errors import NoResponders, Unknown
 from cilia.kvstore import Changes, Event, Record, Reset
 from cilia.owner.informer import Informer
-from cilia.pace import at_once
 from cilia.table.publisher import TablePublisher
 from services.identity import search
 from services.identity.cache import IdentityCache

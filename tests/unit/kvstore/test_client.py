@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cilia.deadline import TooLate, until
+from cilia.concurrency.deadline import TooLate, until
 from cilia.errors import Unavailable
 from cilia.kvstore import (
     Compacted,
@@ -30,7 +30,7 @@ from cilia.kvstore import (
 )
 from cilia.kvstore.channel import Channel
 from cilia.kvstore.schema import message
-from laboratory.servers import Server, free_port, start_etcd
+from laboratory.programs.servers import Server, free_port, start_etcd
 from laboratory.wait import wait_until
 from tests.fakes.etcd import FakeEtcd
 

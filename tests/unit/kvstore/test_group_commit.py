@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cilia.deadline import TooLate, require_time, until
+from cilia.concurrency.deadline import TooLate, require_time, until
 from cilia.errors import Unavailable
 from cilia.kvstore import (
     KvstoreError,

@@ -21,7 +21,7 @@ from cilia.kvstore import (
     unchanged_prefix,
 )
 from cilia.kvstore.config import EtcdConfig
-from laboratory.servers import Server
+from laboratory.programs.servers import Server
 
 
 async def test_an_etcd_that_lost_what_it_told_is_asked_and_told_nothing_more(server: Server, tmp_path: Path) -> None:

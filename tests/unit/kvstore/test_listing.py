@@ -8,10 +8,10 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from cilia.concurrency.pace import at_once
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Record, listing, window
 from cilia.kvstore.schema import message
-from cilia.pace import at_once
 
 
 @pytest.mark.parametrize(

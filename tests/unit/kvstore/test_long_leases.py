@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from cilia.concurrency.tempo import STARVED_SECONDS, Tempo
 from cilia.kvstore import Election, Txn, put, value_is
 from cilia.kvstore.election import LONG_LEASE_SECONDS
-from cilia.tempo import STARVED_SECONDS, Tempo
 from tests.fakes.clock import end, in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
 

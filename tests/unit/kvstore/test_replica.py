@@ -4,7 +4,7 @@ import asyncio
 from contextlib import aclosing
 
 from cilia.kvstore import Changes, Election, Etcd, EtcdConfig, Reset, connect_kvstore, replicate
-from laboratory.servers import Server
+from laboratory.programs.servers import Server
 
 
 async def test_a_replica_starts_with_everything_and_goes_on_with_changes(etcd: Etcd) -> None:

@@ -14,7 +14,7 @@ from urllib.request import Request, urlopen
 import pytest
 from msgspec.structs import replace
 
-from cilia.config import Secret
+from cilia.configuration.config import Secret
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Principal, Role
@@ -23,11 +23,11 @@ from cilia.kvstore import EtcdConfig, NotAuthorised, OutOfSpace, connect_kvstore
 from cilia.kvstore.snapshot import save_snapshot
 from cilia.kvstore.users import enforce_permissions
 from cilia.localcluster.credentials import make_credentials
+from cilia.net.tls import AUTHORITIES, Credentials
 from cilia.pki.authority import LIFE
 from cilia.pki.directory import PkiDirectory
-from cilia.tls import AUTHORITIES, Credentials
-from laboratory.secured import as_client_of_etcd, start_secure_etcd
-from laboratory.servers import Server, free_port, start_etcd
+from laboratory.programs.secured import as_client_of_etcd, start_secure_etcd
+from laboratory.programs.servers import Server, free_port, start_etcd
 
 USERS = """
 user add root:secret

@@ -8,7 +8,7 @@ import pytest
 from cilia.errors import Unavailable
 from cilia.kvstore import Batch, Etcd, Txn, put
 from cilia.kvstore.watch import QUESTIONS, _read
-from laboratory.servers import Server
+from laboratory.programs.servers import Server
 from tests.fakes.clock import in_fake_time
 
 

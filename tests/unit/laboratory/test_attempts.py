@@ -4,9 +4,9 @@ import socket
 
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.traffic import get
-from laboratory.attempts import reaches_tcp, reaches_udp
-from laboratory.echo_servers import echoing, serve_http
-from laboratory.servers import free_port
+from laboratory.programs.servers import free_port
+from laboratory.traffic.attempts import reaches_tcp, reaches_udp
+from laboratory.traffic.echo_servers import echoing, serve_http
 
 HERE = ("127.0.0.1", "::1")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cilia.localcluster.mounts import detach_below
-from laboratory.disks import Disk
+from laboratory.faults.disks import Disk
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from laboratory.fork_server import _exit_code
-from laboratory.forked import fork
+from laboratory.programs.fork_server import _exit_code
+from laboratory.programs.forked import fork
 
 PROGRAM = "tests.unit.laboratory.forked_program"
 

@@ -15,9 +15,9 @@ from cilia.localcluster.machine import Machine
 from cilia.localcluster.procfs import start_time
 from cilia.localcluster.state import ClusterState, StartedProcess, UnderlayNode
 from cilia.localcluster.underlay import create_underlay
-from laboratory.attempts import reaches_tcp
-from laboratory.echo_servers import echoing
 from laboratory.partitions import PORTS, Way, partition
+from laboratory.traffic.attempts import reaches_tcp
+from laboratory.traffic.echo_servers import echoing
 
 SERVICE, PORT = "service/policy-1", PORTS["nats"]
 CLIENT = f"""

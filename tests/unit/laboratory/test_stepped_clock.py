@@ -5,7 +5,7 @@ import sys
 import time
 from pathlib import Path
 
-from laboratory.stepped_clock import stepped_clock
+from laboratory.faults.stepped_clock import stepped_clock
 
 PROGRAM = """
 import time

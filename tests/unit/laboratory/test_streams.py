@@ -11,8 +11,8 @@ from cilia.localcluster import traffic
 from cilia.localcluster.machine import Machine
 from cilia.localcluster.traffic import Tally, steady_udp
 from cilia.reach.patience import SLICES, patience
-from laboratory.attempts import reaches_tcp, reaches_udp
-from laboratory.streams import steady_connections
+from laboratory.traffic.attempts import reaches_tcp, reaches_udp
+from laboratory.traffic.streams import steady_connections
 
 HERE = "127.0.0.1"
 

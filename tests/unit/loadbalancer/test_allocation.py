@@ -6,7 +6,7 @@ import pytest
 
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig
-from cilia.spans import Span, family_of
+from cilia.net.spans import Span, family_of
 from services.loadbalancer.allocation import ports
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import BadObject, NoRoom

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from cilia.concurrency.deadline import TooLate, until
 from cilia.contracts.history import HistoryQuery
 from cilia.contracts.ids import NodeName
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, GetObjects, MarkBackend, ReportHealth
 from cilia.contracts.services import BackendKey, BackendState
-from cilia.deadline import TooLate, until
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Limits, Txn, TxnResult
 from cilia.owner.history import History

@@ -5,11 +5,11 @@ from functools import partial
 
 import pytest
 
-from cilia.calls import serve_node
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.services import SHARDS, shard_of
+from cilia.rpc.calls import serve_node
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.loadbalancer.replica import Replica, running
 from tests.unit.loadbalancer.world import KEYS, service
@@ -124,7 +124,7 @@ async def test_nothing_is_vouched_for_of_the_future_or_without_etcd() -> None:
 
 @in_fake_time
 async def test_a_large_cluster_asks_only_its_stragglers_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.fanout.SMALL_CLUSTER_NODES", 0)
+    monkeypatch.setattr("cilia.rpc.fanout.SMALL_CLUSTER_NODES", 0)
     async with running() as replica:
         agents = Agents(replica)
         agents.behind.add("n1")

@@ -7,13 +7,13 @@ from typing import Any, TypeVar
 import msgspec
 
 from cilia.balancing.parse import parse_objects
+from cilia.concurrency.pace import Steps
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
 from cilia.contracts.labels import canonical, workload
 from cilia.contracts.loadbalancer import MarkBackend, ReportHealth
 from cilia.contracts.services import ZONE_LABEL, Backend, BackendKey, BackendState, Service
 from cilia.contracts.tables import Endpoint, Node, Pool, Staleness
 from cilia.kvstore import Event, Record
-from cilia.pace import Steps
 from laboratory.balancing import manifests
 from laboratory.balancing.manifests import Manifest
 from services.loadbalancer.changes.marks import find_orphans, judge_health, plan_mark

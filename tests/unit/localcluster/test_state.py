@@ -10,7 +10,7 @@ import pytest
 
 from cilia.commands.cli import main
 from cilia.contracts.ids import NodeName
-from cilia.formats import FORMAT_VERSION, UnsupportedFormat
+from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat
 from cilia.localcluster import discovery as local_clusters
 from cilia.localcluster import layout, procfs, state
 from cilia.localcluster.discovery import DamagedStateFile, NoSuchCluster, find_cluster

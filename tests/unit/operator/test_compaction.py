@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
-from laboratory.servers import start_etcd
+from laboratory.programs.servers import start_etcd
 from services.operator.compaction import CompactionMonitor
 
 MAX_SECONDS = 100

@@ -9,7 +9,7 @@ from cilia.contracts.keys import Keys, RecordSummary
 from cilia.contracts.permissions import in_etcd
 from cilia.contracts.principals import ELECTED, Role
 from cilia.errors import Unavailable
-from cilia.formats import FORMAT_VERSION, UnsupportedFormat
+from cilia.files.formats import FORMAT_VERSION, UnsupportedFormat
 from cilia.kvstore import Txn, TxnResult
 from cilia.owner.formats import upgrade_format
 from cilia.owner.migrations import KEYS_PER_TRANSACTION

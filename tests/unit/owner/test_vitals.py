@@ -5,7 +5,7 @@ import asyncio
 from cilia.contracts.keys import Keys
 from cilia.owner.mirror import Mirror
 from cilia.owner.vitals import SILENCE_SECONDS, Vitals
-from cilia.pauses import Pauses
+from cilia.rpc.pauses import Pauses
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now
 from tests.fakes.etcd import FakeEtcd

@@ -10,12 +10,12 @@ import pytest
 
 from cilia.commands.cli import main
 from cilia.contracts.principals import Principal, Role, read_principal
-from cilia.formats import FORMAT_VERSION
+from cilia.files.formats import FORMAT_VERSION
+from cilia.net.tls import Credentials
 from cilia.pki.authority import AUTHORITY_LIFE, read_certificate, read_revoked
 from cilia.pki.directory import PkiDirectory
 from cilia.pki.errors import AuthorityExpired, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
 from cilia.pki.revoked import Revoked
-from cilia.tls import Credentials
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
 AGENT = read_principal("agent.n1")

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from cilia.contracts.principals import read_principal
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.pki.directory import PkiDirectory
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
 AGENT = read_principal("agent.n1")

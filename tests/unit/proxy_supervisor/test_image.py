@@ -1,6 +1,6 @@
 import re
 
-from laboratory.envoy import ENVOY_VERSION
+from laboratory.programs.envoy import ENVOY_VERSION
 from tools.tree import ROOT
 
 

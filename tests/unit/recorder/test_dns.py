@@ -3,9 +3,9 @@
 import msgspec
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import at_once
 from cilia.contracts.flows import ListFlows, RecordedFlow, RecordedPeer
 from cilia.dns.quota import ADDRESSES, NAMES
-from cilia.pace import at_once
 from services.recorder.flow_store import read_flows
 from services.recorder.flow_table import PAGE_BYTES, FlowTable
 from tests.fakes.clock import in_fake_time

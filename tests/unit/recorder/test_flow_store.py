@@ -8,10 +8,10 @@ from random import Random
 import msgspec
 import pytest
 
+from cilia.concurrency.pace import at_once
 from cilia.contracts.flows import RecordedFlow, RecordedPeer
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.errors import Unavailable
-from cilia.pace import at_once
 from services.recorder.flow_store import PIECE, SPARE_PIECES, FlowStore
 from services.recorder.flow_table import FlowTable, key_of
 from tests.fakes.clock import in_fake_time

@@ -1,9 +1,9 @@
 """The record: flows add up, are found by page, and make room."""
 
+from cilia.concurrency.pace import at_once
 from cilia.contracts.flow_events import LABEL_CHARACTERS
 from cilia.contracts.flows import DistinctFlow, FlowPeer, ListFlows, PolicyVerdict, RecordedFlow
 from cilia.contracts.ids import Identity
-from cilia.pace import at_once
 from services.recorder.flow_table import FlowTable, recorded
 
 OF_B = "k8s:io.cilium.k8s.policy.cluster=b"

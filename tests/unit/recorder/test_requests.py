@@ -5,11 +5,11 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import at_once
 from cilia.contracts.flow_events import HttpDetails
 from cilia.contracts.flows import ListFlows
 from cilia.contracts.http_requests import RequestSummary
 from cilia.datapath.clock import UnixClock
-from cilia.pace import at_once
 from cilia.proxy import quota
 from services.agent.flows.export import FlowExport
 from services.agent.flows.naming import flow_of

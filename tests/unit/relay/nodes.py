@@ -7,18 +7,18 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from cilia.calls import Calls, serve, serve_node
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Node
-from cilia.observation import encode_batch
-from cilia.pace import in_steps
+from cilia.flows.observation import encode_batch
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.live import meanwhile
 from cilia.relay.notices import Item
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
+from cilia.rpc.calls import Calls, serve, serve_node
 from services.agent.events.subsystem import EventSubsystem
 from services.agent.flows.observers import Observers
 from services.agent.flows.recent import RecentFlows

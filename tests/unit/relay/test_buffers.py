@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import FlowBatch
-from cilia.observation import LARGEST_BYTES, encode_batch
+from cilia.flows.observation import LARGEST_BYTES, encode_batch
 from cilia.relay.live import Backlog
 from cilia.relay.sort_buffer import CAPACITY, HOLD_NS, SKEW_NS, SortBuffer
 from tests.unit.commands.samples import DROP, NODE1, NODE2

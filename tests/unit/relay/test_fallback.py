@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from cilia.calls import serve
 from cilia.contracts.flow_events import HistoryGap, RecalledFlows, RecallFlows
 from cilia.relay.live import meanwhile
 from cilia.relay.notices import Caveat, Horizon, Item, Loss, NodeNotice
 from cilia.relay.query import FlowQuery
+from cilia.rpc.calls import serve
 from tests.fakes.clock import in_fake_time
 from tests.unit.commands.samples import NODE1
 from tests.unit.relay.nodes import ALL, START, Nodes, flows_of, only, running_nodes, unix_ns

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import FlowBatch, FlowFilter, ObserveFlows, PeerFilter
-from cilia.observation import encode_batch
+from cilia.flows.observation import encode_batch
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.live import Backlog, observe
 from cilia.relay.notices import Item, Loss, LossCause

@@ -10,11 +10,11 @@ import pytest
 from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.contracts.distribution import Beacon, Delta
 from cilia.contracts.tables import Table
-from cilia.lifecycle import Loop, supervise
+from cilia.process.lifecycle import Loop, supervise
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode
-from laboratory.servers import Server, start_nats
+from laboratory.programs.servers import Server, start_nats
 
 NUMBERS = Table[int, int]("numbers", "tests", int, int, lambda key: str(key % 16))
 

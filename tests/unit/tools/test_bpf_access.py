@@ -27,7 +27,7 @@ def ways(text: str, path: str = "services/agent/one.py") -> list[str]:
         ("CDLL('libbpf.so.1')\n", "'libbpf.so.1'"),
     ],
 )
-@pytest.mark.parametrize("path", ["services/agent/one.py", "cilia/bus.py", "cilia/commands/map.py"])
+@pytest.mark.parametrize("path", ["services/agent/one.py", "cilia/bus.py", "cilia/commands/network/map.py"])
 def test_every_other_way_to_the_kernels_bpf_is_named(text: str, way: str, path: str) -> None:
     assert ways(text, path) == [way]
 
@@ -58,9 +58,9 @@ def test_a_place_is_named_with_file_line_and_rule() -> None:
 
 
 def test_an_exception_is_for_one_module_in_one_file() -> None:
-    assert ways("import ctypes\n", "cilia/netns.py") == []
-    assert ways("import cffi\n", "cilia/netns.py") == ["import cffi"]
-    assert ways("libc.syscall(321)\n", "cilia/netns.py") == [".syscall"]
+    assert ways("import ctypes\n", "cilia/net/netns.py") == []
+    assert ways("import cffi\n", "cilia/net/netns.py") == ["import cffi"]
+    assert ways("libc.syscall(321)\n", "cilia/net/netns.py") == [".syscall"]
 
 
 def test_this_tree_keeps_the_rule_and_needs_every_exception() -> None:

@@ -24,7 +24,10 @@ BROKEN = {
     "services.agent.one": ("import laboratory.wait", "services is not allowed to import laboratory"),
     "cilia.contracts.one": ("import cilia.errors", "cilia.contracts is not allowed to import cilia.errors"),
     "cilia.contracts.two": ("import cilia.abi", "cilia.contracts is not allowed to import cilia.abi"),
-    "cilia.policy.one": ("import cilia.telemetry", "cilia.policy is not allowed to import cilia.telemetry"),
+    "cilia.policy.one": (
+        "import cilia.diagnostics.telemetry",
+        "cilia.policy is not allowed to import cilia.diagnostics.telemetry",
+    ),
     "cilia.policy.two": ("import asyncio", "cilia.policy is not allowed to import asyncio"),
     "cilia.datapath.one": ("import cilia.bus", "cilia.datapath is not allowed to import cilia.bus"),
     "cilia.kvstore.two": ("import cilia.table.wire", "cilia.kvstore is not allowed to import cilia.table"),

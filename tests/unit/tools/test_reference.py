@@ -10,8 +10,8 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.enums import DropReason
-from cilia.config import groups_of, load, old_settings_of, settings_of
-from cilia.descriptions import describe_field
+from cilia.configuration.config import groups_of, load, old_settings_of, settings_of
+from cilia.configuration.descriptions import describe_field
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from services.agent.config import FlowMetricsConfig, MapSizes
 from tools.reference import DIRECTORY, find_components

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from cilia.proxy.files import SYNC_SECONDS, ProxyStatus
 from services.agent.companion import read_socket
 

@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from cilia.notify import Wakeup
+from cilia.concurrency.notify import Wakeup
 from cilia.proxy.access_log import FLUSH_MILLISECONDS
 from cilia.proxy.files import ACCESS_LOG, CONTROL_SOCKET, STATE_FILE
 from services.agent.directory_watch import DirectoryWatch

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import Flow
 from cilia.datapath.clock import UnixClock, ktime_ns
-from cilia.metrics import counter
+from cilia.diagnostics.metrics import counter
 from cilia.proxy.access_log import Action, LoggedRequest, parse_line
 from services.agent.flows.http.budget import FLOWS_PER_REQUEST, RequestBudget
 from services.agent.flows.http.connections import Connections

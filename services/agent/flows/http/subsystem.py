@@ -4,8 +4,8 @@ from collections.abc import Iterable
 
 from cilia.abi.maps import CT4, CT6
 from cilia.abi.structs import Ct4Key, CtEntry
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from cilia.proxy.files import proxy_directory
 from services.agent.config import Config
 from services.agent.conntrack.twins import FlowKey

@@ -5,13 +5,13 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig, BadInput
 from cilia.hubble.json_lines import LineEncoder, line_of, read_filters
 from cilia.hubble.masks import read_mask
 from cilia.hubble.notices import encode_notice
 from cilia.hubble.schema import Proto
-from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.process.lifecycle import Loop
 from cilia.relay.notices import Loss, LossCause
 from services.agent.config import Config
 from services.agent.flows.reader import Sink

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.contracts.flow_events import Flow
-from cilia.metrics import counter
+from cilia.diagnostics.metrics import counter
 from cilia.relay.notices import LossCause
 
 log = logging.getLogger(__name__)

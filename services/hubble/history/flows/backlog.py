@@ -9,7 +9,7 @@ import msgspec
 
 from cilia.contracts.flow_events import Flow, FlowBatch, HistoryGap
 from cilia.contracts.ids import NodeName
-from cilia.metrics import counter
+from cilia.diagnostics.metrics import counter
 from cilia.relay.history import MAX_SHIFT_NS
 from services.hubble.history.flows.writing import Placed
 

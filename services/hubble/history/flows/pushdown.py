@@ -1,6 +1,7 @@
 """Translates flow filters into an SQL condition that preselects the candidate flows. No I/O.
 
-:mod:`cilia.selection` defines what a filter matches. It is evaluated here for each distinct peer
+:mod:`cilia.flows.selection` defines what a filter matches. It is evaluated here for each distinct
+peer
 and context, and later for each candidate flow. A field that this module does not handle therefore
 makes a query slower, but never wrong.
 """
@@ -11,7 +12,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import ANY_PEER, FlowFilter, ObserveFlows, PeerFilter
-from cilia.selection import End, PeerSelection, Selection
+from cilia.flows.selection import End, PeerSelection, Selection
 
 F = TypeVar("F", FlowFilter, PeerFilter)
 Terms = Callable[[str], Mapping[int, Any]]

@@ -13,9 +13,9 @@ import msgspec
 from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
+from cilia.flows.selection import Selection, too_costly
 from cilia.relay.gaps import bounded
 from cilia.relay.history import MAX_SHIFT_NS
-from cilia.selection import Selection, too_costly
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
 from services.hubble.history.flows.completeness import read_gaps, read_whole_nodes
 from services.hubble.history.flows.pages import period_of

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.tempo import wait_for_beat
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
 from cilia.errors import Unavailable
-from cilia.lifecycle import Loop
-from cilia.notify import Broadcast, Wakeup
+from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import ALL, TableSubscriber
-from cilia.tempo import wait_for_beat
 from services.hubble.history.config import Retention
 from services.hubble.history.database import Database
 from services.hubble.history.timeline.journal import SILENCE_NS, Entry, Journal, RowChange, State

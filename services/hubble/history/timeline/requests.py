@@ -7,7 +7,6 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from cilia.calls import Calls
 from cilia.contracts.explanations import Explained
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
@@ -17,6 +16,7 @@ from cilia.errors import Refused
 from cilia.policy.engine.options import Options
 from cilia.policy.errors import PolicyError
 from cilia.policy.stored.state import StoredState
+from cilia.rpc.calls import Calls
 from services.hubble.history.database import Database
 from services.hubble.history.timeline.reading import read_page, read_timeline
 
@@ -37,7 +37,7 @@ class TimelineRequests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.calls.serve`."""
+        """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
             "timeline": (Empty, lambda _: self._database.read(read_timeline)),
             "policies-at": (ListAt, partial(self._list, POLICIES, _view_as(PastPolicy))),

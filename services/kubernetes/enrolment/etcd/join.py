@@ -11,7 +11,7 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.errors import Unavailable
 from cilia.kvstore import EtcdConfig
 from cilia.kvstore.errors import KvstoreError

@@ -8,7 +8,7 @@ import pytest
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.table.subscriber import ALL, TableSubscriber
 from laboratory.kubernetes.double.server import Double
-from laboratory.services import Stage
+from laboratory.programs.services import Stage
 from tests.fakes.clock import end
 from tests.services.kubernetes.imports.rig import Rig
 

@@ -21,8 +21,8 @@ from cilia.kvstore import EtcdConfig, connect_kvstore
 from cilia.owner import mirror
 from laboratory.kubernetes.double.server import Call, Double
 from laboratory.kubernetes.double.storage import Json
-from laboratory.servers import Server, start_etcd, start_nats
-from laboratory.services import Stage
+from laboratory.programs.servers import Server, start_etcd, start_nats
+from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.imports import owners
 from tests.services.ask import ask

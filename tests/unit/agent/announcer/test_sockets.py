@@ -10,7 +10,7 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace, ip
-from cilia.netns import inside
+from cilia.net.netns import inside
 from services.agent.announcer.neighbours import SOLICITED_NODES
 from services.agent.announcer.sockets import GROUPS_PER_SOCKET, LinkSockets, receive
 from services.agent.netlink.queries import ifindex, mac_of, read_carrier

@@ -10,7 +10,7 @@ from cilia.contracts.labels import BadLabel
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.datapath.errors import DatapathError, MapFull
 from cilia.errors import Refused
-from cilia.netns import NoNetworkNamespace
+from cilia.net.netns import NoNetworkNamespace
 from services.agent import errors
 from services.agent.api.problems import problem_of, refusing
 

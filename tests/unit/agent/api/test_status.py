@@ -7,8 +7,8 @@ import pytest
 
 from cilia.contracts.agent import AgentState, LoopName, LoopStatus, TableStatus
 from cilia.contracts.ids import NodeName
-from cilia.metrics import Metrics, rss_bytes
-from cilia.settings import RunningSettings
+from cilia.diagnostics.metrics import Metrics, rss_bytes
+from cilia.rpc.settings import RunningSettings
 from services.agent.api.status import STARTING_SECONDS, Status, state_of
 from services.agent.config import Config
 from services.agent.endpoint.store import Endpoints

@@ -9,10 +9,10 @@ from contextlib import ExitStack, asynccontextmanager, closing
 import pytest
 
 from cilia.contracts.services import Backend, BackendState
-from cilia.listener import listen
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.netns import inside
+from cilia.net.listener import listen
+from cilia.net.netns import inside
 from laboratory.service_maps import service_view
 from laboratory.wait import wait_until, wait_while
 from services.agent.checks import ports as module

@@ -9,7 +9,7 @@ from itertools import repeat
 import pytest
 
 from cilia.contracts.services import BackendKey, HealthCheck
-from cilia.listener import listen
+from cilia.net.listener import listen
 from services.agent.checks.findings import Target
 from services.agent.checks.probe import _judge_answer, probe
 

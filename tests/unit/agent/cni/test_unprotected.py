@@ -13,7 +13,7 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
-from cilia.netns import inside
+from cilia.net.netns import inside
 from services.agent.cni.unprotected import Container, Containers, UnprotectedContainers, read_containers
 from services.agent.netlink.notices import Notices
 from services.agent.netlink.queries import ifindex

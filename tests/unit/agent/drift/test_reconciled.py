@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from cilia.backoff import Backoff
+from cilia.concurrency.backoff import Backoff
 from cilia.reconcile.plan import Plan, WriteResult
 from cilia.reconcile.reconciler import Reconciler
 from services.agent.drift.reconciled import ReconciledDrift

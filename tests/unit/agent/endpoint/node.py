@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.tables import Endpoint
-from cilia.notify import Broadcast
 from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.parts import Parts
 from services.agent.endpoint.publication import row_of

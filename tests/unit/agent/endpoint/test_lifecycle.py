@@ -11,7 +11,7 @@ from cilia.contracts.labels import BadLabel, split_workload
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.errors import MapFull
 from cilia.errors import Refused, Unavailable
-from cilia.netns import NoNetworkNamespace, netns_cookie
+from cilia.net.netns import NoNetworkNamespace, netns_cookie
 from services.agent.address import number
 from services.agent.errors import (
     ExistsOtherwise,

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cilia.abi import maps
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.ids import Identity, NodeName, Revision
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from services.agent.address import number
 from services.agent.config import Config
 from services.agent.endpoint.parts import WorkerLinks

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cilia.net.netns import NoNetworkNamespace
 from cilia.netlink import requests, tc
 from cilia.netlink.rtnetlink import Request
 from cilia.netlink.tc import TcBlocks
-from cilia.netns import NoNetworkNamespace
 from services.agent.endpoint import veth as module
 from services.agent.endpoint.stages import link_of
 from services.agent.endpoint.veth import PodLink, PodLinks, random_mac

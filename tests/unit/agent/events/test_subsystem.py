@@ -5,11 +5,11 @@ import asyncio
 import msgspec
 import pytest
 
-from cilia.calls import serve_node
 from cilia.contracts.agent_events import AgentEventKind, AgentEvents, RecallEvents
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, Message
 from cilia.errors import Refused, Unavailable
+from cilia.rpc.calls import serve_node
 from services.agent.events.subsystem import EventSubsystem
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time, settle

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts.flow_events import DnsDetails
 from cilia.errors import BadConfig
 from cilia.hubble.encoder import FlowEncoder

@@ -19,7 +19,7 @@ from cilia.contracts.ids import NodeName
 from cilia.datapath.dns_cache import LearntAddress
 from cilia.dns.message import type_text
 from cilia.dns.quota import ADDRESSES, SIBLINGS
-from cilia.observation import decode_batch
+from cilia.flows.observation import decode_batch
 from services.agent.address import number, packed
 from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.dns_messages import read_messages

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from cilia.abi.structs import CT_ENTRY, CtEntry, CtTwin
+from cilia.concurrency.notify import Wakeup
 from cilia.contracts.flow_events import HttpDetails
 from cilia.contracts.layer7 import HeaderMatch, HttpRule, Layer7, Layer7Rule, SecretRef
 from cilia.errors import BadConfig
-from cilia.notify import Wakeup
 from cilia.proxy.files import ACCESS_LOG, Listener, ProxyStatus
 from cilia.relay.live import meanwhile
 from services.agent.address import number, packed

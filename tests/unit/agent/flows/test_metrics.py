@@ -10,14 +10,14 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.abi.enums import Hook
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.contracts.protocols import protocol_name
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig, Unavailable
 from cilia.hubble.reasons import REASON_NUMBERS
-from cilia.metrics import Metrics
 from services.agent.config import FlowMetricsConfig
 from services.agent.flows.metric_context import Peer
 from services.agent.flows.metrics import AT_ONCE, FlowMetrics

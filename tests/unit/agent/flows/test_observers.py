@@ -5,7 +5,7 @@ import asyncio
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import FlowBatch, FlowFilter, FlowVerdict, ObserveFlows
 from cilia.contracts.ids import NodeName
-from cilia.observation import announce, decode_batch, encode_batch
+from cilia.flows.observation import announce, decode_batch, encode_batch
 from services.agent.flows.observers import MAX_STREAMS, Observers
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now, settle

@@ -12,7 +12,7 @@ from cilia.abi.structs import EVENT, Event
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.datapath.ring import Drained
-from cilia.observation import decode_batch
+from cilia.flows.observation import decode_batch
 from services.agent.flows.reader import (
     DRAIN,
     IDLE_SECONDS,

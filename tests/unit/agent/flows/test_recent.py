@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.flow_events import FlowFilter, ObserveFlows, PeerFilter, RecallFlows
 from cilia.errors import Refused
-from cilia.pace import in_steps
 from services.agent.flows.recent import RecentFlows
 from tests.unit.commands.samples import DROP
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from cilia.contracts.ids import NodeName
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig
-from cilia.metrics import Metrics
 from services.agent.config import Config, HealthConfig
 from services.agent.health.endpoint import HealthEndpoint
 from services.agent.health.paths import ENDPOINT_PATHS, Probe, plan_probes

@@ -9,7 +9,7 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace, ip
-from cilia.netns import inside
+from cilia.net.netns import inside
 from laboratory.wait import block_until
 from services.agent.loader import sysctls
 from services.agent.loader.sysctls import NET, enable_forwarding, enable_ipv6

@@ -6,7 +6,7 @@ from typing import cast
 from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.abi.structs import Metric
 from cilia.datapath.objects import LoadedObject
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from services.agent.metrics.packets import PacketCounters
 from services.agent.metrics.reasons import WORDINGS
 

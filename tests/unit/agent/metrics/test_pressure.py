@@ -5,7 +5,7 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.abi.structs import EndpointKey
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
 from services.agent.metrics.pressure import LAYOUTS, Pressure
 from tests.unit.agent.maps import FakeObjects
 

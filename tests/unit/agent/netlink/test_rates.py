@@ -7,8 +7,8 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.net.netns import inside
 from cilia.netlink.rtnetlink import RtNetlink
-from cilia.netns import inside
 from services.agent.api.validation import MAX_RATE, MIN_RATE
 from services.agent.netlink.rates import limit_rate
 

@@ -9,7 +9,7 @@ from cilia.contracts.ipam import Heartbeat, Registered, RegisterNode
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node
 from cilia.errors import Refused, Unavailable
-from cilia.reports import BUILD
+from cilia.rpc.reports import BUILD
 from services.agent.node.membership import ATTEMPTS, FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, Action, Membership
 
 N1 = NodeName("node1")

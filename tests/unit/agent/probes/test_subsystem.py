@@ -11,7 +11,7 @@ from cilia.contracts.agent import CreateEndpoint, EndpointReference
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.probes import Attempt, CloseProbes, OpenProbe, ProbeProtocol
 from cilia.errors import Refused
-from cilia.netns import netns_cookie
+from cilia.net.netns import netns_cookie
 from laboratory.wait import wait_until
 from services.agent.endpoint.subsystem import EndpointSubsystem
 from services.agent.errors import PoolExhausted

@@ -8,8 +8,8 @@ from typing import Any, cast
 import pytest
 
 from cilia.abi import maps
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName
-from cilia.notify import Broadcast
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.config import Config
 from services.agent.endpoint.store import Endpoints

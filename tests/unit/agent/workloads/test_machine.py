@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.workloads import Machine
 from cilia.errors import BadConfig

@@ -12,7 +12,7 @@ from cilia.commands.docker.desired import Port
 from cilia.commands.docker.host import Host
 from cilia.errors import BadInput
 from cilia.reach.echo import UdpEcho
-from laboratory.servers import free_port
+from laboratory.programs.servers import free_port
 
 HERE = "127.0.0.1"
 

@@ -155,7 +155,7 @@ def test_a_cluster_of_kubernetes_signs_by_the_authority_in_its_secret(mesh: Mesh
 
 
 def test_no_new_authority_signs_before_each_peer_knows_it(full: Mesh) -> None:
-    full.east.cluster.monkeypatch.setattr("cilia.commands.pki.compare_holders", lambda *_: asyncio.sleep(0, {}))
+    full.east.cluster.monkeypatch.setattr("cilia.commands.admin.pki.compare_holders", lambda *_: asyncio.sleep(0, {}))
     full.east.pki.prepare_authority(datetime.now(UTC))
     full.east.run("mesh", "connect", "north")
     run = full.east.cluster.run("--cluster", "east", "pki", "rotate", "--authority", "switch")

@@ -5,7 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.containers import COMPOSE, aliases_of
+from cilia.commands.local.containers import COMPOSE, aliases_of
 from cilia.contracts.pod_names import POD_NAMES, PodNames
 from cilia.contracts.tables import Endpoint
 from cilia.dns.resolv_conf import ResolvConf, parse_resolv_conf

@@ -11,7 +11,7 @@ from dns.rcode import FORMERR, NOERROR, REFUSED, SERVFAIL
 
 from cilia.dns.zone import ResolverSettings
 from cilia.errors import Failure
-from cilia.socket_store import store_sockets
+from cilia.net.socket_store import store_sockets
 from laboratory.wait import wait_until
 from services.dns.names import server, upstream
 from tests.unit.dns.names.conftest import ADDRESS, CLIENT

@@ -4,10 +4,10 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.flows.selection import Selection
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.requests import EventSelection, read_query
 from cilia.hubble.schema import message_class
-from cilia.selection import Selection
 from tests.unit.commands.samples import NODE1, NODE2
 from tests.unit.relay.nodes import START, Nodes
 

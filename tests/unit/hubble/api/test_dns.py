@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from cilia.commands.observe.words import describe_flow
 from cilia.contracts.flow_events import DnsDetails, ObserveFlows
 from cilia.errors import BadInput
+from cilia.flows.selection import Selection
+from cilia.flows.traffic import named_pair_of, pair_of
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.events import main_event
 from cilia.hubble.flows import response_of
-from cilia.selection import Selection
-from cilia.traffic import named_pair_of, pair_of
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import record_of
 from services.hubble.web.choice import read_filter

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from cilia.commands.observe.words import describe_flow, explain_arguments
 from cilia.contracts.flow_events import HttpDetails, ObserveFlows
 from cilia.errors import BadInput
+from cilia.flows.selection import Selection
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.events import events_of, main_event
 from cilia.hubble.flows import response_of
 from cilia.hubble.json_lines import LineEncoder
-from cilia.selection import Selection
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import record_of
 from services.hubble.web.choice import read_filter

@@ -15,9 +15,9 @@ from h2.connection import H2Connection
 from h2.events import ConnectionTerminated, DataReceived, PingAckReceived
 
 from cilia.contracts.principals import read_principal
+from cilia.diagnostics.metrics import Metrics
 from cilia.hubble.transport import Services
 from cilia.localcluster.credentials import make_credentials
-from cilia.metrics import Metrics
 from cilia.relay.live import Backlog, meanwhile
 from laboratory.hubble_client import HubbleClient, open_client
 from laboratory.wait import wait_until

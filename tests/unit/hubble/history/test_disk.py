@@ -10,7 +10,7 @@ import pytest
 
 from cilia.errors import Unavailable
 from cilia.localcluster.mounts import detach_below
-from laboratory.disks import Disk
+from laboratory.faults.disks import Disk
 from tests.unit.hubble.history.archives import ALL, Clock, batch, bulky, flow, kept, opened, write
 
 FILE = "flows-v2.sqlite"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadConfig

@@ -25,7 +25,7 @@ from cilia.contracts.flow_events import (
 )
 from cilia.contracts.ids import NodeName
 from cilia.errors import Refused
-from cilia.selection import Selection
+from cilia.flows.selection import Selection
 from services.hubble.history.flows import pushdown, search
 from services.hubble.history.flows.search import Search
 from tests.unit.hubble.history.archives import ALL, NOW, bulky, flow, in_memory, joined, pages

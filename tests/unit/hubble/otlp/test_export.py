@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsPartialSuccess, ExportLogsServiceResponse
 
 from cilia.contracts.flow_events import Flow, FlowBatch
-from cilia.metrics import Metrics
-from cilia.observation import encode_batch
+from cilia.diagnostics.metrics import Metrics
+from cilia.flows.observation import encode_batch
 from cilia.relay import live
-from laboratory.servers import free_port
+from laboratory.programs.servers import free_port
 from laboratory.wait import wait_until
 from services.hubble.otlp import export
 from services.hubble.otlp.config import OtlpConfig

@@ -4,12 +4,12 @@ import pytest
 from msgspec.structs import replace
 from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_NUMBER_WARN
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadConfig
-from cilia.selection import Selection
+from cilia.flows.selection import Selection
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import record_of
 from tests.fakes.collector import attributes

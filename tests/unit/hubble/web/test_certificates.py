@@ -13,8 +13,8 @@ from aiohttp import ClientError, ClientSession
 
 from cilia.contracts.principals import HUBBLE_HOST
 from cilia.localcluster.credentials import make_credentials
+from cilia.net.tls import Credentials
 from cilia.pki.directory import PkiDirectory, read_principals
-from cilia.tls import Credentials
 from laboratory.wait import wait_until
 from tests.unit.hubble.web.conftest import TOKEN, Sources
 
@@ -87,7 +87,7 @@ async def test_no_session_is_resumed_for_its_certificate_would_not_be_verified(p
 
 
 async def test_who_never_shakes_hands_makes_room(port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.listener.MAX_HANDSHAKES", 1)
+    monkeypatch.setattr("cilia.net.listener.MAX_HANDSHAKES", 1)
     silent, writer = await asyncio.open_connection("127.0.0.1", port)
     assert await ask(port, tmp_path / "ours", tmp_path / "ours/observer.ann") == 200
     await wait_until(silent.at_eof)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
-from cilia.selection import Selection
+from cilia.flows.selection import Selection
 from services.hubble.web.choice import read_filter
 from services.hubble.web.connections import MAX_CONNECTIONS, RETRY_NS, WAIT_SECONDS
 from services.hubble.web.joined_view import JoinedView

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, Totals
+from cilia.flows.selection import Selection
 from cilia.relay.notices import Loss, LossCause, NodeNotice, NodeState
-from cilia.selection import Selection
 from services.hubble.web.choice import read_filter
 from services.hubble.web.links import MAX_LINKS
 from services.hubble.web.messages import Update, Volume

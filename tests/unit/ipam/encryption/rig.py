@@ -7,7 +7,6 @@ from random import Random
 
 import msgspec
 
-from cilia.calls import serve
 from cilia.contracts.encryption import ChangeEncryption, EncryptionStatus, Phase
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
@@ -18,6 +17,7 @@ from cilia.kvstore import Changes
 from cilia.owner.informer import fold
 from cilia.owner.leadership import leader_fence
 from cilia.owner.unreadable import Unreadable
+from cilia.rpc.calls import serve
 from services.ipam.cache import IpamCache
 from services.ipam.encryption.leader import EncryptionLeader
 from services.ipam.encryption.requests import EncryptionRequests

@@ -13,8 +13,8 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.tables import Node
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
-from cilia.metrics import Metrics
 from cilia.owner.survivors import write_survivors
 from services.ipam.cache import IpamCache
 from services.ipam.encryption.leader import DRAIN_SECONDS

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from cilia.config import load
+from cilia.configuration.config import load
 from cilia.contracts.encryption import ChangeEncryption, Phase
 from cilia.contracts.ids import Incarnation
 from cilia.contracts.ipam import RegisterNode

@@ -10,7 +10,7 @@ import pytest
 from cilia.errors import BadConfig
 from laboratory.kubernetes.double.objects import namespace
 from laboratory.kubernetes.double.server import Double
-from laboratory.servers import free_port
+from laboratory.programs.servers import free_port
 from services.kubernetes.api.client import Request, connect_api
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.errors import Away, Deposed, Rejected

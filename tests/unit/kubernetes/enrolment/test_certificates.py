@@ -9,8 +9,8 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from cilia.contracts.principals import Principal, Role
+from cilia.net.tls import CERTIFICATE
 from cilia.pki.authority import AUTHORITY_LIFE, LIFE, make_authority, read_certificate
-from cilia.tls import CERTIFICATE
 from services.kubernetes.enrolment.certificates import Files, Signer
 from services.kubernetes.enrolment.requests import AUDIENCE, NODE_NAME, User, Verdict, node_of
 from services.kubernetes.enrolment.roster import Member, admit

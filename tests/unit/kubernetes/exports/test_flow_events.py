@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowBatch
 from cilia.contracts.ids import NodeName, Revision
-from cilia.observation import decode_batch, encode_batch
+from cilia.flows.observation import decode_batch, encode_batch
 from services.kubernetes.exports import flow_events
 from services.kubernetes.exports.flow_events import PERIOD_SECONDS, ROUND_SECONDS, WANTED, FlowEvents
 from services.kubernetes.term import Term

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from cilia.cancellation import end
+from cilia.concurrency.cancellation import end
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import MESH_HOST
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from cilia.kvstore.users import enforce_permissions
 from cilia.localcluster.credentials import make_credentials
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.pki.directory import PkiDirectory
-from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
-from laboratory.secured import as_client_of_etcd, start_secure_etcd
-from laboratory.servers import Server, free_port
+from laboratory.programs.secured import as_client_of_etcd, start_secure_etcd
+from laboratory.programs.servers import Server, free_port
 from services.mesh.config import Config
 from services.mesh.gateway.subsystem import run_gateway
 

@@ -19,9 +19,9 @@ from cilia.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
 from cilia.kvstore.client import PAGE
 from cilia.kvstore.operations import prefix_end
 from cilia.kvstore.schema import message
+from cilia.net.tls import Credentials
 from cilia.pki.authority import LIFE
-from cilia.tls import Credentials
-from laboratory.secured import start_secure_nats
+from laboratory.programs.secured import start_secure_nats
 from services.mesh.gateway.peers import Peers
 from services.mesh.gateway.requests import Denied, confine_range
 from services.mesh.gateway.server import MAX_CALLS

@@ -12,10 +12,10 @@ import msgspec
 from cilia.contracts.keys import ExportKeys, Keys
 from cilia.contracts.mesh import Membership, Pulse, Reach, Remote
 from cilia.contracts.mesh_service import RemoteReport
+from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
 from cilia.kvstore import Batch, Etcd, KvstoreRefused, Record, Txn, delete, put
 from cilia.kvstore.watch import QUESTIONS, SILENCE_SECONDS
-from cilia.metrics import Metrics
 from cilia.owner.informer import fold
 from cilia.owner.leadership import leader_fence
 from cilia.owner.mirror import Mirror

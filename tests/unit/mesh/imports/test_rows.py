@@ -12,7 +12,7 @@ from cilia.contracts.identities import Numbering
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.tables import Endpoint, Node, WireguardKey
-from cilia.spans import Span
+from cilia.net.spans import Span
 from services.mesh.imports.bounds import Bounds
 from services.mesh.imports.networks import Networks, canonical_number_of
 from services.mesh.imports.rows import Candidate, Refusal, as_exported, read_row, unknown_pod

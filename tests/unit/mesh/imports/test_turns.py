@@ -2,7 +2,7 @@
 
 import asyncio
 
-from cilia.pace import Steps
+from cilia.concurrency.pace import Steps
 from services.mesh.imports.turns import TURN_SECONDS, Turns
 from tests.fakes.clock import in_fake_time
 

@@ -8,10 +8,10 @@ from ipaddress import ip_network
 
 import msgspec
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import POLICIES, RESOLVED, PolicyEntry, SubjectKey
-from cilia.notify import Broadcast
 from cilia.owner.mirror import Mirror
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.publisher import TablePublisher

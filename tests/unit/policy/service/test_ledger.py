@@ -1,9 +1,9 @@
 import tracemalloc
 from typing import TypeVar
 
+from cilia.concurrency.pace import Steps
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement, NodeRealised
-from cilia.pace import Steps
 from services.policy.realisation.ledger import (
     REMEMBERED_CHANGES,
     REMEMBERED_IDENTITIES,

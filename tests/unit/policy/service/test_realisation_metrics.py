@@ -3,10 +3,10 @@
 import asyncio
 import re
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import NodeRealised, Realised
-from cilia.metrics import Metrics
-from cilia.notify import Broadcast
+from cilia.diagnostics.metrics import Metrics
 from services.policy.realisation.metrics import NewestRevision, Propagation, measure
 from tests.fakes.clock import in_fake_time, settle
 

@@ -1,8 +1,8 @@
 """Waiting for the nodes that have a shared peer set, and reloading after a change of layout."""
 
+from cilia.concurrency.pace import in_steps
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.tables import FIRST_PEER_SET
-from cilia.pace import in_steps
 from services.policy.changes.capacity import EntriesNeeded, needs_of
 from services.policy.config import Config
 from services.policy.realisation.ledger import RealisationLedger

@@ -4,12 +4,12 @@ import asyncio
 
 import msgspec
 
+from cilia.concurrency.notify import Broadcast
 from cilia.contracts.agent import AwaitPolicy
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.realisation import Acknowledgement, WaitKnown, WaitRealised
 from cilia.kvstore import Restored
-from cilia.notify import Broadcast
 from services.policy.realisation.acknowledgements import hear_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.realisation.waiter import MAX_SECONDS, RevisionWaiter

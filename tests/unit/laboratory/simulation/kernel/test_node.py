@@ -6,8 +6,8 @@ from pathlib import Path
 
 from cilia.abi import maps
 from cilia.contracts.ids import NodeName
-from cilia.lifecycle import supervise
-from cilia.metrics import Metrics
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
 from services.agent.config import Config

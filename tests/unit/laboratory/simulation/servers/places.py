@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from cilia.bus import BusConfig
 from cilia.kvstore import EtcdConfig
-from laboratory.servers import start_etcd, start_nats
+from laboratory.programs.servers import start_etcd, start_nats
 from laboratory.simulation.cluster import ETCD, NATS, Cluster
 
 T = TypeVar("T")

@@ -1,0 +1,1 @@
+"""Commands that install, configure, back up and remove Cilia."""

@@ -1,0 +1,80 @@
+"""``cilia backup``: saves a snapshot of etcd, which has all state that cannot be rebuilt."""
+
+import argparse
+import asyncio
+import os
+import time
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.kubernetes.backup import download_snapshot
+from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
+from cilia.commands.kubernetes.programs import programs_for
+from cilia.commands.output import note, note_if_slow
+from cilia.contracts.principals import Role
+from cilia.errors import BadInput, Failure
+from cilia.kvstore import EtcdConfig
+from cilia.kvstore.snapshot import save_snapshot
+from cilia.localcluster.discovery import credentials_directory, find_cluster
+from cilia.net.netns import inside
+
+
+class NotWritten(Failure):
+    """Error of a backup that has no place."""
+
+    def __init__(self, path: Path, error: OSError) -> None:
+        super().__init__(f"{path}: {error.strerror}; nothing was written")
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    parser = sole_command(
+        nouns,
+        "backup",
+        back_up,
+        "  cilia backup\n  cilia backup --etcd etcd:2379 --file /var/backups/cilia.db\n  cilia --cluster k8s backup\n",
+    )
+    parser.add_argument("--file", type=Path, help="name of the new file (default: cilia-TIME.db)")
+    parser.add_argument(
+        "--etcd", metavar="HOST:PORT", help="etcd address (default: the etcd of the local or Kubernetes cluster)"
+    )
+    parser.add_argument(
+        "--directory",
+        type=Path,
+        help="PKI directory created by 'cilia pki' (default: $CILIA_PKI, or the local cluster's)",
+    )
+
+
+def back_up(arguments: argparse.Namespace) -> None:
+    """Write a snapshot."""
+    path = arguments.file or Path(time.strftime("cilia-%Y%m%dT%H%M%S.db"))
+    save = _save_through_kubectl if is_kubernetes(arguments) and not arguments.etcd else _save_directly
+    try:
+        size = save(arguments, path)
+    except OSError as error:
+        raise NotWritten(path, error) from error
+    note(f"{path}: {size:,} bytes; restore it with 'cilia restore'")
+
+
+def _save_through_kubectl(arguments: argparse.Namespace, path: Path) -> int:
+    if arguments.directory:
+        raise BadInput(f"--directory {arguments.directory}", "on Kubernetes, the cluster's own certificate is used")
+    with note_if_slow("reading a snapshot through kubectl"):
+        return download_snapshot(programs_for(cluster_named(arguments)), path)
+
+
+def _save_directly(arguments: argparse.Namespace, path: Path) -> int:
+    known = os.environ.get("CILIA_PKI")
+    credentials = arguments.directory or (Path(known) if known else None)
+    etcd = arguments.etcd
+    place: AbstractContextManager[None] = nullcontext()
+    if not etcd and arguments.nats:
+        raise BadInput("--etcd", "required with --nats or $CILIA_NATS_URLS, because a backup is read from etcd")
+    if not etcd:
+        local = find_cluster(arguments.cluster)
+        etcd, place = local.etcd, inside(local.hub_path)
+        credentials = credentials or (credentials_directory(local.name) if local.credentials else None)
+    config = EtcdConfig(endpoints=(etcd,), tls=credentials and credentials / Role.KEEPER, timeout_seconds=30.0)
+    with place, note_if_slow(f"reading a snapshot from {etcd}"):
+        return asyncio.run(save_snapshot(config, path))

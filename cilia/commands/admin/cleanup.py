@@ -1,0 +1,82 @@
+"""``cilia cleanup``: removal of all that an agent left on this node."""
+
+import argparse
+import os
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+from typing import Final
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.kubernetes.choice import cluster_named
+from cilia.commands.output import note
+from cilia.errors import BadInput, Failure
+from cilia.files.encoding import BadEncoding, decode_text
+from cilia.localcluster.discovery import require_root
+
+CONFIG: Final = Path("/etc/cilia/agent.toml")
+_TEARDOWN: Final = "services.agent.teardown"
+"""The agent's own program, which knows what it makes; the library imports no service."""
+
+
+class NotConfirmed(Failure):
+    """Error of a removal that nobody has agreed to."""
+
+    exit_code = 2
+
+    def __init__(self) -> None:
+        super().__init__("nothing was removed: answer 'yes', or pass --yes")
+
+
+class NoConfig(Failure):
+    """Error of a file of settings that isn't there."""
+
+    exit_code = 2
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(
+            f"--config {path}: no such file; cleanup needs the agent's configuration to find what to remove"
+        )
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    parser = sole_command(
+        nouns,
+        "cleanup",
+        clean,
+        "  cilia cleanup\n  cilia cleanup --config node.toml --yes\n",
+    )
+    parser.add_argument("--config", type=Path, default=CONFIG, help="agent configuration file (default %(default)s)")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+
+
+def clean(arguments: argparse.Namespace) -> int:
+    """Have the agent's program remove it all; it refuses while an agent runs."""
+    require_root("cleanup")
+    if not arguments.config.is_file():
+        raise NoConfig(arguments.config)
+    _refuse_other_cluster(arguments)
+    if not arguments.yes:
+        note("Pods that still run on this node will lose their network, and the node will be removed from the cluster.")
+        if not sys.stdin.isatty() or input("Remove everything that the agent created? ") != "yes":
+            raise NotConfirmed
+    removal = (sys.executable, "-m", _TEARDOWN, "--config", str(arguments.config))
+    cluster = ("--cluster", arguments.cluster) if arguments.cluster else ()
+    return subprocess.run((*removal, *cluster), stdin=subprocess.DEVNULL, check=False).returncode
+
+
+def _refuse_other_cluster(arguments: argparse.Namespace) -> None:
+    """Refuse to clean up this host if the user selected a cluster that its agent is not in."""
+    if not (named := cluster_named(arguments)):
+        return
+    try:
+        settings = tomllib.loads(decode_text(arguments.config.read_bytes()))
+    except (tomllib.TOMLDecodeError, BadEncoding) as error:
+        raise BadInput(str(arguments.config), str(error)) from None
+    own = settings.get("cluster") or os.environ.get("CILIA_CLUSTER") or "local"
+    if named != own:
+        raise BadInput(
+            f"cluster {named!r}", f"the agent of {arguments.config} is in cluster {own!r}; nothing was removed"
+        )

@@ -1,0 +1,260 @@
+"""``cilia pki``: the credentials of a cluster, kept in a directory."""
+
+import argparse
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct
+
+from cilia.commands.admin.pki_servers import BEHIND, brought_into_force, compare_holders, nats_has_newest
+from cilia.commands.arguments import Nouns, add_output, command, noun
+from cilia.commands.kubernetes.authority import rotate_authority
+from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
+from cilia.commands.kubernetes.programs import programs_for
+from cilia.commands.output import note, note_if_slow
+from cilia.commands.session import from_environment
+from cilia.contracts.principals import Principal, Role
+from cilia.errors import Unavailable
+from cilia.kvstore import EtcdConfig
+from cilia.kvstore.users import enforce_permissions
+from cilia.localcluster.discovery import cluster_names, credentials_directory, find_cluster
+from cilia.pki.directory import PkiDirectory, read_principals
+from cilia.pki.errors import WrongPhase
+
+SOON: Final = timedelta(days=30)
+_DUE: Final = {
+    "authority (next)": "trusted; 'cilia pki rotate --authority switch' starts signing with it",
+    "authority (former)": "still trusted; 'cilia pki rotate --authority retire' removes it",
+}
+
+
+class CertificateView(Struct, frozen=True):
+    """Certificate in a list; ``state`` says what is to be done, if anything."""
+
+    name: str
+    expires_ns: int
+    state: str
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    verbs = noun(nouns, "pki")
+    init = _command(
+        verbs,
+        "init",
+        "create the certificate authority and any missing certificates",
+        "  cilia pki init --hosts nats,etcd,127.0.0.1 agent.node1 agent.node2 admin.ann\n",
+        run_init,
+    )
+    issue = _command(
+        verbs,
+        "issue",
+        "issue new certificates for the given principals",
+        "  cilia pki issue agent.node4\n  cilia pki issue observer.bob\n",
+        run_issue,
+    )
+    for parser, count in ((init, "*"), (issue, "+")):
+        parser.add_argument(
+            "principals", nargs=count, metavar="PRINCIPAL", help="agent.NODE, admin.NAME, observer.NAME"
+        )
+        parser.add_argument(
+            "--hosts",
+            default="",
+            help="host names and addresses of NATS and etcd (default: the previous ones, or this host)",
+        )
+    rotate = _command(
+        verbs,
+        "rotate",
+        "renew all certificates, or replace the certificate authority in three steps",
+        "  cilia pki rotate\n  cilia pki rotate --authority prepare\n",
+        run_rotate,
+    )
+    rotate.add_argument(
+        "--authority",
+        choices=("prepare", "switch", "retire"),
+        help=(
+            "prepare: trust a new authority; switch: reissue all certificates with it; retire: "
+            "stop trusting the old one"
+        ),
+    )
+    revoke = _command(
+        verbs,
+        "revoke",
+        "revoke all certificates of the given principals, for example after a key was stolen",
+        "  cilia pki revoke agent.node4 && cilia pki issue agent.node4\n",
+        run_revoke,
+    )
+    revoke.add_argument("principals", nargs="+", metavar="PRINCIPAL", help="agent.NODE, admin.NAME, policy, ...")
+    state = _command(verbs, "status", "list certificates and their expiry dates", "  cilia pki status\n", run_status)
+    add_output(state, list[CertificateView], "name")
+    authorize = _command(
+        verbs,
+        "authorize",
+        "enable etcd authentication and set the permissions of each component",
+        "  cilia pki authorize 127.0.0.1:2379\n",
+        run_authorize,
+    )
+    authorize.add_argument("etcd", metavar="HOST:PORT", help="etcd address")
+
+
+def _command(
+    verbs: Nouns, name: str, text: str, examples: str, run: Callable[[argparse.Namespace], int | None]
+) -> argparse.ArgumentParser:
+    parser = command(verbs, name, run, text, examples)
+    parser.add_argument(
+        "--directory",
+        type=Path,
+        help="PKI directory (default: $CILIA_PKI, the local cluster's, or ./pki)",
+    )
+    return parser
+
+
+def _open(arguments: argparse.Namespace) -> PkiDirectory:
+    directory = find_directory(arguments, cluster_named(arguments) or "local")
+    is_chosen = cluster_named(arguments) or arguments.nats or arguments.directory or os.environ.get("CILIA_PKI")
+    if is_chosen or arguments.verb == "init" or directory.path.exists() or not cluster_names():
+        return directory
+    return find_directory(arguments, find_cluster(None).name)
+
+
+def find_directory(arguments: argparse.Namespace, cluster: str) -> PkiDirectory:
+    """Return the directory of a cluster's credentials that a command line means."""
+    of_local_cluster = credentials_directory(cluster)
+    named = arguments.directory or from_environment(arguments, "CILIA_PKI")
+    return PkiDirectory(Path(named or (of_local_cluster if of_local_cluster.exists() else "pki")), cluster)
+
+
+def _hosts(arguments: argparse.Namespace) -> list[str]:
+    return [host for host in arguments.hosts.split(",") if host]
+
+
+def _now() -> datetime:
+    return datetime.now(UTC)
+
+
+def run_init(arguments: argparse.Namespace) -> None:
+    """Make what is missing."""
+    wanted = read_principals(arguments.principals)
+    directory = _open(arguments)
+    with brought_into_force(directory, arguments.nats):
+        made = directory.complete(wanted, _hosts(arguments) or ["127.0.0.1"], _now())
+    note(f"{directory.path}: {_issued(made) if made else 'nothing was missing'}")
+
+
+def run_issue(arguments: argparse.Namespace) -> None:
+    """Issue certificates."""
+    wanted = read_principals(arguments.principals)
+    directory = _open(arguments)
+    with brought_into_force(directory, arguments.nats):
+        directory.issue(wanted, _hosts(arguments), _now())
+    note(f"{directory.path}: {_issued(wanted)}")
+
+
+def run_rotate(arguments: argparse.Namespace) -> None:
+    """Renew certificates, or take a step of a new authority if nobody lacks the one before."""
+    if is_kubernetes(arguments) and not arguments.directory:
+        rotate_authority(programs_for(cluster_named(arguments)), arguments.authority)
+        return
+    directory = _open(arguments)
+    if arguments.authority in ("switch", "retire") and (behind := _behind(directory, arguments.nats)):
+        raise WrongPhase(arguments.authority, "; ".join(f"{name}: {due}" for name, due in behind.items()))
+    with brought_into_force(directory, arguments.nats):
+        match arguments.authority:
+            case "prepare":
+                directory.prepare_authority(_now())
+                done = (
+                    "a new authority is trusted; run the 'switch' step once 'cilia pki status' "
+                    "shows no outdated certificates"
+                )
+            case "switch":
+                done = (
+                    f"{_issued(directory.switch_authority(_now()))}, signed by the new authority; "
+                    "the 'retire' step removes the old one"
+                )
+            case "retire":
+                directory.retire_authority(_now())
+                done = "the old authority is no longer trusted"
+            case _:
+                done = _issued(directory.rotate(_now()))
+    note(done)
+
+
+def run_revoke(arguments: argparse.Namespace) -> None:
+    """Revoke certificates."""
+    wanted = read_principals(arguments.principals)
+    directory = _open(arguments)
+    with brought_into_force(directory, arguments.nats):
+        directory.revoke(wanted, _now())
+    note(f"revoked all previous certificates of {', '.join(map(str, wanted))}")
+    if renewed := [principal for principal in wanted if principal in directory.holders()]:
+        note(_issued(renewed))
+
+
+def run_status(arguments: argparse.Namespace) -> int:
+    """Print who has a certificate, and what is to be done; exit code 1 if one ends within a month,
+    or somebody goes by a former one.
+    """
+    directory, now = _open(arguments), _now()
+    ends = {f"authority ({phase})": end for phase, end in directory.authorities().items()}
+    ends |= {str(principal): holder.expires for principal, holder in (directory.holders() | directory.peers()).items()}
+    states = {name: _life(name, end - now) for name, end in ends.items()}
+    behind = _behind(directory, arguments.nats) if ends else {}
+    states |= behind
+    if arguments.output.is_data:
+        views = [CertificateView(name, int(end.timestamp()) * 10**9, states[name]) for name, end in ends.items()]
+        arguments.output.data(views)
+    else:
+        rows = [(name, f"{end:%Y-%m-%d}", states[name] or "valid") for name, end in ends.items()]
+        arguments.output.table(
+            ("name", "expires", "state"), rows, empty="no certificates; 'cilia pki init' creates them"
+        )
+    return int(bool(behind) or any(end - now < SOON for end in ends.values()))
+
+
+def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
+    """Return what is to be done for each who goes by a former certificate."""
+    found = {str(Role.NATS): BEHIND} if nats_has_newest(directory, nats) is False else {}
+    found |= {
+        str(each): f"does not have the newest authority: {_renewal(str(each))}" for each in directory.peers_behind()
+    }
+    try:
+        with note_if_slow("checking which certificates the components use"):
+            holders = asyncio.run(compare_holders(directory, nats))
+    except Unavailable as reason:
+        note(f"failed to check which certificates the components use: {reason}")
+        return found
+    if silent := [str(principal) for principal, newest in holders.items() if newest is None]:
+        note(f"no response, so their certificates were not checked: {', '.join(silent)}")
+    outdated = [principal for principal, newest in holders.items() if newest is False]
+    return found | {
+        str(each): f"uses an outdated certificate: copy {directory.of(each)} to its machine" for each in outdated
+    }
+
+
+def _life(name: str, left: timedelta) -> str:
+    """Return what is to be done about a certificate."""
+    if left < SOON:
+        return f"{'expired' if left < timedelta() else f'expires in {left.days} days'}; {_renewal(name)}"
+    return _DUE.get(name, "")
+
+
+def _renewal(name: str) -> str:
+    role, _, cluster = name.partition(".")
+    rotation = "pki rotate --authority prepare" if name == "authority (current)" else "pki rotate"
+    return f"'cilia {f'mesh rotate {cluster}' if role == Role.PEER else rotation}' renews it"
+
+
+def run_authorize(arguments: argparse.Namespace) -> None:
+    """Tell etcd its users."""
+    directory = _open(arguments)
+    credentials = directory.of(Principal(Role.KEEPER))
+    asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))
+    note(f"etcd at {arguments.etcd} now requires a client certificate and enforces its permissions")
+
+
+def _issued(principals: Sequence[Principal]) -> str:
+    return f"new certificates for {', '.join(map(str, principals))}"

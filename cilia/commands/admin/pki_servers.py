@@ -1,0 +1,129 @@
+"""Makes NATS and etcd reload the credentials that they do not reread by themselves.
+
+Cilia's own systemd units, images and clusters do this automatically (``deploy/on-change``).
+"""
+
+import asyncio
+import ssl
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Final
+from urllib.parse import urlsplit
+
+from cilia.bus import BusConfig, connect_bus
+from cilia.commands.local.cluster import take_credentials
+from cilia.commands.output import note, note_if_slow
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty, OwnCertificate
+from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
+from cilia.errors import Refused, Unavailable
+from cilia.localcluster.discovery import credentials_directory, find_cluster
+from cilia.net.netns import enter, inside
+from cilia.net.tls import AUTHORITIES, CERTIFICATE
+from cilia.pki.directory import REVOKED, PkiDirectory
+from cilia.rpc.fanout import Fanout
+
+HANDSHAKE_SECONDS: Final = 3.0
+NATS_PORT: Final = 4222
+RELOAD_SECONDS: Final = 15.0
+PAUSE_SECONDS: Final = 0.1
+NOT_REACHED: Final = (
+    "nats-server was not reached (see --nats): the change takes effect when it reloads its certificates"
+)
+BEHIND: Final = "nats-server has not loaded the newest certificates: copy them to its machine, and reload it (SIGHUP)"
+
+
+@contextmanager
+def brought_into_force(directory: PkiDirectory, nats: str | None) -> Iterator[None]:
+    """Have NATS and etcd go by what the block changes, and wait until NATS does, or say that this
+    isn't known.
+
+    Args:
+        nats: URLs of the bus; None: that of the local cluster that the directory is of, if any.
+    """
+    before = _read_at_start(directory)
+    yield
+    with note_if_slow("waiting for the servers to reload their certificates"):
+        if _is_of_local_cluster(directory):
+            take_credentials(directory.cluster, restart_etcd=_read_at_start(directory) != before)
+        deadline = time.monotonic() + RELOAD_SECONDS
+        while (newest := nats_has_newest(directory, nats)) is False and time.monotonic() < deadline:
+            time.sleep(PAUSE_SECONDS)
+    if not newest:
+        note(NOT_REACHED if newest is None else BEHIND)
+
+
+def nats_has_newest(directory: PkiDirectory, nats: str | None) -> bool | None:
+    """Return whether nats-server has read its newest certificate, and so who may do what.
+
+    None: it isn't reached; when it starts it reads all.
+    """
+    newest = (directory.of(Principal(Role.NATS)) / CERTIFICATE).read_text().split()
+    if nats is None and _is_of_local_cluster(directory):
+        local = find_cluster(directory.cluster)
+        with inside(local.hub_path):
+            shown = [_shown_by(local.nats)]
+    else:
+        shown = [_shown_by(url) for url in (nats or "").split(",") if url]
+    if any(certificate not in ([], newest) for certificate in shown):
+        return False
+    return True if shown and all(shown) else None
+
+
+async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[Principal, bool | None]:
+    """Return whether each agent and service goes by the certificate that the directory has.
+
+    None: it didn't answer.
+
+    Raises:
+        Unavailable: NATS isn't reached.
+    """
+    if nats is None:
+        if not _is_of_local_cluster(directory):
+            raise Unavailable("bus", "specify its URL with --nats")
+        local = find_cluster(directory.cluster)
+        enter(local.hub_path)
+        nats = local.nats
+    asker = Principal(Role.OPERATOR)  # it may ask for certificates, and looks after them otherwise
+    config = BusConfig(urls=tuple(nats.split(",")), tls=directory.of(asker), connect_seconds=HANDSHAKE_SECONDS)
+    async with connect_bus(config, cluster=directory.cluster, name=f"{asker}.pki") as bus:
+        asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
+        nodes = [NodeName(each.name) for each in asked if each.role is Role.AGENT]
+        of_agents = await Fanout(bus, "certificate", Empty(), OwnCertificate).ask(nodes, HANDSHAKE_SECONDS)
+
+        async def has_newest(principal: Principal) -> bool | None:
+            if principal.role is Role.AGENT:
+                answer = of_agents[NodeName(principal.name)]
+            else:
+                subject = bus.subjects.request(principal.role, "certificate")
+                try:
+                    answer = await bus.request(subject, Empty(), OwnCertificate, timeout=HANDSHAKE_SECONDS)
+                except (Refused, Unavailable) as error:
+                    answer = error
+            if not isinstance(answer, OwnCertificate):
+                return None
+            return answer.pem == (directory.of(principal) / CERTIFICATE).read_text()
+
+        answers = zip(asked, await asyncio.gather(*map(has_newest, asked)), strict=True)
+        return {each: has for each, has in answers if has is not None or each.role not in OPTIONAL}
+
+
+def _shown_by(url: str) -> list[str]:
+    """Return the lines of a server's certificate; none if it isn't reached."""
+    server = urlsplit(url)
+    try:
+        address = (server.hostname or "", server.port or NATS_PORT)
+        return ssl.get_server_certificate(address, timeout=HANDSHAKE_SECONDS).split()
+    except OSError:
+        return []
+
+
+def _is_of_local_cluster(directory: PkiDirectory) -> bool:
+    return directory.path == credentials_directory(directory.cluster)
+
+
+def _read_at_start(directory: PkiDirectory) -> list[bytes]:
+    """Return whom etcd trusts, and whom no more: it ends no connection but by a restart."""
+    files = (directory.of(Principal(Role.ETCD)) / name for name in (AUTHORITIES, REVOKED))
+    return [file.read_bytes() for file in files if file.exists()]

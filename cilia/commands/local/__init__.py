@@ -1,0 +1,1 @@
+"""Commands for the clusters and containers on this machine."""

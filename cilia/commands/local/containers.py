@@ -1,0 +1,130 @@
+"""Connects labelled containers as endpoints, each on the node that its labels name.
+
+Connecting is idempotent, so it is simply repeated for all running containers. No cleanup is needed,
+because the agent deletes an endpoint when its network namespace disappears.
+"""
+
+import argparse
+import asyncio
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Final
+
+from cilia.commands.local.engine import (
+    NotConnectable,
+    find_container,
+    list_containers,
+    read_image_labels,
+    watch_starts,
+)
+from cilia.commands.output import note
+from cilia.commands.session import Session
+from cilia.contracts.agent import CreateEndpoint, LocalEndpoint
+from cilia.contracts.ids import NodeName
+from cilia.contracts.names import is_owner
+from cilia.contracts.pod_names import select_dns_names
+from cilia.errors import Failure, Unavailable
+
+OURS: Final = "cilia."
+NODE: Final = "cilia.node"
+CLUSTER: Final = "cilia.cluster"
+NAMESPACE: Final = "cilia.namespace"
+DNS: Final = "cilia.dns"
+OWNER: Final = "cilia.owner"
+PODMAN_HASH: Final = "io.podman.compose.config-hash"
+COMPOSE: Final = "com.docker.compose."
+LABEL: Final = "cilia.label."
+"""Prefix of the labels that become the endpoint's."""
+READ_BYTES: Final = 65_536
+REPEAT_SECONDS: Final = 5.0
+"""Longest pause until all are connected once more: a node may have been away."""
+
+
+async def join_containers(arguments: argparse.Namespace, session: Session) -> None:
+    """Connect the labelled containers, now and as they start; tell what became of each, once."""
+    told: dict[str, str] = {}
+    ours = {session.cluster} if arguments.only_named else {session.cluster, None}
+    async with watch_starts(NODE) as starts:
+        while not starts.at_eof():
+            ids = await list_containers(NODE)
+            states = dict(zip(ids, await asyncio.gather(*(_join(session, each, ours) for each in ids)), strict=True))
+            for text in (text for container_id, text in states.items() if text and told.get(container_id) != text):
+                note(text)
+            told = states
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REPEAT_SECONDS):
+                    await starts.read(READ_BYTES)
+    raise Unavailable("the container engine", "it closed the connection")
+
+
+async def _join(session: Session, container_id: str, ours: Collection[str | None]) -> str:
+    """Connect a container if it names a cluster of ``ours``; return what became of it."""
+    name = container_id[:12]
+    try:
+        container = await find_container(container_id)
+        name, labels = container.name, container.config.labels or {}
+        image_labels = await read_image_labels(container.image)
+        refuse_inherited(name, labels, image_labels)
+        if labels.get(CLUSTER) not in ours:
+            return ""
+        request = describe_endpoint(name, labels, container.netns(), image_labels=image_labels)
+        await session.ask_node(NodeName(labels[NODE]), "endpoint-create", request, LocalEndpoint)
+    except NotConnectable as failure:
+        return str(failure)
+    except Failure as failure:  # it has gone, or is tried again
+        return f"container {name!r}: {failure}"
+    return f"container {name!r} is connected as {request.namespace}/{request.name} on {labels[NODE]}"
+
+
+def describe_endpoint(
+    name: str, labels: Mapping[str, str], netns: str, *, image_labels: Mapping[str, str]
+) -> CreateEndpoint:
+    """Return the endpoint that a container's labels describe."""
+    own = {key.removeprefix(LABEL): value for key, value in labels.items() if key.startswith(LABEL)}
+    aliases, owner = aliases_of(name, labels, image_labels), owner_of(name, labels, image_labels)
+    return CreateEndpoint(
+        labels.get(NAMESPACE, "default"), endpoint_name(name), netns, own, aliases=aliases, owner=owner
+    )
+
+
+def owner_of(name: str, labels: Mapping[str, str], image_labels: Mapping[str, str]) -> str:
+    """Return ``Kind/name`` of a container's workload: its Compose service, or else itself."""
+    if OWNER in labels:
+        return labels[OWNER]
+    # The name includes the project, because several projects can share a namespace.
+    service = "ComposeService/" + endpoint_name(
+        "-".join(labels.get(COMPOSE + key, "") for key in ("project", "service"))
+    )
+    is_composed = is_from_compose(labels, image_labels) or labels.get(PODMAN_HASH) != image_labels.get(PODMAN_HASH)
+    return service if is_composed and is_owner(service) else f"Container/{endpoint_name(name)}"
+
+
+def is_from_compose(labels: Mapping[str, str], image_labels: Mapping[str, str]) -> bool:
+    """Return True if Compose created a container. Only Compose itself sets a new hash."""
+    return labels.get(f"{COMPOSE}config-hash") != image_labels.get(f"{COMPOSE}config-hash")
+
+
+def aliases_of(name: str, labels: Mapping[str, str], image_labels: Mapping[str, str]) -> tuple[str, ...]:
+    """Return a container's DNS names. One from ``compose run`` does not get the service's."""
+    if not is_from_compose(labels, image_labels):
+        return select_dns_names([name, labels.get(f"{LABEL}app", "")])
+    return select_dns_names(
+        [name, "" if labels.get(f"{COMPOSE}oneoff") == "True" else labels.get(f"{COMPOSE}service", "")]
+    )
+
+
+def refuse_inherited(name: str, labels: Mapping[str, str], image_labels: Mapping[str, str]) -> None:
+    """Prevent an image from choosing its own identity: a container inherits its image's labels.
+
+    Raises:
+        NotConnectable: One of Cilia's labels comes from the image.
+    """
+    for key, value in image_labels.items():
+        if key.startswith(OURS) and labels.get(key) == value:
+            reason = f"label {key}={value} comes from its image, which is not trusted"
+            raise NotConnectable(name, f"{reason}; set a different value on the container")
+
+
+def endpoint_name(container: str) -> str:
+    """Return the name of a container's endpoint: pods have neither capitals nor underscores."""
+    return container.lower().replace("_", "-")

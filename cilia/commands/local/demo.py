@@ -1,0 +1,39 @@
+"""``cilia demo``: a guided tour on a local cluster."""
+
+import argparse
+import shutil
+from pathlib import Path
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.output import note
+from cilia.errors import BadInput
+from cilia.files.resources import EXAMPLES
+from cilia.localcluster.discovery import require_root
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the command."""
+    parser = sole_command(nouns, "demo", run, "  cilia demo --keep\n  cilia demo --copy-examples examples\n")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--keep", action="store_true", help="leave the cluster 'demo' running afterwards")
+    choice.add_argument(
+        "--copy-examples", type=Path, metavar="DIRECTORY", help="only copy the example manifests to a new directory"
+    )
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the demo, or copy its manifests."""
+    if directory := arguments.copy_examples:
+        try:
+            shutil.copytree(EXAMPLES, directory)
+        except OSError as error:
+            raise BadInput("--copy-examples", f"cannot create {directory}: {error.strerror or error}") from error
+        note(f"copied the examples to {directory}")
+        return 0
+    from cilia.localcluster.demo.shop import NAME
+    from cilia.localcluster.demo.tour import run_demo
+
+    if arguments.cluster not in (None, NAME):
+        raise BadInput("--cluster", f"cannot use {arguments.cluster!r}: the demo starts its own cluster, {NAME!r}")
+    require_root("the demo")
+    return run_demo(keep=arguments.keep)

@@ -1,0 +1,1 @@
+"""Commands for nodes, addresses, identities, routes and BPF maps."""

@@ -1,0 +1,98 @@
+"""``cilia map``: BPF maps of a node and their contents."""
+
+import argparse
+import asyncio
+
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, add_node, add_output, command, noun, parse_count
+from cilia.commands.network.identity import read_identities
+from cilia.commands.network.map_entries import Fields, Legend
+from cilia.commands.output import format_bytes, note
+from cilia.commands.session import Session, if_known, with_session
+from cilia.contracts.agent import MapContents, MapList, MapQuery, MapSummary
+from cilia.contracts.messages import Empty
+from cilia.contracts.services import SERVICES
+from cilia.contracts.tables import POLICIES, policy_cookie, policy_name
+
+ESSENTIAL = 5
+"""First fields of an entry, which are shown however narrow the terminal is."""
+
+
+class MapEntry(Struct, frozen=True):
+    """Entry of a map as the kernel has it, and all of its fields as people read them."""
+
+    key: Fields
+    value: Fields
+    decoded: Fields
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    verbs = noun(nouns, "map")
+    summary = "list the BPF maps of a node and their usage"
+    listing = command(verbs, "list", with_session(show), summary, "  cilia map list --node node1\n")
+    add_node(listing, "node name")
+    add_output(listing, list[MapSummary], "name")
+    summary = "show the entries of a map, or list the maps if no name is given"
+    get = command(verbs, "get", with_session(show_one), summary, "  cilia map get --node node1 cilia_ipcache\n")
+    add_node(get, "node name")
+    get.add_argument("name", nargs="?", metavar="NAME", help="map name, such as cilia_ipcache or ipcache")
+    get.add_argument(
+        "--limit", type=parse_count, default=1000, help="maximum number of entries to show (default %(default)s)"
+    )
+    add_output(get, list[MapEntry] | list[MapSummary], "name")
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print a node's maps."""
+    maps = (await session.ask_named_node(arguments.node, "map-list", Empty(), MapList)).maps
+    if arguments.output.is_data:
+        arguments.output.data(maps)
+        return
+    rows = [(each.name, each.kind, *_use(each), format_bytes(each.memory_bytes)) for each in maps]
+    arguments.output.table(("map", "kind", "entries", "max", "full", "memory"), rows, empty="no maps")
+
+
+def _use(summary: MapSummary) -> tuple[object, ...]:
+    if summary.entries < 0:
+        return "-", "-", "-"
+    can_fill = not summary.kind.endswith("array") or summary.name == "cilia_policy_slots"  # others never run out
+    return summary.entries, summary.max_entries, f"{summary.entries / summary.max_entries:.1%}" if can_fill else "fixed"
+
+
+async def show_one(arguments: argparse.Namespace, session: Session) -> None:
+    """Print a map's entries."""
+    if not arguments.name:
+        await show(arguments, session)
+        return
+    query = MapQuery(f"cilia_{arguments.name.removeprefix('cilia_')}", arguments.limit)
+    contents = await session.ask_named_node(arguments.node, "map-get", query, MapContents)
+    legend = await _read_legend(session, contents)
+    entries = [MapEntry(key, value, legend.decode(query.name, key, value)) for key, value in contents.entries]
+    if arguments.output.is_data:
+        arguments.output.data(entries)
+    else:
+        columns = [*entries[0].decoded] if entries else []
+        rows = [[*entry.decoded.values()] for entry in entries]
+        extra = [column for column in columns[ESSENTIAL:] if column not in ("protocol", "deny", "audit")]
+        arguments.output.table(columns, rows, empty=f"{query.name} is empty", extra=extra)
+    if contents.truncated:
+        note(f"showing only the first {len(entries)} entries; raise --limit to see more")
+
+
+async def _read_legend(session: Session, contents: MapContents) -> Legend:
+    has_services = any(key.get("service") or value.get("service") for key, value in contents.entries)
+    services = await if_known("Service names", session.read(SERVICES)) if has_services else None
+    identities, policies = await asyncio.gather(
+        if_known("identity labels", read_identities(session)),
+        if_known("policy names", session.read(POLICIES)),
+    )
+    names = {
+        int(each.identity): " ".join(
+            filter(None, (each.cluster and f"{each.cluster}:", each.namespace, each.short_labels))
+        )
+        for each in (identities or {}).values()
+    }
+    cookies = {policy_cookie(key): policy_name(key) for key in policies or ()}
+    return Legend(names, cookies, {each.id: name for name, each in (services or {}).items()})

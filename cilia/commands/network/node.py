@@ -1,0 +1,108 @@
+"""``cilia node``: the nodes of the cluster."""
+
+import argparse
+import time
+
+from msgspec.structs import asdict
+
+from cilia.commands.arguments import Nouns, add_listing, add_selector, command, noun, one_or_all
+from cilia.commands.network.node_check import add_verb as add_check
+from cilia.commands.output import count, format_age, join_addresses, note
+from cilia.commands.session import Session, with_session
+from cilia.contracts.ids import NodeName
+from cilia.contracts.ipam import DrainNode, UnregisterNode
+from cilia.contracts.messages import Revised
+from cilia.contracts.tables import Node, Staleness
+
+
+class NodeView(Node, frozen=True):
+    """Node in a list."""
+
+    stale_since_ns: int = 0
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    verbs = noun(nouns, "node")
+    for parser in add_listing(verbs, with_session(show), NodeView, "nodes", "  cilia node list -l zone=a\n"):
+        add_selector(parser)
+    delete = command(
+        verbs,
+        "delete",
+        with_session(remove),
+        "permanently remove a node, with its address blocks and endpoints",
+        "  cilia node delete node3\n",
+    )
+    delete.add_argument("name", metavar="NODE", help="name of a stale node")
+    delete.add_argument(
+        "--force", action="store_true", help="also remove a node whose agent is running; the agent then registers again"
+    )
+    drain_node = command(
+        verbs,
+        "drain",
+        with_session(drain),
+        "stop a node from accepting new pods; existing pods keep running",
+        "  cilia node drain node3\n",
+    )
+    drain_node.add_argument("name", metavar="NODE", help="name of the node")
+    undrain_node = command(
+        verbs, "undrain", with_session(drain), "let a node accept new pods again", "  cilia node undrain node3\n"
+    )
+    drain_node.set_defaults(draining=True)
+    undrain_node.set_defaults(draining=False)
+    undrain_node.add_argument("name", metavar="NODE", help="name of the node")
+    add_check(verbs)
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the table of nodes, and which of them are silent."""
+    nodes, stale = await session.nodes(), await session.stale_nodes()
+    if arguments.names:
+        await session.require_nodes(arguments.names)
+        nodes = [node for node in nodes if node.name in arguments.names]
+    nodes = [node for node in nodes if arguments.selector.selects(node.labels)]
+    if arguments.output.is_data:
+        since = {name: staleness.since_ns for name, staleness in stale.items()}
+        views = [NodeView(**asdict(node), stale_since_ns=since.get(node.name, 0)) for node in nodes]
+        arguments.output.data(one_or_all(arguments, views))
+        return
+    rows = [
+        (
+            node.name,
+            describe(stale.get(node.name), time.time_ns()) + (", drained" if node.draining else ""),
+            join_addresses(node.ipv4, node.ipv6),
+            ",".join(node.pod_cidrs),
+            ",".join(node.labels) or "-",
+        )
+        for node in nodes
+    ]
+    columns = ("node", "heartbeat", "address", "pod cidrs", "labels")
+    arguments.output.table(columns, rows, empty="no nodes", extra=("labels",))
+
+
+def describe(staleness: Staleness | None, now_ns: int) -> str:
+    """Return whether a node is heard, or for how long it has not been."""
+    return "ok" if staleness is None else f"stale for {format_age((now_ns - staleness.since_ns) / 1e9)}"
+
+
+async def remove(arguments: argparse.Namespace, session: Session) -> None:
+    """Remove a node."""
+    request = UnregisterNode(NodeName(arguments.name), only_stale=not arguments.force)
+    await session.request("ipam", "unregister", request, Revised)
+    note(f"node {arguments.name} removed")
+
+
+async def drain(arguments: argparse.Namespace, session: Session) -> None:
+    """Have a node take no new pods, or take them again."""
+    name, draining = NodeName(arguments.name), arguments.draining
+    await session.request("ipam", "drain", DrainNode(name, draining), Revised)
+    if not draining:
+        note(f"node {name} accepts new pods")
+        return
+    left = len(await session.endpoints(node=name))
+    rest = (
+        f"it still has {count(left, 'pod')}"
+        if left
+        else "it has no pods left; to remove it, run cilia-agent-teardown on the node"
+    )
+    note(f"node {name} accepts no new pods; {rest}")

@@ -1,0 +1,145 @@
+"""``cilia at TIME``: shows past endpoints, identities, policies and verdicts from the history."""
+
+import argparse
+import time
+from typing import Final, TypeVar
+
+from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, parse_since
+from cilia.commands.clusters import add_clusters
+from cilia.commands.grammar import NOUNS
+from cilia.commands.network.identity import IdentityView, print_identities
+from cilia.commands.output import format_time
+from cilia.commands.policy.changes import as_yaml
+from cilia.commands.policy.explain import add_flow, add_report, flow_request, report
+from cilia.commands.policy.names import NAME, find_named
+from cilia.commands.session import Session, with_session
+from cilia.contracts.explanations import Explained
+from cilia.contracts.ids import Identity
+from cilia.contracts.mesh import cluster_of
+from cilia.contracts.messages import Message
+from cilia.contracts.names import in_cluster
+from cilia.contracts.tables import policy_name, policy_object_key
+from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy
+from cilia.errors import BadInput, Unavailable, Unknown
+
+T = TypeVar("T")
+
+ANSWER_SECONDS: Final = 60.0
+"""Patience with hubble, which reads a whole state for a verdict."""
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun, whose verbs follow a time."""
+    summary = NOUNS["at"].summary
+    parser = nouns.add_parser("at", help=summary, description=f"{summary.capitalize()}.")
+    parser.add_argument("time", type=_parse_time, metavar="TIME", help="an age such as 2h, 2026-01-31T12:00, or now")
+    verbs = parser.add_subparsers(title="verbs", dest="verb", required=True, metavar="VERB")
+
+    examples = "  cilia at 2h policy\n  cilia at 2h policy shop/web | cilia policy diff -f -\n"
+    summary = "list the policies at that time, or print the named ones as YAML"
+    policy = command(verbs, "policy", with_session(show_policies), summary, examples)
+    policy.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    examples = "  cilia at 2026-01-31T12:00 identities -l app=web\n"
+    identities = command(
+        verbs, "identities", with_session(show_identities), "list the identities at that time", examples
+    )
+    identities.set_defaults(is_get=False)
+    examples = "  cilia at 30m endpoints -n shop\n"
+    endpoints = command(verbs, "endpoints", with_session(show_endpoints), "list the endpoints at that time", examples)
+    for verb, result in ((policy, list[PastPolicy]), (identities, list[IdentityView]), (endpoints, list[PastEndpoint])):
+        add_scope(verb)
+        add_output(verb, result, "name")
+    add_selector(identities)
+    add_selector(endpoints)
+    add_clusters(endpoints)
+
+    examples = "  cilia at 2h verdict --from shop/web --to shop/db --port 5432\n"
+    verdict = command(
+        verbs, "verdict", with_session(show_verdict), "explain why a flow was allowed or denied at that time", examples
+    )
+    add_flow(verdict)
+    add_report(verdict)
+
+
+def _parse_time(text: str) -> int:
+    return time.time_ns() if text == "now" else parse_since(text)
+
+
+async def show_policies(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the table of policies, or the documents of those that are named."""
+    listed = await _list(session, "policies-at", arguments.time, Page[PastPolicy])
+    known = {policy_object_key(each.kind, each.namespace, each.name): each for each in listed}
+    keys = [_find_policy(arguments, known, name) for name in arguments.names] or [
+        key for key in sorted(known, key=policy_name) if arguments.namespace in (None, known[key].namespace)
+    ]
+    if arguments.output.is_data:
+        arguments.output.data([known[key] for key in keys])
+    elif arguments.names and arguments.output.form == "table":
+        print("---\n".join(as_yaml(known[key].document) for key in keys), end="")
+    else:
+        rows = [_policy_row(key, known[key]) for key in keys]
+        arguments.output.table(("policy", "kind", "author", "applied"), rows, empty="no policies", extra=("author",))
+
+
+def _find_policy(arguments: argparse.Namespace, known: dict[str, PastPolicy], name: str) -> str:
+    try:
+        return find_named(arguments, known, name)
+    except Unknown as error:
+        raise BadInput(name, f"there was no such policy at {format_time(arguments.time)}") from error
+
+
+def _policy_row(key: str, policy: PastPolicy) -> tuple[str, ...]:
+    return policy_name(key), policy.kind, policy.author or "-", format_time(policy.applied_ns)
+
+
+async def show_identities(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the table of allocated identities."""
+    labels = await _labels(session, arguments.time)
+    print_identities(arguments, [IdentityView(number, labels[number], reserved=False) for number in sorted(labels)])
+
+
+async def show_endpoints(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the table of endpoints."""
+    labels = await _labels(session, arguments.time) if arguments.selector.terms else {}
+    listed = await _list(session, "endpoints-at", arguments.time, Page[PastEndpoint])
+    found = [
+        each
+        for each in sorted(listed, key=lambda each: (cluster_of(each.node), each.namespace, each.name))
+        if arguments.clusters.has(cluster_of(each.node), session.cluster)
+        if arguments.namespace in (None, each.namespace) and arguments.selector.selects(labels.get(each.identity, ()))
+    ]
+    if arguments.output.is_data:
+        arguments.output.data(found)
+        return
+    names = (in_cluster(cluster_of(pod.node), f"{pod.namespace}/{pod.name}") for pod in found)
+    rows = [
+        (name, pod.ipv4 or "-", pod.ipv6 or "-", pod.identity, pod.node) for name, pod in zip(names, found, strict=True)
+    ]
+    arguments.output.table(
+        ("endpoint", "ipv4", "ipv6", "identity", "node"), rows, empty="no endpoints", extra=("ipv6",)
+    )
+
+
+async def show_verdict(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the explanation of a flow."""
+    return report(
+        arguments, await _ask(session, "verdict-at", ExplainAt(arguments.time, flow_request(arguments)), Explained)
+    )
+
+
+async def _labels(session: Session, time_ns: int) -> dict[Identity, tuple[str, ...]]:
+    return {each.identity: each.labels for each in await _list(session, "identities-at", time_ns, Page[PastIdentity])}
+
+
+async def _list(session: Session, call: str, time_ns: int, reply: type[Page[T]]) -> list[T]:
+    pages = [await _ask(session, call, ListAt(time_ns), reply)]
+    while pages[-1].next:
+        pages.append(await _ask(session, call, ListAt(time_ns, pages[-1].next), reply))
+    return [item for page in pages for item in page.items]
+
+
+async def _ask(session: Session, call: str, request: Message, reply: type[T]) -> T:
+    try:
+        return await session.request("hubble", call, request, reply, timeout=ANSWER_SECONDS)
+    except Unavailable as error:
+        raise Unavailable(error.who, f"{error.reason}; history needs hubble with --history-directory") from error

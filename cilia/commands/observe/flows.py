@@ -1,0 +1,139 @@
+"""``cilia flows``: the distinct flows that the recorder has."""
+
+import argparse
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.commands.arguments import Nouns, add_output, sole_command
+from cilia.commands.observe.filters import (
+    Term,
+    add_filters,
+    at_home,
+    at_side,
+    namespaces_of,
+    read_peers,
+    read_term,
+    values_of,
+    wanted_flows,
+)
+from cilia.commands.observe.pods import find_pods, read_candidates, require_pods, workloads_of
+from cilia.commands.observe.printer import FlowPrinter
+from cilia.commands.observe.record import add_addresses, as_event, fetch_flows
+from cilia.commands.observe.words import describe_cause, name_end
+from cilia.commands.output import format_time, note
+from cilia.commands.session import Session, with_session
+from cilia.contracts.flow_events import FlowFilter
+from cilia.contracts.flows import ListFlows, RecordedFlow
+from cilia.errors import BadInput
+from cilia.flows.selection import Selection, ends_of
+
+NOT_RECORDED: Final = (
+    "--node",
+    "--from-port",
+    "--tcp-flags",
+    "--ip-version",
+    "--http-status",
+    "--http-url",
+    "--http-header",
+)
+BY_POD: Final = ("pod", "ip", "endpoint")
+"""Subjects that may mean single pods, of which the record has the workloads."""
+POLL_SECONDS: Final = 1.0
+LATE_NS: Final = 120 * 10**9
+"""Time by which a node's report may follow what it tells of."""
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    parser = sole_command(
+        nouns,
+        "flows",
+        with_session(show),
+        "  cilia flows -n shop\n  cilia flows --verdict denied --since 1h\n"
+        "  cilia flows --to shop/db --port 5432/TCP\n  cilia flows -o json > flows.json\n",
+    )
+    add_filters(parser)
+    parser.add_argument("--dns", action="store_true", help="also list the names in DNS queries")
+    parser.add_argument("--requests", action="store_true", help="also list HTTP requests and TLS server names")
+    add_output(parser, list[RecordedFlow] | RecordedFlow, "compact", "jsonpb")
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the recorded flows, the latest last."""
+    is_wanted, output, printer = await _choice(arguments, session), arguments.output, FlowPrinter(arguments, session)
+    namespaces = set(values_of(arguments.terms, "namespace"))
+    query = ListFlows(namespace=namespaces.pop() if len(namespaces) == 1 else "", since_ns=arguments.since)
+    wanted = wanted_flows(arguments, session.cluster)
+    query = replace(
+        query, with_queries=arguments.dns or wanted.wants_dns, with_requests=arguments.requests or wanted.wants_http
+    )
+    recorded = sorted(filter(is_wanted, await fetch_flows(session, query)), key=lambda flow: flow.last_ns)
+    flows = recorded[-(arguments.last or 0) :][: arguments.count]
+    if not flows:
+        await require_pods(session, arguments.terms)
+
+    async def print_each() -> None:
+        for flow in flows:
+            printer.print(as_event(flow), flow)
+        seen = set(recorded)
+        while arguments.follow:
+            await asyncio.sleep(POLL_SECONDS)
+            recent = replace(query, since_ns=max(query.since_ns, time.time_ns() - LATE_NS))
+            before, seen = seen, set(filter(is_wanted, await fetch_flows(session, recent, quietly=True)))
+            for flow in sorted(seen - before, key=lambda flow: flow.last_ns):
+                printer.print(as_event(flow), flow)
+
+    if arguments.follow or output.form in ("compact", "jsonpb"):
+        return await printer.run(print_each())
+    if output.is_data:
+        output.data(await add_addresses(session, flows))
+        return 0
+    columns = ("source", "destination", "port", "side", "verdict", "count", "first seen", "last seen")
+    output.table(columns, [*map(_cells, flows)], empty="no flows", extra=("count", "last seen", "first seen"))
+    if command := next(filter(None, (printer.explain_command(as_event(flow)) for flow in reversed(flows))), ""):
+        note(f"to explain the latest denial, run\n  {command}")
+    return 0
+
+
+async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[RecordedFlow], bool]:
+    """Return what tells whether a recorded flow is wanted.
+
+    Raises:
+        BadInput: A filter is about what the record doesn't have.
+    """
+    for term in arguments.terms:
+        if term.option in NOT_RECORDED or term.subject == "service":
+            raise BadInput(term.option, "recorded flows lack this field; use 'cilia monitor --last N'")
+        if not term.is_negated and (term.subject == "reply" or (term.subject, term.text) == ("type", "trace")):
+            note(
+                "recorded flows contain only verdicts, and a reply counts as its request; "
+                "use 'cilia monitor --last N' for packets"
+            )
+    terms = [at_home(term, session.cluster) for term in arguments.terms if term.subject in BY_POD]
+    peers = [peer for term in terms for peer in read_peers(term, namespaces_of(arguments.terms))]
+    endpoints = await read_candidates(session, peers)
+
+    def read(term: Term, namespaces: Sequence[str]) -> list[FlowFilter]:
+        pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in BY_POD else ()
+        return read_term(term, namespaces) + [at_side(term.side, peer) for peer in workloads_of(pods)]
+
+    selection = Selection(wanted_flows(arguments, session.cluster, read).with_layer7())
+    return lambda flow: flow.first_ns <= (arguments.until or flow.first_ns) and selection.matches(as_event(flow))
+
+
+def _cells(flow: RecordedFlow) -> tuple[object, ...]:
+    event = as_event(flow)
+    judged = (f"{flow.port}/{flow.protocol}", event.direction, describe_cause(event))
+    source, destination = map(name_end, ends_of(event))
+    if flow.destination.names:
+        more = " and others" if flow.destination.has_more_addresses else ""
+        destination = f"{','.join(flow.destination.names)} ({destination}{more})"
+    if flow.query:
+        destination += f" (query {flow.query})"
+    if flow.request:
+        destination += f" ({flow.request})"
+    return source, destination, *judged, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)

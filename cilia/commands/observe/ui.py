@@ -1,0 +1,75 @@
+"""``cilia ui``: forwards a port to hubble's web page, in a local cluster or on Kubernetes."""
+
+import argparse
+import asyncio
+import socket
+from contextlib import closing, suppress
+from typing import Final
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
+from cilia.commands.kubernetes.programs import programs_for
+from cilia.commands.kubernetes.web import forward_page
+from cilia.commands.output import note
+from cilia.errors import BadInput, Unavailable
+from cilia.localcluster.discovery import find_cluster, token_file
+from cilia.net.netns import enter
+
+LOOPBACK: Final = "127.0.0.1"
+PORT: Final = 12000
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    parser = sole_command(nouns, "ui", run, "  cilia ui\n  cilia ui --port 8080\n  cilia --cluster k8s ui\n")
+    parser.add_argument(
+        "--port", type=int, default=PORT, help="local port to listen on; 0 picks a free port (default %(default)s)"
+    )
+
+
+def run(arguments: argparse.Namespace) -> None:
+    """Print the link, and forward its port until interrupted."""
+    if arguments.nats:
+        raise BadInput(
+            "--nats",
+            f"'cilia ui' is for local clusters and Kubernetes; elsewhere, hubble serves the web UI on port {PORT}",
+        )
+    if not 0 <= arguments.port < 1 << 16:
+        raise BadInput("--port", f"{arguments.port} is not a number from 0 to 65535")
+    if is_kubernetes(arguments):
+        forward_page(programs_for(cluster_named(arguments)), arguments.port, _show_link)
+        return
+    cluster = find_cluster(arguments.cluster)
+    if not token_file(cluster.name).exists():
+        raise Unavailable("the web UI", f"cluster {cluster.name} does not run a hubble component that serves it")
+    try:
+        listening = socket.create_server((LOOPBACK, arguments.port))
+    except OSError as error:
+        raise BadInput("--port", f"{error.strerror}; --port 0 picks a free port") from error
+    enter(cluster.hub_path)
+    token = token_file(cluster.name).read_text().strip()
+    _show_link(f"http://{LOOPBACK}:{listening.getsockname()[1]}/#token={token}")
+    asyncio.run(_serve(listening))
+
+
+def _show_link(link: str) -> None:
+    print(link, flush=True)
+    note("open this link in a browser; press Ctrl-C to stop")
+
+
+async def _serve(listening: socket.socket) -> None:
+    await (await asyncio.start_server(_forward, sock=listening)).serve_forever()
+
+
+async def _forward(from_browser: asyncio.StreamReader, to_browser: asyncio.StreamWriter) -> None:
+    # asyncio prints a traceback for each connection whose task ends by the cancellation of ^C
+    with closing(to_browser), suppress(OSError, asyncio.CancelledError):
+        from_hubble, to_hubble = await asyncio.open_connection(LOOPBACK, PORT)
+        await asyncio.gather(_copy(from_browser, to_hubble), _copy(from_hubble, to_browser))
+
+
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with closing(writer), suppress(OSError):
+        while data := await reader.read(1 << 16):
+            writer.write(data)
+            await writer.drain()

@@ -1,0 +1,1 @@
+"""Building blocks for asyncio loops: retries, deadlines, queues, wake-ups and yielding."""

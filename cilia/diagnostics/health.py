@@ -1,0 +1,103 @@
+"""Minimal HTTP server for ``/healthz`` and ``/metrics``, for the kubelet and Prometheus.
+
+It serves one GET request per connection.
+"""
+
+import asyncio
+import logging
+import re
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
+from http import HTTPStatus
+
+from cilia.diagnostics.metrics import Metrics
+
+log = logging.getLogger(__name__)
+
+REQUEST_SECONDS = 5.0
+SCRAPE_SHARE = 0.25
+"""Part of the loop's time that scrapes may take, however many ask."""
+TEXT = "text/plain; charset=utf-8"
+PROMETHEUS = "text/plain; version=1.0.0; charset=utf-8; escaping=underscores"
+OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
+
+
+class _Turns:
+    """Turns of scrapes: one at a time, each after a rest that goes by the former one's cost."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self._rested_at = 0.0
+
+    @asynccontextmanager
+    async def take(self) -> AsyncIterator[None]:
+        async with self._lock:
+            await asyncio.sleep(self._rested_at - time.monotonic())
+            began = time.thread_time()
+            yield
+            self._rested_at = time.monotonic() + (time.thread_time() - began) * (1 / SCRAPE_SHARE - 1)
+
+
+async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], str]) -> None:
+    """Answer on ``listen`` (``host:port``; empty: idle) until cancelled.
+
+    Args:
+        unhealthy: Returns why the process can't do its work, or an empty text.
+    """
+    if not listen:
+        await asyncio.Event().wait()
+    host, _, port = listen.rpartition(":")
+    scrapes = _Turns()
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            async with asyncio.timeout(REQUEST_SECONDS):
+                head = await reader.readuntil(b"\r\n\r\n")
+                async with scrapes.take() if head.startswith(b"GET /metrics") else nullcontext():
+                    writer.write(_respond(head, metrics, unhealthy))
+                await writer.drain()
+        except (TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, OSError) as error:
+            log.debug("dropped a health request: %s", error)
+            writer.transport.abort()  # or an answer that nobody reads would be kept
+        finally:
+            writer.close()
+
+    server = await asyncio.start_server(answer, host.strip("[]"), int(port), limit=8192)
+    async with server:
+        await server.serve_forever()
+
+
+def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> bytes:
+    method, _, rest = head.partition(b" ")
+    path = rest.partition(b" ")[0].partition(b"?")[0]
+    match (method, path):
+        case (b"GET", b"/metrics") if _prefers_openmetrics(head):
+            return http_response(HTTPStatus.OK, OPENMETRICS, metrics.openmetrics())
+        case (b"GET", b"/metrics"):
+            return http_response(HTTPStatus.OK, PROMETHEUS, metrics.prometheus())
+        case (b"GET", b"/healthz"):
+            reason = unhealthy()
+            status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
+            return http_response(status, TEXT, (reason or "ok").encode() + b"\n")
+        case (b"GET", _):
+            return http_response(HTTPStatus.NOT_FOUND, TEXT, b"/metrics or /healthz\n")
+        case _:
+            return http_response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"GET only\n")
+
+
+def _prefers_openmetrics(head: bytes) -> bool:
+    """Tell whether ``Accept`` weighs OpenMetrics no less than plain text (RFC 9110, 12.5.1)."""
+    offers = b",".join(re.findall(rb"\naccept:(.*)", head.lower())).replace(b" ", b"").split(b",")
+
+    def weight(kind: bytes) -> float:
+        weights = (re.search(rb";q=(\d\.?\d*)", offer) for offer in offers if offer.startswith(kind))
+        return max((float(each[1]) if each else 1.0 for each in weights), default=0.0)
+
+    return 0 < weight(b"application/openmetrics-text") >= weight(b"text/plain")
+
+
+def http_response(status: HTTPStatus, kind: str, body: bytes, *headers: str) -> bytes:
+    """Return an answer after which the connection is closed."""
+    head = f"HTTP/1.1 {status} {status.phrase}\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\n"
+    return (head + "\r\n".join((*headers, "Connection: close\r\n\r\n"))).encode() + body

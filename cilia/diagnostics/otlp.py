@@ -1,0 +1,83 @@
+"""Export of metrics by OTLP; imported only where a collector is configured.
+
+It bypasses the SDK's instruments, because they would read the event loop's state from another
+thread, never forget a label set, and offer no histogram that is read on demand.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Final
+
+from opentelemetry.sdk.metrics import Exemplar
+from opentelemetry.sdk.metrics import export as sdk
+from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.util.instrumentation import InstrumentationScope
+
+from cilia.diagnostics.metrics import Family, Histogram, Kind, Labels, Metrics
+
+CUMULATIVE: Final = sdk.AggregationTemporality.CUMULATIVE
+
+
+@contextmanager
+def export_metrics(
+    metrics: Metrics, exporter: sdk.MetricExporter, resource: Resource, seconds: float
+) -> Iterator[None]:
+    """Read metrics on the running loop, every so many seconds, and send them from a thread.
+
+    A turn is left out while the former one is under way: sums are cumulative, so none is lost.
+    """
+    loop, start_ns = asyncio.get_running_loop(), time.time_ns()
+    sending: Future[sdk.MetricExportResult] | None = None
+    timer: asyncio.TimerHandle
+
+    def send() -> None:
+        nonlocal sending, timer
+        timer = loop.call_later(seconds, send)
+        if sending is None or sending.done():
+            sending = thread.submit(exporter.export, as_otlp(metrics.collect(), resource, start_ns, time.time_ns()))
+
+    with ThreadPoolExecutor(1, "otlp") as thread:
+        timer = loop.call_later(seconds, send)
+        try:
+            yield
+        finally:
+            timer.cancel()
+            exporter.shutdown()
+
+
+def as_otlp(families: Sequence[Family], resource: Resource, start_ns: int, now_ns: int) -> sdk.MetricsData:
+    """Return those families that have series in OpenTelemetry's terms; times are Unix times."""
+    shown = (family for family in families if family.numbers or family.histograms)
+    found = [
+        sdk.Metric(each.name.removesuffix("_total"), each.help, "", _data(each, start_ns, now_ns)) for each in shown
+    ]
+    scope = sdk.ScopeMetrics(InstrumentationScope("cilia"), found, "")
+    return sdk.MetricsData([sdk.ResourceMetrics(resource, [scope], "")])
+
+
+def _data(family: Family, start_ns: int, now_ns: int) -> sdk.Sum | sdk.Gauge | sdk.Histogram:
+    if family.kind is Kind.HISTOGRAM:
+        return sdk.Histogram([_point(*each, start_ns, now_ns) for each in family.histograms], CUMULATIVE)
+    points = [sdk.NumberDataPoint(labels, start_ns, now_ns, value) for labels, value in family.numbers]
+    return sdk.Sum(points, CUMULATIVE, is_monotonic=True) if family.kind is Kind.COUNTER else sdk.Gauge(points)
+
+
+def _point(labels: Labels, histogram: Histogram, start_ns: int, now_ns: int) -> sdk.HistogramDataPoint:
+    return sdk.HistogramDataPoint(
+        labels,
+        start_ns,
+        now_ns,
+        count=sum(histogram.counts),
+        sum=histogram.sum,
+        bucket_counts=tuple(histogram.counts),
+        explicit_bounds=histogram.bounds,
+        min=None,  # type: ignore[arg-type]  # optional in the protocol
+        max=None,  # type: ignore[arg-type]
+        exemplars=[
+            Exemplar({}, each.value, each.time_ns, int(each.span_id, 16), int(each.trace_id, 16))
+            for each in histogram.exemplars.values()
+        ],
+    )

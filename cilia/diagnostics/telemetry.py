@@ -1,0 +1,122 @@
+"""OpenTelemetry tracing. Trace context travels over NATS as a W3C ``traceparent``.
+
+Without an OTLP endpoint, OpenTelemetry is not imported, and a span costs only the test of a flag.
+With one, a span costs about 20 us, so there is one per request or batch, never per row or packet.
+"""
+
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+
+from cilia.diagnostics.logs import COMPONENT
+from cilia.diagnostics.metrics import Metrics
+from cilia.errors import BadConfig
+
+if TYPE_CHECKING:
+    from opentelemetry.sdk.resources import Resource
+    from opentelemetry.trace import Tracer
+
+TRACEPARENT: Final = "traceparent"
+EXPORT_SECONDS: Final = 5.0
+"""Longest wait for a collector, also of a process that ends."""
+
+
+class TelemetryConfig(Struct, frozen=True, kw_only=True):
+    """Metrics, traces and the health check."""
+
+    otlp_endpoint: str = ""
+    """Base URL of an OTLP/HTTP collector for traces and metrics, such as ``http://127.0.0.1:4318``.
+    If empty, neither is exported.
+    """
+    sample_ratio: float = 1.0
+    """Fraction of new traces that are recorded, 0 to 1. A trace that a caller started follows the
+    caller's decision.
+    """
+    metrics_seconds: float = 15.0
+    """Interval at which metrics are exported to the collector."""
+    listen: str = ""
+    """Address that serves ``/metrics`` and ``/healthz`` without authentication, as ``host:port``.
+    If empty, they are not served.
+    """
+
+    def __post_init__(self) -> None:
+        if not self.metrics_seconds > 0:
+            seconds = str(self.metrics_seconds)
+            raise BadConfig("telemetry.metrics_seconds", seconds, source="configuration", reason="seconds, above 0")
+
+
+_tracers: Final[dict[str, "Tracer"]] = {}
+"""The tracer of each component in this process that has tracing on."""
+
+
+def tracing() -> bool:
+    """Tell whether spans are recorded."""
+    return COMPONENT.get() in _tracers
+
+
+@contextmanager
+def open_telemetry(
+    config: TelemetryConfig, service: str, metrics: Metrics | None = None, instance: str = ""
+) -> Iterator[None]:
+    """Export spans, and ``metrics`` if given, while the block runs; queued spans leave at its end.
+
+    Args:
+        instance: Name of the node or replica, which tells its series from those of the others.
+    """
+    if not config.otlp_endpoint:
+        yield
+        return
+    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+    from opentelemetry.sdk.resources import Resource
+    from opentelemetry.sdk.trace import TracerProvider
+    from opentelemetry.sdk.trace.export import BatchSpanProcessor
+    from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
+
+    named = {"service.instance.id": instance} if instance else {}
+    resource = Resource.create({"service.name": f"cilia-{service}", **named})
+    provider = TracerProvider(sampler=ParentBasedTraceIdRatio(config.sample_ratio), resource=resource)
+    exporter = OTLPSpanExporter(f"{config.otlp_endpoint}/v1/traces", timeout=EXPORT_SECONDS)
+    provider.add_span_processor(BatchSpanProcessor(exporter))
+    _tracers[COMPONENT.get()] = provider.get_tracer("cilia")
+    try:
+        with _export_metrics(config, resource, metrics) if metrics else nullcontext():
+            yield
+    finally:
+        _tracers.pop(COMPONENT.get(), None)
+        provider.shutdown()
+
+
+def _export_metrics(config: TelemetryConfig, resource: "Resource", metrics: Metrics) -> AbstractContextManager[None]:
+    from opentelemetry.exporter.otlp.proto.http.metric_exporter import OTLPMetricExporter
+
+    from cilia.diagnostics.otlp import export_metrics
+
+    exporter = OTLPMetricExporter(f"{config.otlp_endpoint}/v1/metrics", timeout=EXPORT_SECONDS)
+    return export_metrics(metrics, exporter, resource, config.metrics_seconds)
+
+
+@contextmanager
+def span(name: str, *, parent: str = "", attributes: Mapping[str, str | int] | None = None) -> Iterator[None]:
+    """Record the block as a span under ``parent`` (a traceparent), or under the current span."""
+    tracer = _tracers.get(COMPONENT.get())
+    if tracer is None:
+        yield
+        return
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    context = TraceContextTextMapPropagator().extract({TRACEPARENT: parent}) if parent else None
+    with tracer.start_as_current_span(name, context=context, attributes=attributes):
+        yield
+
+
+def traceparent() -> str:
+    """Return the current span's W3C trace context; empty without a span or without tracing."""
+    if not tracing():
+        return ""
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    carrier: dict[str, str] = {}
+    TraceContextTextMapPropagator().inject(carrier)
+    return carrier.get(TRACEPARENT, "")

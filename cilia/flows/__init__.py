@@ -1,0 +1,1 @@
+"""Flow filters, traffic totals and flow subscriptions, shared by agents, hubble and the CLI."""

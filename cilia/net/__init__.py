@@ -1,0 +1,1 @@
+"""Network helpers: namespaces, listening sockets, TLS credentials and address ranges."""

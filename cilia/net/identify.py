@@ -1,0 +1,37 @@
+"""Determines the user who runs a command, from the client certificate if there is one."""
+
+import _ssl
+import getpass
+import re
+from pathlib import Path
+
+from cilia.contracts.principals import ANONYMOUS, Principal, Role, read_principal
+from cilia.errors import BadConfig
+from cilia.net.tls import TlsFiles
+
+
+def identify(credentials: Path | TlsFiles | None) -> Principal:
+    """Return the principal of a directory of credentials; without one, nobody checks who it is, and
+    it is whoever the system says.
+
+    Raises:
+        BadConfig: There is no certificate of ours.
+    """
+    certificate = TlsFiles.of(credentials).certificate if credentials else None
+    if certificate is None:
+        return _system_user()
+    try:
+        certificate.open().close()  # OpenSSL wouldn't say why it can't
+        # the standard library's only reader of such files: cryptography's import takes a sixth
+        # of a command's time
+        subject = _ssl._test_decode_cert(str(certificate))["subject"]  # type: ignore[attr-defined]
+        return read_principal(dict(part[0] for part in subject).get("commonName", ""))
+    except (OSError, ValueError) as error:
+        if isinstance(credentials, TlsFiles) and isinstance(error, ValueError):
+            return _system_user()  # another authority's certificate names no principal of Cilia
+        raise BadConfig("tls", str(credentials), source="command line", reason=str(error.args[-1])) from error
+
+
+def _system_user() -> Principal:
+    name = re.sub(r"[^a-z0-9]+", "-", getpass.getuser().lower()).strip("-")
+    return Principal(Role.ADMIN, name[:63].strip("-") or ANONYMOUS)

@@ -1,0 +1,100 @@
+"""Keeps a copy of the resolver's sockets in the agent, like systemd's file descriptor store.
+
+If ``cilia-dns`` is killed with its whole container, queries then wait in the sockets instead of
+being rejected. The agent sends its copies to each new connection, and replaces them with the
+sockets that it receives. ``cilia-dns`` works without the store.
+"""
+
+import os
+import socket
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cilia.concurrency.notify import wait_readable
+from cilia.dns.zone import ZONE_DIRECTORY
+
+MAX_SOCKETS: Final = 4
+ANSWER_SECONDS: Final = 0.5
+_FILE: Final = "sockets"
+
+
+async def store_sockets(directory: Path) -> None:
+    """Serve as the store until cancelled. ``directory`` is that of ``names.json``."""
+    path, held = directory / ZONE_DIRECTORY / _FILE, list[socket.socket]()
+    path.unlink(missing_ok=True)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as listener:
+        _use_address(listener.bind, directory)
+        path.chmod(0o600)
+        listener.listen()
+        try:
+            while True:
+                await wait_readable(listener)
+                with suppress(ConnectionError, BlockingIOError), listener.accept()[0] as peer:
+                    peer.setblocking(False)
+                    _send(peer, held)
+                    await wait_readable(peer)
+                    if (received := _receive(peer)) is not None:
+                        _close(held)
+                        held = received
+                        _send(peer, ())
+        finally:
+            _close(held)
+
+
+class StoreClient:
+    """The side of ``cilia-dns``. Each call waits a bounded time, because the agent may hang."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._stored: object = None
+
+    def fetch(self) -> list[socket.socket]:
+        """Return the stored sockets, or none if the agent is down."""
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as peer:
+            return self._connect(peer)
+        return []
+
+    def keep(self, sockets: Iterable[socket.socket]) -> None:
+        """Store the sockets, unless the current agent already has them."""
+        given = list(sockets)
+        with suppress(OSError):
+            state = (self._directory / ZONE_DIRECTORY / _FILE).stat().st_ctime_ns, given
+            if state != self._stored:
+                with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as peer:
+                    _close(self._connect(peer))
+                    _send(peer, given)
+                    if _receive(peer) is not None:
+                        self._stored = state
+
+    def _connect(self, peer: socket.socket) -> list[socket.socket]:
+        peer.settimeout(ANSWER_SECONDS)
+        _use_address(peer.connect, self._directory)
+        return _receive(peer) or []
+
+
+def _use_address(use: Callable[[str], None], directory: Path) -> None:
+    """Bind or connect through a descriptor, because a socket's path is limited to 107 bytes."""
+    opened = os.open(directory / ZONE_DIRECTORY, os.O_PATH)
+    try:
+        use(f"/proc/self/fd/{opened}/{_FILE}")
+    finally:
+        os.close(opened)
+
+
+def _send(peer: socket.socket, sockets: Iterable[socket.socket]) -> None:
+    socket.send_fds(peer, [b"."], [each.fileno() for each in sockets])
+
+
+def _receive(peer: socket.socket) -> list[socket.socket] | None:
+    """Return the sockets of the next message, or None if the connection was closed."""
+    data, descriptors, *_ = socket.recv_fds(peer, 1, MAX_SOCKETS)
+    for descriptor in descriptors:
+        os.set_inheritable(descriptor, False)
+    return [socket.socket(fileno=each) for each in descriptors] if data else None
+
+
+def _close(sockets: Iterable[socket.socket]) -> None:
+    for each in sockets:
+        each.close()

@@ -1,0 +1,1 @@
+"""Starts, supervises and stops the loops of a component's process."""

@@ -1,0 +1,39 @@
+"""Lets a component run unchanged in its own process or in ``cilia-control-plane``.
+
+A process has one handler for each signal, and its supervisor probes one address. A hosted component
+therefore gets its stop event from the host, and hands its health check and metrics to the host.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from contextvars import ContextVar
+from dataclasses import dataclass
+from signal import SIGINT, SIGTERM
+from typing import Final
+
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import stop_on_signals
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A component's link to the process that it shares with other components."""
+
+    stop: asyncio.Event
+    on_started: Callable[[Metrics, Callable[[], str]], None]
+
+
+HOST: Final[ContextVar[Host | None]] = ContextVar("host", default=None)
+
+
+def open_stop_event() -> AbstractAsyncContextManager[asyncio.Event]:
+    """Provide the event that is set when the component must stop."""
+    host = HOST.get()
+    return nullcontext(host.stop) if host else stop_on_signals(SIGTERM, SIGINT)
+
+
+def report_started(metrics: Metrics, find_problem: Callable[[], str]) -> None:
+    """Give the component's metrics and health check to its host, if it has one."""
+    if host := HOST.get():
+        host.on_started(metrics, find_problem)

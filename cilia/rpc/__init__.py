@@ -1,0 +1,1 @@
+"""Requests and responses over NATS, including the calls that every component serves."""

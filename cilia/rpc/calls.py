@@ -1,0 +1,258 @@
+"""Serves typed requests on the bus: decodes them, limits their concurrency, and sends replies.
+
+All components, including the agents, receive their requests through this module.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from math import inf
+from typing import Any, Final, TypeVar
+
+import msgspec
+from nats.aio.msg import Msg
+
+from cilia.bus import Bus
+from cilia.bus.payload import patience_of
+from cilia.concurrency.deadline import until
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Message, NodeMessage, Problem, ProblemCode, Reply, SignedMessage
+from cilia.contracts.permissions import is_inbox
+from cilia.diagnostics.telemetry import TRACEPARENT, span, traceparent
+from cilia.errors import Refused, TooLarge, Unavailable
+from cilia.rpc.pauses import Pauses
+
+log = logging.getLogger(__name__)
+
+M = TypeVar("M", bound=Message)
+Answer = Callable[[Any], Awaitable[Message]]
+_Decode = Callable[[Msg], Any]
+Calls = Mapping[str, tuple[type[Any], Answer]]
+"""Name of a call -> type of its request and the function that answers it, or raises Refused."""
+
+LATE_SECONDS: Final = 0.1
+"""Least time before the end of a caller's patience in which a request is still begun."""
+WAITING: Final = 8192
+"""Requests that wait for their turn, some 3 KB each: a burst is not refused."""
+_ALWAYS_SIGNED: Final = ("register", "heartbeat", "grow", "publish")
+"""Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
+BUSY = Problem(ProblemCode.BUSY, "too many requests are in progress; try again")
+
+
+async def serve(
+    bus: Bus,
+    service: str,
+    calls: Calls,
+    *,
+    concurrency: int = 64,
+    waiting: int = WAITING,
+    pauses: Pauses | None = None,
+) -> None:
+    """Answer calls to a service, as one of its replicas, until cancelled.
+
+    Beyond ``concurrency`` requests at once, ``waiting`` more wait for their turn while their
+    callers do; the others hear ``busy``.
+
+    Args:
+        pauses: Detector of the bus's pauses that runs already; None: there is none yet.
+    """
+    subjects = _by_subject(bus, service, calls)
+    await _serve(bus, subjects, queue=service, concurrency=concurrency, waiting=waiting, pauses=pauses)
+
+
+async def serve_alone(
+    bus: Bus, service: str, calls: Calls, *, concurrency: int = 64, pauses: Pauses | None = None
+) -> None:
+    """Answer calls to a service that are its elected replica's, until cancelled.
+
+    There is no queue group, so that a former one that hangs takes no request away.
+    """
+    subjects = _by_subject(bus, service, calls)
+    await _serve(bus, subjects, queue="", concurrency=concurrency, pauses=pauses)
+
+
+async def serve_node(bus: Bus, node: NodeName, calls: Calls, *, concurrency: int = 64) -> None:
+    """Answer calls to one node's agent until cancelled."""
+    subjects = {bus.subjects.node(node, call): (call, *typed) for call, typed in calls.items()}
+    await _serve(bus, subjects, queue="", concurrency=concurrency)
+
+
+def subjects_of_call(call: str, kind: type[Any], *, has_tls: bool) -> tuple[str, ...]:
+    """Return the last tokens of the subjects on which a service serves a call.
+
+    A signed request ends with the caller's name, which NATS checks against the certificate. Without
+    TLS there is no certificate, so the name may be left out.
+    """
+    if not issubclass(kind, SignedMessage):
+        return (call,)
+    return (f"{call}.*",) if has_tls or call in _ALWAYS_SIGNED else (f"{call}.*", call)
+
+
+def _by_subject(bus: Bus, service: str, calls: Calls) -> dict[str, tuple[str, type[Any], Answer]]:
+    return {
+        bus.subjects.request(service, tokens): (call, kind, answer)
+        for call, (kind, answer) in calls.items()
+        for tokens in subjects_of_call(call, kind, has_tls=bus.has_tls)
+    }
+
+
+async def _serve(
+    bus: Bus,
+    subjects: Mapping[str, tuple[str, type[Any], Answer]],
+    *,
+    queue: str,
+    concurrency: int,
+    waiting: int = WAITING,
+    pauses: Pauses | None = None,
+) -> None:
+    accepted: set[asyncio.Task[None]] = set()
+    turns = Turns(concurrency)
+    subscriptions = []
+    clock = asyncio.get_running_loop().time
+    detector = pauses or Pauses.of(bus, clock)
+    async with asyncio.TaskGroup() as group:
+
+        def start(call: str, decode: _Decode, answer: Answer) -> Callable[[Msg], Awaitable[None]]:
+            async def deliver(message: Msg) -> None:
+                patience = patience_of(message.headers) - detector.longest_wait()
+                if patience <= LATE_SECONDS:
+                    log.warning("dropped request %r: it timed out before it was received", call)
+                    return
+                if len(accepted) >= concurrency + waiting:
+                    await _reply(bus, message, Reply(problem=BUSY), call)
+                    return
+                with until(clock() + patience):
+                    task = group.create_task(handle_in_turn(message, patience - LATE_SECONDS))
+                accepted.add(task)
+                task.add_done_callback(accepted.discard)
+
+            async def handle_in_turn(message: Msg, patience: float) -> None:
+                try:
+                    async with asyncio.timeout(None if patience == inf else patience):
+                        await turns.take()
+                except TimeoutError:
+                    log.debug("dropped request %r: it timed out in the queue", call)
+                    return
+                try:
+                    await _handle(bus, message, call, decode, answer)
+                finally:
+                    turns.give_back()
+
+            return deliver
+
+        try:
+            for subject, (call, kind, answer) in subjects.items():
+                deliver = start(call, _decoder(kind, is_signed=subject.endswith(".*")), answer)
+                subscriptions.append(await bus.subscribe(subject, deliver, queue=queue))
+            await (detector.run() if pauses is None else asyncio.Event().wait())
+        finally:
+            for subscription in subscriptions:
+                await bus.unsubscribe(subscription)
+
+
+class Turns:
+    """Turns of requests, so many at once. The latest goes first: its caller waits for longest.
+
+    In the order of their arrival, a service with more to do than it can would answer each request
+    just after its caller has given up, and asked again.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._free = count
+        self._waiting: dict[asyncio.Future[None], None] = {}
+
+    async def take(self) -> None:
+        """Wait for a turn."""
+        if self._free:
+            self._free -= 1
+            return
+        turn = asyncio.get_running_loop().create_future()
+        self._waiting[turn] = None
+        try:
+            await turn
+        except asyncio.CancelledError:
+            self._waiting.pop(turn, None)
+            if not turn.cancelled():  # it came at the same moment
+                self.give_back()
+            raise
+
+    def give_back(self) -> None:
+        """End a turn."""
+        while self._waiting:
+            turn, _ = self._waiting.popitem()
+            if not turn.cancelled():
+                turn.set_result(None)
+                return
+        self._free += 1
+
+
+def _decoder(kind: type[Any], *, is_signed: bool) -> _Decode:
+    """Return the function that reads the requests of one subscription and checks their signer."""
+    decoder = msgspec.json.Decoder(kind)
+
+    def decode(message: Msg) -> Any:
+        request = decoder.decode(message.data)
+        if is_signed:
+            check_asker(message.subject, request)
+        return request
+
+    return decode
+
+
+async def _handle(bus: Bus, message: Msg, call: str, decode: _Decode, answer: Answer) -> None:
+    with span(call, parent=(message.headers or {}).get(TRACEPARENT, "")):
+        try:
+            reply: Reply[Message] = Reply(ok=await answer(decode(message)))
+        except msgspec.DecodeError as error:
+            reply = Reply(problem=invalid(error))
+        except Refused as refused:
+            reply = Reply(problem=refused.problem)
+        except Unavailable as error:
+            reply = Reply(problem=Problem(ProblemCode.UNAVAILABLE, str(error)))
+        except Exception as error:  # a task's border: one bad request must not end the replica
+            log.exception("call %s failed", call)
+            reply = Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
+        await _reply(bus, message, reply, call)
+
+
+async def _reply(bus: Bus, message: Msg, reply: Reply[Any], call: str) -> None:
+    if not is_inbox(message.reply):  # or others had us publish where they may not
+        return
+    try:
+        await bus.publish(message.reply, _encode(bus, reply, call))
+    except Unavailable as error:
+        log.warning("failed to send a response: %s", error)
+
+
+def _encode(bus: Bus, reply: Reply[Any], call: str) -> bytes:
+    """Return an answer's bytes, or those of the problem that it has too many: whoever asked would
+    wait in vain.
+    """
+    payload = msgspec.json.encode(reply)
+    try:
+        bus.check_size(f"the response to {call!r}", payload, {TRACEPARENT: traceparent()})
+    except TooLarge as error:
+        return msgspec.json.encode(Reply[Any](problem=error.problem))
+    return payload
+
+
+def check_asker(subject: str, request: Message) -> None:
+    """Refuse a request in another name than the one that the bus let ask.
+
+    Raises:
+        Refused: Says in whose.
+    """
+    asker = subject.rpartition(".")[2]
+    if isinstance(request, SignedMessage) and request.signer != asker:
+        text = f"{asker} may not send requests on behalf of {request.signer!r}"
+        field = "node" if isinstance(request, NodeMessage) else "author"
+        raise Refused(Problem(ProblemCode.FORBIDDEN, text, field, request.signer))
+
+
+def invalid(error: msgspec.DecodeError) -> Problem:
+    """Describe a message that could not be decoded; ``field`` is its path, such as ``ipv4`` or
+    ``endpoint.id``.
+    """
+    reason, _, path = str(error).partition(" - at `")
+    return Problem(ProblemCode.INVALID, reason, field=re.sub(r"^\$\.?|`$", "", path))

@@ -1,0 +1,149 @@
+"""Gets one response from each of many agents, in a time that hung agents do not multiply."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+import msgspec
+from nats.aio.msg import Msg
+
+from cilia.bus import Bus
+from cilia.bus.payload import read_reply, with_patience
+from cilia.concurrency.deadline import seconds_left
+from cilia.concurrency.pace import Pace
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty, Message
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES, ListSummaries, SummarizedCall, SummaryPage
+from cilia.errors import Failure, NoResponders, Refused, Unavailable
+
+log = logging.getLogger(__name__)
+
+R = TypeVar("R")
+OVERDUE_SECONDS: Final = 0.3
+"""Timeout for an agent that has missed a heartbeat. It is asked because it may know the reason."""
+
+
+@dataclass(frozen=True)
+class Fanout(Generic[R]):
+    """One request for many agents. An agent that fails yields its error in place of a response."""
+
+    bus: Bus
+    call: str
+    request: Message
+    reply: type[R]
+
+    async def ask(self, nodes: Iterable[NodeName], timeout: float) -> dict[NodeName, R | Failure]:
+        """Return the outcome for each node, in the order of ``nodes``."""
+        names, outcomes = dict.fromkeys(nodes), dict[NodeName, R | Failure]()
+        await self.stream(names, timeout, outcomes.__setitem__)
+        return {node: outcomes[node] for node in names}
+
+    async def stream(
+        self, nodes: Collection[NodeName], timeout: float, report: Callable[[NodeName, R | Failure], None]
+    ) -> None:
+        """Call ``report`` once for each node, as soon as its outcome is known."""
+
+        async def ask_one(node: NodeName) -> None:
+            subject = self.bus.subjects.node(node, self.call)
+            try:
+                report(node, await self.bus.request(subject, self.request, self.reply, timeout=timeout))
+            except (Refused, Unavailable) as error:
+                report(node, error)
+
+        if len(nodes) <= SMALL_CLUSTER_NODES:
+            await asyncio.gather(*map(ask_one, nodes))
+            return
+        pending, failure = set(nodes), None
+        try:
+            await self._scatter(pending, min(timeout, seconds_left()), report)
+        except (Refused, Unavailable) as error:
+            failure = error
+        for node in pending:
+            report(node, failure or Unavailable(node, f"no answer to {self.call!r} within {timeout:g} s"))
+
+    async def _scatter(
+        self, pending: set[NodeName], timeout: float, report: Callable[[NodeName, R | Failure], None]
+    ) -> None:
+        """Ask all nodes with one subscription and one timer; remove those that respond.
+
+        The reply subject identifies the sender, because an agent may publish only to inboxes that
+        name its node (:func:`cilia.contracts.permissions.answers_of`).
+        """
+        bus, done, pace = self.bus, asyncio.Event(), Pace()
+
+        async def deliver(message: Msg) -> None:
+            if (node := NodeName(message.subject.split(".")[-2])) in pending:
+                pending.remove(node)
+                report(node, self._decode(node, message.data))
+            if not pending:
+                done.set()
+            await pace.keep()
+
+        if not bus.connected:
+            raise Unavailable("bus", "the connection is down")
+        prefix, _, token = bus.new_inbox().rpartition(".")
+        nodes, payload, headers = sorted(pending), msgspec.json.encode(self.request), with_patience(timeout)
+        subscription = await bus.subscribe(f"{prefix}.*.{token}", deliver)
+        try:
+            async with bus.refusals.heeded(bus.subjects.node(nodes[0], self.call)):
+                for node in nodes:
+                    subject = bus.subjects.node(node, self.call)
+                    await bus.publish(subject, payload, headers=headers, reply=f"{prefix}.{node}.{token}")
+                    if node == nodes[0]:  # a call that is not permitted fails here, only once
+                        await bus.flush(timeout)
+                    await pace.keep()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(timeout):
+                        await done.wait()
+        finally:
+            await bus.unsubscribe(subscription)
+
+    def _decode(self, node: NodeName, payload: bytes) -> R | Failure:
+        if not payload:  # the server's notice that the subject has no subscriber
+            return NoResponders(node, self.call)
+        try:
+            return read_reply(payload, self.reply, service=node, call=self.call)
+        except (Refused, Unavailable) as error:
+            return error
+
+
+@dataclass(frozen=True)
+class Census(Generic[R]):
+    """The outcome for each node; ``summarized`` of them come from heartbeats."""
+
+    outcomes: dict[NodeName, R | Failure]
+    summarized: int = 0
+
+
+async def take_census(
+    bus: Bus, nodes: Iterable[NodeName], *, call: SummarizedCall, reply: type[R], timeout: float
+) -> Census[R]:
+    """Return the nodes' summaries by name, and ask the agents that have no current summary.
+
+    All agents are asked if ipam is old or down, or if the caller may not read summaries.
+    """
+    names, found, overdue = set(nodes), dict[NodeName, R | Failure](), set[NodeName]()
+    subject, decode = bus.subjects.request("ipam", "summaries"), msgspec.json.Decoder(reply).decode
+    request: ListSummaries | None = ListSummaries(call)
+    while request is not None:
+        try:
+            page = await bus.request(subject, request, SummaryPage, timeout=timeout)
+        except (Refused, Unavailable) as error:
+            log.info("failed to get the agents' summaries from ipam, asking the agents: %s", error)
+            break
+        overdue |= names.intersection(page.overdue)
+        for node in names.intersection(page.summaries):
+            try:
+                found[node] = decode(page.summaries[node])
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+                log.info("failed to decode the summary of node %s, asking its agent: %s", node, error)
+        request = ListSummaries(call, page.next) if page.next else None
+    fanout, summarized = Fanout(bus, call.value, Empty(), reply), len(found)
+    await asyncio.gather(
+        fanout.stream(overdue, OVERDUE_SECONDS, found.__setitem__),
+        fanout.stream(names - overdue - found.keys(), timeout, found.__setitem__),
+    )
+    return Census({node: found[node] for node in sorted(names)}, summarized)

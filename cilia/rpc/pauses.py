@@ -1,0 +1,90 @@
+"""Detects stalls of this process (SIGSTOP, suspend, a blocked event loop) and of the bus.
+
+Requests queue up in connections during a stall. Their callers may time out and send the opposite
+request to another replica, so the old requests must be discarded. An overdue reply from the NATS
+server reveals a stall, and arrives after all the queued requests.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection
+from typing import Final
+from weakref import WeakValueDictionary
+
+from cilia.bus import Bus
+from cilia.concurrency.tempo import Tempo, next_beat
+from cilia.errors import Unavailable
+
+TICK_SECONDS: Final = 0.5
+PAUSE_SECONDS: Final = 1.0
+"""Time without an answer of the server beyond which something was paused."""
+ALONE_PING_SECONDS: Final = 2.0
+"""Interval of pings in a process without a standby, which could receive the opposite request. Its
+own stalls are still detected at every tick.
+"""
+PING_TIMEOUT_SECONDS: Final = 15.0
+
+_detectors: "WeakValueDictionary[Bus, Pauses]" = WeakValueDictionary()
+
+
+class Pauses:
+    """Detector of pauses. ``run`` belongs beside the loop that takes messages.
+
+    Args:
+        clock: Seconds, which go on in a pause.
+        tempo: Receives the stalls, and decides how often the server is pinged.
+    """
+
+    def __init__(self, bus: Bus, clock: Callable[[], float], tempo: Tempo | None = None) -> None:
+        self._bus = bus
+        self._clock = clock
+        self.tempo = tempo or Tempo(clock)
+        self._answered = self._ticked = clock()
+        self._running = asyncio.Lock()
+        _detectors[bus] = self
+
+    @classmethod
+    def of(cls, bus: Bus, clock: Callable[[], float]) -> "Pauses":
+        """Return the connection's detector. A process without an election gets a new one."""
+        if (detector := _detectors.get(bus)) is None:
+            detector = cls(bus, clock)
+            detector.tempo.is_alone = True
+        return detector
+
+    @property
+    def silence(self) -> float:
+        """Seconds since the last answered ping was sent."""
+        return self._clock() - self._answered
+
+    @property
+    def refused(self) -> Collection[str]:
+        """Subjects that the server doesn't let this process hear."""
+        return self._bus.refusals.subscriptions
+
+    def longest_wait(self) -> float:
+        """Return for how long a message that is delivered now may have waited on its way."""
+        return self.silence if self._clock() - self._ticked > PAUSE_SECONDS else 0.0
+
+    async def run(self) -> None:
+        """Detect stalls until cancelled. Of several callers, one at a time does the work."""
+        async with self._running:
+            while True:
+                await self._bus.wait_connected()
+                try:
+                    await self._tick()
+                except Unavailable:
+                    await asyncio.sleep(TICK_SECONDS if self._bus.connected else 0)
+
+    async def _tick(self) -> None:
+        """Ping the server if that is due, and sleep for the rest of the tick.
+
+        A slow reply counts too, because all later messages reached the server after the ping.
+        """
+        began = self._clock()
+        is_due = began + TICK_SECONDS / 2 >= next_beat(self._answered, ALONE_PING_SECONDS)
+        if is_due or self.longest_wait() or not self.tempo.is_alone:
+            await self._bus.flush(timeout=PING_TIMEOUT_SECONDS)
+            self._answered = began
+        self._ticked = began
+        await asyncio.sleep(max(0.0, next_beat(began, TICK_SECONDS) - self._clock()))
+        if self._clock() - began > PAUSE_SECONDS:
+            self.tempo.note_stall()

@@ -1,0 +1,54 @@
+"""Reports of processes (:mod:`cilia.contracts.reports`): settings, metrics, latest log."""
+
+import platform
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from cilia import __version__, find_commit
+from cilia.contracts.builds import Build
+from cilia.contracts.messages import Empty
+from cilia.contracts.reports import Report
+from cilia.diagnostics.logs import latest_lines
+from cilia.diagnostics.metrics import Metrics
+from cilia.diagnostics.redaction import redact
+from cilia.rpc.calls import Calls
+from cilia.rpc.settings import RunningSettings
+
+BUILD: Final = Build(__version__, find_commit())
+"""The build of this process, read when it starts."""
+_URL: Final = re.compile(r"(\w+://)(?:[^/\s,]*@)?([^/?\s,]*)[^\s,]*")
+"""URL of which scheme and host are told: the rest may hold a password or a token."""
+MAX_LOG_LENGTH: Final = 256 << 10
+"""Characters of the log in a report: an answer must fit into a message."""
+MAX_METRICS: Final = 256 << 10
+"""Bytes of metrics, likewise; those of flows, which may be many, come last."""
+
+
+def report_calls(name: str, settings: RunningSettings[Any], metrics: Metrics) -> Calls:
+    """Return the call that answers with the report of a process."""
+
+    async def answer(_: Empty) -> Report:
+        return Report(
+            name=name,
+            version=BUILD.version,
+            python=platform.python_version(),
+            kernel=platform.release(),
+            settings={each.name: redact(_URL.sub(r"\1\2", each.value)) for each in settings.show()},
+            metrics=b"".join(metrics.prometheus()[:MAX_METRICS].rpartition(b"\n")[:2]).decode(),
+            log=tuple(_newest(map(redact, latest_lines()))),
+        )
+
+    return {"report": (Empty, answer)}
+
+
+def _newest(lines: Iterator[str]) -> list[str]:
+    """Return the last lines that fit."""
+    found: list[str] = []
+    size = 0
+    for line in reversed(tuple(lines)):
+        size += len(line)
+        if size > MAX_LOG_LENGTH:
+            break
+        found.append(line)
+    return found[::-1]

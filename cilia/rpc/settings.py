@@ -1,0 +1,122 @@
+"""Shows and changes the settings of a running process, for ``cilia config``.
+
+A change is not stored, so the file, the environment and the flags always determine the settings
+after a restart.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+from zlib import crc32
+
+from cilia.configuration.config import Secret, Sources, change, settings_of
+from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.settings import ChangeSettings, Setting, Settings
+from cilia.diagnostics.logs import set_level
+from cilia.errors import BadConfig, Refused
+from cilia.rpc.calls import Calls
+
+log = logging.getLogger(__name__)
+
+C = TypeVar("C")
+
+CHANGED: Final = "changed while it runs"
+"""Source of a value that the next start doesn't have."""
+_USER: Final = re.compile(r"(?<=://)[^/@\s]+@")
+"""User and password of a URL."""
+_QUERY: Final = re.compile(r"(://[^?\s,]*\?)[^\s,]+")
+"""URL's query, which may hold a token."""
+
+
+class Live(NamedTuple, Generic[C]):
+    """Settings that a process takes while it runs."""
+
+    names: Collection[str]
+    take: Callable[[C], Awaitable[None]]
+    """Has a configuration in force in which some of them are other ones."""
+
+
+class RunningSettings(Generic[C]):
+    """Settings of this process.
+
+    Args:
+        process: Name of the node or the replica.
+        live: What can be changed, beside the level of the log; earlier ones are told first.
+        own: Settings that may differ between processes of this kind.
+    """
+
+    def __init__(self, process: str, config: C, live: Iterable[Live[C]] = (), own: Collection[str] = ()) -> None:
+        self._process = process
+        self._config: Any = config
+        self._live = (*live, Live(("log.level",), self._set_log_level))
+        self._own = own
+        self._turn = asyncio.Lock()
+        self.digest = self._digest()
+        """Text that is the same for processes whose settings differ in their own only."""
+
+    def calls(self) -> Calls:
+        """Return the calls by which settings are seen and changed."""
+        return {"settings-get": (Empty, self._get), "settings-set": (ChangeSettings, self._set)}
+
+    def _digest(self) -> str:
+        shared = [f"{each.name}={each.value}" for each in self.show() if not each.is_own]
+        return f"{crc32(repr(shared).encode()):08x}"
+
+    def show(self) -> tuple[Setting, ...]:
+        """Return all settings, without secrets."""
+        sources: Sources = self._config.sources
+        live = {name for each in self._live for name in each.names}
+        return tuple(
+            Setting(
+                name=each.name,
+                value=text_of(each.read(self._config), is_secret=each.type is Secret),
+                source=sources.by_setting.get(each.name, ""),
+                is_live=each.name in live,
+                is_own=each.name in self._own,
+            )
+            for each in settings_of(type(self._config))
+        )
+
+    async def _get(self, _request: Empty) -> Settings:
+        return Settings(self._process, self.show())
+
+    async def _set(self, request: ChangeSettings) -> Settings:
+        live = {name for each in self._live for name in each.names}
+        async with self._turn:
+            try:
+                config = change(self._config, request.changes, CHANGED)
+            except BadConfig as error:
+                raise Refused(Problem(ProblemCode.INVALID, error.reason, error.field, str(error.value))) from error
+            for name, text in request.changes.items():
+                if name not in live:
+                    reason = (
+                        f"changing it needs a restart; settings that can change at run time: {', '.join(sorted(live))}"
+                    )
+                    raise Refused(Problem(ProblemCode.INVALID, reason, name, text))
+            for each in self._live:
+                if not request.changes.keys().isdisjoint(each.names):
+                    await each.take(config)
+            self._config = config
+            self.digest = self._digest()
+        log.info("settings changed: %s", ", ".join(f"{name} = {text}" for name, text in request.changes.items()))
+        return Settings(self._process, self.show())
+
+    async def _set_log_level(self, config: Any) -> None:
+        set_level(config.log)
+
+
+def text_of(value: object, *, is_secret: bool = False) -> str:
+    """Return a value as a flag would have it, without secrets."""
+    match value:
+        case None | "":
+            return ""
+        case _ if is_secret:
+            return "(secret)"
+        case bool():
+            return str(value).lower()
+        case tuple() | list() | frozenset():
+            return ",".join(map(text_of, value))
+        case _:
+            return _QUERY.sub(r"\1(secret)", _USER.sub("(secret)@", str(value)))

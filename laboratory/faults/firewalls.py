@@ -1,0 +1,60 @@
+"""Firewall rules that common software leaves on a host, in nftables' syntax.
+
+Each rule set has the effect of that software's defaults on forwarded traffic. It is a table of its
+own, so several can be in force together.
+"""
+
+import subprocess
+from typing import Final
+
+from cilia.localcluster.layout import netns_path
+from cilia.net.netns import inside
+
+KUBE_PROXY: Final = """
+table inet kube-proxy {
+    chain forward { type filter hook forward priority 0; ct state invalid counter drop; }
+}
+"""
+DOCKER: Final = """
+table inet docker {
+    chain forward {
+        type filter hook forward priority 0; policy drop;
+        oifname "docker0" ct state established,related accept
+        iifname "docker0" accept
+    }
+    chain postrouting {
+        type nat hook postrouting priority srcnat;
+        ip saddr 172.17.0.0/16 oifname != "docker0" masquerade
+    }
+}
+"""
+UFW: Final = """
+table inet ufw {
+    chain input {
+        type filter hook input priority 0; policy drop;
+        iifname "lo" accept
+        ct state established,related accept
+        ct state invalid drop
+        meta l4proto { icmp, ipv6-icmp } accept
+        udp dport 8472 accept comment "docs/hosts.md says to open this port"
+        tcp dport 4240 accept comment "and this one"
+    }
+    chain forward {
+        type filter hook forward priority 0; policy drop;
+        ct state established,related accept
+        meta l4proto { icmp, ipv6-icmp } accept
+    }
+}
+"""
+USUAL: Final = KUBE_PROXY + DOCKER
+"""Rules of a test node, unless its test says otherwise."""
+
+
+def set_firewall(namespace: str, rules: str) -> None:
+    """Replace all nftables rules of a network namespace.
+
+    Raises:
+        subprocess.CalledProcessError: nft refused them.
+    """
+    with inside(netns_path(namespace)):
+        subprocess.run(["nft", "-f", "-"], input=f"flush ruleset\n{rules}", text=True, check=True)

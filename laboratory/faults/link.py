@@ -1,0 +1,113 @@
+"""Link to a server that a test can cut: connections stand, and what is sent doesn't arrive.
+
+One way or both, as a partition does it. What was sent arrives once the link is whole again.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from enum import Flag, auto
+
+from laboratory.programs.servers import Server
+
+
+class Way(Flag):
+    """Directions of a link."""
+
+    TO_SERVER = auto()
+    FROM_SERVER = auto()
+    BOTH = TO_SERVER | FROM_SERVER
+
+
+class Link:
+    """A relay of TCP connections to a server."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._open = {way: asyncio.Event() for way in Way}
+        self._writers: set[asyncio.StreamWriter] = set()
+        self._bytes_left: int | None = None
+        self.port = 0
+        self.mend()
+
+    @property
+    def address(self) -> str:
+        """``host:port`` of this end."""
+        return f"127.0.0.1:{self.port}"
+
+    def cut(self, ways: Way = Way.BOTH) -> None:
+        """Let nothing pass these ways."""
+        for way in ways:
+            self._open[way].clear()
+
+    def cut_after(self, size_bytes: int) -> None:
+        """Let only so many more bytes come from the server."""
+        self._bytes_left = size_bytes
+
+    def hang_up(self) -> None:
+        """End all connections; what has waited is lost."""
+        for writer in self._writers:
+            writer.transport.abort()
+
+    def mend(self) -> None:
+        """Let everything pass, also what has waited."""
+        self._bytes_left = None
+        for event in self._open.values():
+            event.set()
+
+    async def relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one connection."""
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._server.port)
+        pipes = (
+            asyncio.create_task(self._pipe(reader, far_writer, Way.TO_SERVER)),
+            asyncio.create_task(self._pipe(far_reader, writer, Way.FROM_SERVER)),
+        )
+        self._writers.add(writer)
+        try:
+            await asyncio.wait(pipes, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._writers.discard(writer)
+            for pipe in pipes:
+                pipe.cancel()
+            writer.close()
+            far_writer.close()
+
+    async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: Way) -> None:
+        with suppress(OSError):
+            while data := await reader.read(65_536):
+                if way is Way.FROM_SERVER and self._bytes_left is not None:
+                    writer.write(data[: self._bytes_left])
+                    data, self._bytes_left = data[self._bytes_left :], max(0, self._bytes_left - len(data))
+                    if data:
+                        self.cut(way)
+                await self._open[way].wait()
+                if writer.is_closing():
+                    return
+                writer.write(data)
+                await writer.drain()
+
+
+@asynccontextmanager
+async def linked(server: Server) -> AsyncIterator[Link]:
+    """Open a link to a server for the block."""
+    link = Link(server)
+    connections: set[asyncio.Task[None]] = set()
+
+    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        connections.add(task)
+        with suppress(asyncio.CancelledError, OSError):
+            await link.relay(reader, writer)
+        writer.close()  # also if the server was not reached
+        connections.discard(task)
+
+    listener = await asyncio.start_server(accept, "127.0.0.1", 0)
+    link.port = listener.sockets[0].getsockname()[1]
+    try:
+        yield link
+    finally:
+        listener.close()
+        for connection in connections:
+            connection.cancel()
+        await asyncio.gather(*connections, return_exceptions=True)

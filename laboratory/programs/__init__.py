@@ -1,0 +1,1 @@
+"""Runs real programs for tests: etcd, NATS, systemd, Cilia's components and earlier releases."""

@@ -1,0 +1,28 @@
+"""Former revision of this repository, built, so that its programs run beside today's."""
+
+import io
+import subprocess
+import sys
+import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+
+
+@contextmanager
+def former_tree(revision: str) -> Iterator[Path]:
+    """Unpack and build a former revision for the block; it runs on this environment's packages.
+
+    Raises:
+        subprocess.CalledProcessError: git doesn't know the revision, or it doesn't build.
+    """
+    archive = subprocess.run(["git", "archive", revision], cwd=ROOT, capture_output=True, check=True).stdout
+    with TemporaryDirectory(prefix="former-") as scratch:
+        with tarfile.open(fileobj=io.BytesIO(archive)) as packed:
+            packed.extractall(scratch, filter="data")
+        subprocess.run([sys.executable, "tools/build.py"], cwd=scratch, check=True, stdout=subprocess.DEVNULL)
+        yield Path(scratch)

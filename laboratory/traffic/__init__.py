@@ -1,0 +1,1 @@
+"""Clients, servers and packet captures that test the traffic of a local cluster."""

@@ -1,0 +1,33 @@
+"""Pace: a loop with much to do gives way now and then, and not each time."""
+
+import asyncio
+
+from cilia.concurrency.pace import TURN_SECONDS, Pace, Steps, in_steps
+
+
+async def test_others_have_their_turn_once_time_has_passed() -> None:
+    now, turns = 0.0, list[float]()
+    pace = Pace(lambda: now)
+
+    async def other() -> None:
+        while True:
+            turns.append(now)
+            await asyncio.sleep(0)
+
+    running = asyncio.create_task(other())
+    await pace.keep()
+    assert turns == []
+    now = 2 * TURN_SECONDS
+    await pace.keep()
+    await pace.keep()
+    assert turns == [now]
+    running.cancel()
+
+
+async def test_work_in_steps_returns_what_it_found() -> None:
+    def work() -> Steps[int]:
+        yield
+        yield
+        return 7
+
+    assert await in_steps(work()) == 7

@@ -1,0 +1,61 @@
+"""Unknown ``CILIA_*`` variables get a warning, and the list of known ones is complete."""
+
+import re
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+from msgspec import Struct
+
+from cilia.commands.cli import main
+from cilia.configuration.config import old_settings_of, settings_of
+from cilia.configuration.variables import KNOWN, SETTINGS, describe_unknown_variables
+from cilia.diagnostics.logs import LogConfig
+from cilia.process.lifecycle import run_service
+
+ROOT = Path(__file__).parents[3]
+ENTRY_POINT = re.compile(r"run_(blocking_)?service\(")
+
+
+class Config(Struct, frozen=True):
+    log: LogConfig = LogConfig()
+
+
+def test_the_list_has_exactly_the_settings_of_all_services():
+    programs = (path for path in (ROOT / "services").rglob("*.py") if ENTRY_POINT.search(path.read_text()))
+    modules = (import_module(".".join(path.relative_to(ROOT).with_suffix("").parts)) for path in programs)
+    configs = [module.Config for module in modules]
+    variables = {setting.variable for each in configs for setting in (*settings_of(each), *old_settings_of(each))}
+    assert variables == SETTINGS, "update cilia/configuration/variables.py"
+
+
+def test_variables_of_the_command_line_and_of_compose_are_known():
+    files = (*(ROOT / "cilia" / "commands").rglob("*.py"), ROOT / "compose.yaml")
+    assert {name for path in files for name in re.findall(r"CILIA_[A-Z0-9_]*[A-Z0-9]\b", path.read_text())} <= KNOWN
+
+
+def test_only_unknown_variables_get_a_warning_and_it_omits_the_value():
+    environment = {"CILIA_ETCD_PASWORD": "secret", "CILIA_POOLS": "x", "CILIA_PKI": "x", "HOME": "/"}
+    assert [*describe_unknown_variables(environment)] == [
+        "the environment variable CILIA_ETCD_PASWORD is unknown and has no effect; did you mean CILIA_ETCD_PASSWORD?"
+    ]
+
+
+def test_a_service_warns_of_an_unknown_variable_and_starts(monkeypatch, caplog):
+    async def run(_):
+        pass
+
+    monkeypatch.setenv("CILIA_NATS_TSL", "/tls")
+    monkeypatch.setattr("cilia.process.lifecycle.open_logs", lambda *_: None)
+    monkeypatch.setattr("cilia.process.lifecycle.bound_collector_pauses", lambda: None)
+    with pytest.raises(SystemExit, match="0"):
+        run_service("test", Config, run, [])
+    assert "CILIA_NATS_TSL is unknown" in caplog.text
+
+
+def test_the_command_line_warns_of_an_unknown_variable(monkeypatch, capsys):
+    monkeypatch.setenv("CILIA_CLUSTR", "west")
+    monkeypatch.setattr("cilia.commands.cli.signal.signal", lambda *_: None)
+    monkeypatch.setattr("cilia.commands.cli.guard_terminals", lambda: None)
+    assert main(["policy", "validate", "-R", "-f", str(ROOT / "examples" / "shop")]) == 0
+    assert "CILIA_CLUSTR is unknown and has no effect; did you mean CILIA_CLUSTER?" in capsys.readouterr().err

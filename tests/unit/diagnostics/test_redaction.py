@@ -1,0 +1,45 @@
+"""Redaction: secrets go in whatever form they got into a text, and the text stays."""
+
+import pytest
+
+from cilia.diagnostics.redaction import GONE, redact
+
+CANARY = "c4n4rySecret"
+PEM = f"-----BEGIN EC PRIVATE KEY-----\nMHc{CANARY}\nQ==\n-----END EC PRIVATE KEY-----"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"connected url=nats://ann:{CANARY}@10.0.0.1:4222",
+        f"connected url=nats://{CANARY}@10.0.0.1:4222",
+        f"connected url=ann:{CANARY}@10.0.0.1:4222",
+        f"CILIA_ETCD_PASSWORD={CANARY}",
+        f"--etcd-password {CANARY} --other",
+        f"--etcd-password={CANARY}",
+        f'{{"password": "{CANARY}", "a": 1}}',
+        f'{{\\"bootstrap_token\\": \\"{CANARY}\\"}}',
+        f"nkey_seed: '{CANARY}'",
+        f"Authorization: Bearer {CANARY}",
+        f"token is eyJhbGciOiJIUzI1NiJ9.{CANARY}.abc",
+        f"read {PEM} from disk",
+        f"cut off: -----BEGIN PRIVATE KEY-----\n{CANARY}",
+    ],
+)
+def test_a_secret_goes_and_the_rest_stays(text: str) -> None:
+    redacted = redact(text)
+    assert CANARY not in redacted
+    assert GONE in redacted
+    assert redacted.split()[0].split("=")[0] == text.split()[0].split("=")[0] or text.startswith("{")
+
+
+def test_the_seed_of_an_nkey_goes_wherever_it_stands() -> None:
+    seed = "SUAM" + "A7" * 27
+    assert redact(f"seed file has {seed}.") == f"seed file has {GONE}."
+
+
+@pytest.mark.parametrize(
+    "text", ["identity 300 is k8s:app=token-service", "nats://10.0.0.1:4222 answers", "policy-denied, ingress"]
+)
+def test_what_is_harmless_stays(text: str) -> None:
+    assert redact(text) == text

@@ -1,0 +1,73 @@
+"""Network namespaces: what is none is refused by path, and the thread comes home."""
+
+import os
+import secrets
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from cilia.net.netns import DIRECTORY, NoNetworkNamespace, enter, inside, netns_cookie, new_netns, open_netns
+
+OURS = "/proc/thread-self/ns/net"
+
+
+@pytest.fixture
+def namespace() -> Iterator[Path]:
+    name = f"cilia-test-{secrets.token_hex(4)}"
+    made = subprocess.run(["ip", "netns", "add", name], capture_output=True, check=False)
+    if made.returncode:
+        pytest.skip("root is missing")
+    yield DIRECTORY / name
+    subprocess.run(["ip", "netns", "delete", name], check=True)
+
+
+def inode(path: str | Path) -> int:
+    return os.stat(path).st_ino
+
+
+def test_a_block_inside_is_in_the_namespace_and_afterwards_the_thread_is_home(namespace: Path) -> None:
+    home = inode(OURS)
+    with inside(namespace):
+        assert inode(OURS) == inode(namespace) != home
+    assert inode(OURS) == home
+
+
+def test_the_thread_comes_home_from_an_error_too(namespace: Path) -> None:
+    home = inode(OURS)
+    with pytest.raises(ValueError, match="within"), inside(namespace):
+        raise ValueError("within")
+    assert inode(OURS) == home
+
+
+def test_a_descriptor_is_of_the_namespace_and_closed_behind_the_block(namespace: Path) -> None:
+    with open_netns(namespace) as fd:
+        assert os.fstat(fd).st_ino == inode(namespace)
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(fd)
+
+
+def test_the_number_of_a_namespace_that_went_does_not_come_again() -> None:
+    """That of its inode does."""
+    cookies: list[int] = []
+    inodes: list[int] = []
+    while len(set(inodes)) == len(inodes):
+        fd = new_netns()
+        cookies.append(netns_cookie(f"/proc/self/fd/{fd}"))
+        inodes.append(os.fstat(fd).st_ino)
+        os.close(fd)
+    assert len(set(cookies)) == len(cookies)
+
+
+def test_what_is_no_network_namespace_is_named_with_the_reason(tmp_path: Path) -> None:
+    file = tmp_path / "file"
+    file.write_text("")
+    for path, reason in (
+        (tmp_path / "nothing", "No such file or directory"),
+        (file, "it is not a namespace"),
+        (Path("/proc/self/ns/mnt"), "it is a namespace of another kind"),
+    ):
+        with pytest.raises(NoNetworkNamespace, match=f"network namespace {path}: {reason}") as caught:
+            enter(path)
+        assert (caught.value.path, caught.value.reason) == (str(path), reason)

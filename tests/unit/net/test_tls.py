@@ -1,0 +1,56 @@
+"""Credentials that change while they are in use, in all the wrong ways."""
+
+import os
+import ssl
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from cilia.contracts.principals import Principal, Role
+from cilia.errors import Unavailable
+from cilia.localcluster.credentials import make_credentials
+from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY, Credentials
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    return make_credentials(tmp_path / "pki", "test").path / "ipam"
+
+
+def renew(directory: Path) -> dict[str, bytes]:
+    """Return a new pair, and leave the old one where it is."""
+    old = {name: (directory / name).read_bytes() for name in (CERTIFICATE, KEY)}
+    make_credentials(directory.parent, "test").issue([Principal(Role.IPAM)], (), datetime.now(UTC))
+    new = {name: (directory / name).read_bytes() for name in (CERTIFICATE, KEY)}
+    for name, data in old.items():
+        (directory / name).write_bytes(data)
+    return new
+
+
+def test_a_pair_is_taken_once_both_files_are_new(directory: Path) -> None:
+    credentials, new = Credentials(directory), renew(directory)
+    old = credentials.pair()
+    (directory / CERTIFICATE).write_bytes(new[CERTIFICATE])
+    assert credentials.pair() == old
+    (directory / KEY).write_bytes(new[KEY])
+    assert credentials.pair().key == new[KEY]
+
+
+@pytest.mark.parametrize("name", [AUTHORITIES, CERTIFICATE, KEY])
+def test_the_last_good_ones_outlive_what_is_wrong(directory: Path, name: str, caplog: pytest.LogCaptureFixture) -> None:
+    credentials = Credentials(directory)
+    good, content = credentials.pair(), (directory / name).read_bytes()
+    for damaged in (b"", content[:100], b"\xff\xfe", os.urandom(300)):
+        (directory / name).write_bytes(damaged)
+        assert credentials.pair() == good
+        assert isinstance(credentials.context(), ssl.SSLContext)
+    (directory / name).unlink()
+    assert credentials.pair() == good
+    assert "keeping the previous ones" in caplog.text
+    assert "PRIVATE" not in caplog.text
+
+
+def test_without_any_the_directory_is_named(tmp_path: Path) -> None:
+    with pytest.raises(Unavailable, match=f"{tmp_path} has no usable credentials"):
+        Credentials(tmp_path).context()

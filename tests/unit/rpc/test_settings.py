@@ -1,0 +1,128 @@
+"""Settings of a running process: shown without secrets, changed where that works."""
+
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec import Struct
+
+from cilia.configuration.config import Secret, Sources, load
+from cilia.contracts.messages import Empty
+from cilia.contracts.settings import ChangeSettings, Setting, Settings
+from cilia.diagnostics.logs import LogConfig
+from cilia.errors import Refused
+from cilia.rpc.settings import CHANGED, Live, RunningSettings, text_of
+
+
+class Config(Struct, frozen=True, kw_only=True):
+    name: str = "one"
+    password: Secret = Secret("")
+    rate: int = 5
+    limit: int = 10
+    urls: tuple[str, ...] = ()
+    log: LogConfig = LogConfig()
+    sources: Sources = Sources()
+
+    def __post_init__(self) -> None:
+        if self.rate > self.limit:
+            raise ValueError("rate is above limit")
+
+
+@pytest.fixture(autouse=True)
+def log_level() -> Iterator[None]:
+    before = logging.getLogger().level
+    yield
+    logging.getLogger().setLevel(before)
+
+
+def running(config: Config, taken: list[Config], error: Exception | None = None) -> RunningSettings[Config]:
+    async def take(config: Config) -> None:
+        if error:
+            raise error
+        taken.append(config)
+
+    return RunningSettings("a", config, [Live(("rate", "limit"), take)], own={"name"})
+
+
+async def ask(settings: RunningSettings[Config], **changes: str) -> dict[str, Setting]:
+    call, request = ("settings-set", ChangeSettings(changes)) if changes else ("settings-get", Empty())
+    answer: Any = await settings.calls()[call][1](request)
+    assert isinstance(answer, Settings)
+    return {each.name: each for each in answer.settings}
+
+
+async def test_every_setting_is_shown_with_its_source_and_no_secret() -> None:
+    environment = {"CILIA_PASSWORD": "hunter2", "CILIA_URLS": "nats://ann:hunter2@a:4222,nats://b"}
+    shown = await ask(running(load(Config, ["--rate", "7"], environment), []))
+    assert "hunter2" not in repr(shown)
+    assert shown["password"] == Setting("password", "(secret)", "environment CILIA_PASSWORD")
+    assert shown["urls"].value == "nats://(secret)@a:4222,nats://b"
+    assert shown["rate"] == Setting("rate", "7", "flag --rate", is_live=True)
+    assert shown["name"] == Setting("name", "one", is_own=True)
+    assert shown["log.level"] == Setting("log.level", "info", is_live=True)
+    assert "sources" not in shown
+
+
+async def test_settings_that_go_together_are_changed_together() -> None:
+    taken: list[Config] = []
+    settings = running(Config(), taken)
+    shown = await ask(settings, rate="20", limit="30")
+    assert shown["rate"] == Setting("rate", "20", CHANGED, is_live=True)
+    assert [(config.rate, config.limit) for config in taken] == [(20, 30)]
+    assert (await ask(settings))["limit"].value == "30"
+    assert settings.digest == running(Config(rate=20, limit=30), []).digest
+
+
+@pytest.mark.parametrize(
+    ("changes", "field", "reason"),
+    [
+        (
+            {"rate": "7", "name": "two"},
+            "name",
+            "needs a restart; settings that can change at run time: limit, log.level, rate",
+        ),
+        ({"rate": "soon"}, "rate", "Expected `int`"),
+        ({"rate": "11"}, "config", "rate is above limit"),
+        ({"speed": "7"}, "speed", "no such setting"),
+    ],
+)
+async def test_what_is_refused_changes_nothing(changes: dict[str, str], field: str, reason: str) -> None:
+    taken: list[Config] = []
+    settings = running(Config(), taken)
+    with pytest.raises(Refused, match=reason) as refused:
+        await ask(settings, **changes)
+    assert refused.value.problem.field == field
+    assert not taken
+    assert (await ask(settings))["rate"].value == "5"
+
+
+async def test_a_change_that_the_process_cannot_take_is_not_shown_as_made() -> None:
+    settings = running(Config(), [], OSError("the kernel says no"))
+    with pytest.raises(OSError, match="says no"):
+        await ask(settings, rate="7")
+    assert (await ask(settings))["rate"] == Setting("rate", "5", is_live=True)
+
+
+async def test_the_level_of_the_log_follows() -> None:
+    await ask(running(Config(), []), **{"log.level": "debug"})
+    assert logging.getLogger().level == logging.DEBUG
+
+
+def test_digests_differ_by_what_processes_share() -> None:
+    one, own, other = (running(config, []).digest for config in (Config(), Config(name="two"), Config(rate=6)))
+    assert one == own != other
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [(None, ""), ("", ""), (True, "true"), (0.5, "0.5"), (("a", "b"), "a,b"), (Path("/a"), "/a"), ((), "")],
+)
+def test_values_are_written_as_flags_take_them(value: object, text: str) -> None:
+    assert text_of(value) == text
+
+
+async def test_a_token_in_the_query_of_a_url_is_not_shown() -> None:
+    shown = await ask(running(Config(urls=("https://c/v1?token=hunter2&x=1", "nats://b")), []))
+    assert shown["urls"].value == "https://c/v1?(secret),nats://b"
