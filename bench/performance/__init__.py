@@ -1,0 +1,1 @@
+"""Records one run of the benchmarks, and generates docs/performance.md from it."""
