@@ -7,7 +7,10 @@ DRAWS: Final = 1 << 16
 
 
 def alias_columns(weights: Sequence[int]) -> list[tuple[int, int]]:
-    """Return for each weight (above 0) how many of DRAWS it yields, and to which index."""
+    """Build the alias table for positive weights.
+
+    Each column has the number of draws, out of DRAWS, that go to its alias, and the alias's index.
+    """
     columns = [(0, 0)] * len(weights)
     if len(set(weights)) == 1:
         return columns

@@ -40,7 +40,7 @@ IS_REMOTE: Final = int(BackendFlag.IS_REMOTE)
 
 
 def entries_of(view: ServiceView, here: Place) -> Entries:
-    """Return all entries that a service has on a node."""
+    """Return all map entries that a Service needs on a node."""
     draft = _Draft(view.service)
     for route in routes_of(view, here.node):
         draft.add_route(route, here)
@@ -54,13 +54,15 @@ def entries_of(view: ServiceView, here: Place) -> Entries:
 
 
 def maglev_of(eligible: Targets, size: int) -> "array[int]":
-    """Return the table of some backends: for each place, an index into them as they are sorted."""
+    """Return the Maglev table for these backends. Each slot is an index into the sorted
+    backends.
+    """
     named = [(address + port.to_bytes(2), eligible[address, port].weight) for address, port in sorted(eligible)]
     return maglev_table(named, size)
 
 
 class _Draft:
-    """Entries of a service while they are made; ports with the same backends share theirs."""
+    """Builds the map entries of a Service. Ports with the same backends share one backend set."""
 
     def __init__(self, service: Service) -> None:
         self._id, self._balancing = service.id, service.balancing
@@ -92,7 +94,7 @@ class _Draft:
             self._flags[key] = self._flags.get(key, 0) | bits
 
     def add_redirect(self, policy: Redirect, route: Route) -> None:
-        """Add a redirected port after the service's own routes (bpf/lib/lb/redirect.h)."""
+        """Add a redirected port after the Service's own routes (bpf/lib/lb/redirect.h)."""
         (frontend,), frontends = route.frontends, self._parts[FRONTENDS]
         ready = {target: each for target, each in route.backends.items() if each.state is BackendState.ACTIVE}
         for address, port in route.backends:
@@ -116,7 +118,7 @@ class _Draft:
             frontends[key._replace(is_external=FrontendScope.REDIRECT).pack()] = value.pack()
 
     def add_address(self, address: str, *, is_external: bool) -> None:
-        """Add the entry by which packets to an address's other ports are dropped."""
+        """Add the wildcard entry that drops packets to the address's unused ports."""
         key = structs.FRONTEND_KEY_FORMAT.pack(parse_packed(address), 0, 0, is_external)
         self._parts[FRONTENDS][key] = structs.FRONTEND_FORMAT.pack(self._id, 0, 0, 0, 0, 0, 0)
 

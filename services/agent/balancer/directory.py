@@ -24,17 +24,17 @@ class LocalRedirect(NamedTuple):
 
 
 class ServiceView(NamedTuple):
-    """A service with the backends that go with it; never changed."""
+    """An immutable view of a Service and its matching backends."""
 
     service: Service
     backends: Mapping[BackendKey, Backend]
     host_addresses: tuple[str, ...] = ()
-    """Addresses of this node, one for each port, where the service is a pod's host ports."""
+    """For the pseudo-Service of a pod's host ports: the node address of each port."""
     redirects: tuple[LocalRedirect, ...] = ()
 
 
 Listener = Callable[[str, ServiceView | None, ServiceView | None], None]
-"""Takes a service's name, and what it was and is; None: not there."""
+"""Called with a Service's name, old view and new view. None means that it does not exist."""
 
 
 _decode = msgspec.msgpack.Decoder(tuple[Service | None, dict[BackendKey, Backend]]).decode
@@ -100,7 +100,7 @@ class ServiceDirectory:
     Attributes:
         changed: Services with updates that :meth:`settle` has not processed yet.
         torn: Services whose row and backends do not match yet.
-        find_redirects: Returns a service's redirect policies with their local backends.
+        find_redirects: Returns a Service's redirect policies with their local backends.
     """
 
     def __init__(self) -> None:
@@ -112,7 +112,7 @@ class ServiceDirectory:
         self._open: dict[str, _Rows] = {}
         """Decoded rows of changed Services."""
         self._unmatched: dict[str, bytes] = {}
-        """Compressed rows under the names whose view, if there is one, is not made of them."""
+        """Compressed rows, by Service name, that the Service's current view does not reflect."""
         self._own: dict[str, ServiceView] = {}
 
     def names(self) -> list[str]:
@@ -120,7 +120,7 @@ class ServiceDirectory:
         return [*self.views, *self._unmatched, *self._open]
 
     def feed_own(self, name: str, view: ServiceView | None) -> None:
-        """Take a service of this node alone, which is in no table; None: it is gone."""
+        """Set a node-local Service, which is in no table. None removes it."""
         if view is None:
             self._own.pop(name, None)
         else:
@@ -128,13 +128,13 @@ class ServiceDirectory:
         self.changed[name] = None
 
     def feed_services(self, upserts: Mapping[str, Service], removes: Iterable[str]) -> None:
-        """Take changes of the table of services."""
+        """Apply changes of the services table."""
         for name, service in (dict.fromkeys(removes) | dict(upserts)).items():
             if (rows := self._read(name)).service != service:
                 self._edit(name, rows).service = service
 
     def feed_backends(self, upserts: Mapping[BackendKey, Backend], removes: Iterable[BackendKey]) -> None:
-        """Take changes of the table of backends."""
+        """Apply changes of the backends table."""
         for key in removes:
             (self._open.get(key.service) or self._edit(key.service)).backends.pop(key, None)
         for key, backend in upserts.items():
@@ -146,7 +146,7 @@ class ServiceDirectory:
             self._edit(name, rows).backends = backends
 
     def settle(self, limit: int) -> None:
-        """Tell the listeners of up to ``limit`` services that changed, the earliest first."""
+        """Notify the listeners of up to ``limit`` changed Services, oldest change first."""
         for name in list(islice(self.changed, limit)):
             del self.changed[name]
             self._settle(name, self._open.pop(name) if name in self._open else self._read(name))

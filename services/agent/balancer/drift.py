@@ -23,14 +23,14 @@ STEP: Final = 256
 
 
 class ServiceDrift:
-    """Compares the kernel with what was written, in rounds."""
+    """Compares the kernel's Service maps with the entries that the agent wrote."""
 
     def __init__(self, maps: ServiceMaps, reconciler: ServiceReconciler) -> None:
         self._maps, self._reconciler = maps, reconciler
         self._round = self._compare_all()
 
     async def look(self) -> list[Drift]:
-        """Go on with the round; if anything differs, all is read and written anew."""
+        """Check the next part of the maps. Any difference triggers a full read and a repair."""
         steps, pace = list[str](), Pace()
         for step in islice(self._round, ENTRIES_PER_LOOK):
             if self._maps.is_stale:
@@ -60,7 +60,7 @@ class ServiceDrift:
                 if self._maps.maps[part].lookup_bytes(key) == value or self._maps.is_contested(key):
                     yield ""
                 elif self._maps.held.get(service) != entries:
-                    return  # the Service was updated between two looks
+                    return  # the Service was updated between two checks
                 else:
                     name = self._reconciler.names.get(service, service)
                     yield f"an entry of {name} in {LAYOUTS[part].name} had been modified"

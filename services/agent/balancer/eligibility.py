@@ -16,14 +16,14 @@ Targets = Mapping[Target, Backend]
 
 
 class Place(NamedTuple):
-    """Place of this node in the topology."""
+    """The name and zone of this node."""
 
     node: str
     zone: str = ""
 
 
 def eligible_backends(backends: Targets, here: Place, choices: Balancing, *, is_local: bool) -> Targets:
-    """Return the active backends that are closest, or else those that terminate and still serve.
+    """Return the closest active backends or, if none is active, the terminating backends.
 
     Args:
         is_local: The traffic policy is Local.
@@ -37,7 +37,7 @@ def eligible_backends(backends: Targets, here: Place, choices: Balancing, *, is_
 
 
 def why_not_eligible(backend: Backend, eligible: Targets, here: Place, choices: Balancing, *, is_local: bool) -> str:
-    """Return why :func:`eligible_backends` left a backend out, and gave those that it did."""
+    """Return why a backend is not in ``eligible``, the result of :func:`eligible_backends`."""
     if is_local and backend.node != here.node:
         return "traffic policy is Local"
     if not backend.weight:
@@ -46,8 +46,8 @@ def why_not_eligible(backend: Backend, eligible: Targets, here: Place, choices: 
     if not _suits(backend, affinity) and any(_suits(each, affinity) for each in rivals):
         return f"the service's affinity is {affinity}"
     if backend.state is BackendState.TERMINATING:
-        return "others are active"
-    return "others are closer" if backend.state is BackendState.ACTIVE else backend.state.value
+        return "other backends are active"
+    return "other backends are closer" if backend.state is BackendState.ACTIVE else backend.state.value
 
 
 def _in_state(backends: Targets, state: BackendState) -> Targets:
@@ -65,7 +65,11 @@ def _of_affinity(backends: Targets, affinity: Affinity) -> Targets:
 
 
 def _hinted(active: Targets, here: Place) -> Targets:
-    """Return what hints give this node. Remote backends have none, and join ours of their zone."""
+    """Return the backends that topology hints assign to this node.
+
+    Backends in other clusters have no hints. Those in this node's zone are included if zone hints
+    select a backend of the local cluster.
+    """
     hinted, own = {}, {target: each for target, each in active.items() if not each.cluster}
     if (first := next(iter(own.values()), None)) and not (first.for_nodes or first.for_zones):
         return {}

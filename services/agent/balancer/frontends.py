@@ -21,7 +21,7 @@ from services.agent.balancer.directory import ServiceView
 from services.agent.balancer.eligibility import Targets
 
 ANY_NODE: Final = {False: "0.0.0.0", True: "::"}
-"""Address under which the ports of nodes stand, by whether it is IPv6."""
+"""Wildcard address under which node ports are stored. The key is True for IPv6."""
 
 
 class Kind(StrEnum):
@@ -36,7 +36,7 @@ class Kind(StrEnum):
 
 
 class Frontend(NamedTuple):
-    """One way to one port of a service."""
+    """An address and port at which internal or external clients reach a Service port."""
 
     kind: Kind
     address: str
@@ -46,12 +46,12 @@ class Frontend(NamedTuple):
 
     @property
     def checks_source(self) -> bool:
-        """Tell whether the service's source ranges hold here."""
+        """Whether the Service's source ranges apply to this frontend."""
         return self.is_external and self.kind in (Kind.LOAD_BALANCER, Kind.EXTERNAL_IP)
 
 
 class Route(NamedTuple):
-    """One port of a service in one family: its frontends, and its backends in every state."""
+    """One Service port in one IP family, with its frontends and its backends in any state."""
 
     protocol: int
     frontends: list[Frontend]
@@ -59,7 +59,7 @@ class Route(NamedTuple):
 
 
 def routes_of(view: ServiceView, node: str) -> Iterator[Route]:
-    """Yield the routes that a service has on a node."""
+    """Yield the routes that a Service has on a node."""
     for cluster_ip in view.service.cluster_ips:
         is_ipv6 = ":" in cluster_ip
         for index, port in enumerate(view.service.ports):

@@ -1,6 +1,7 @@
-"""Passes the tables' changes to the directory in order, one Service at a time for snapshots.
+"""Queues updates of the Service and backend tables, and feeds them to the directory in order.
 
-The reconciler takes only as many steps as it can program, so few rows are decoded at any time.
+Snapshots are fed one Service at a time. The reconciler takes only as many Services as it can
+program, so few rows are decoded at any time.
 """
 
 from collections import defaultdict, deque
@@ -25,7 +26,7 @@ class Intake:
     def __init__(self, directory: ServiceDirectory) -> None:
         self._directory = directory
         self._queue = deque[Iterator[bool]]()
-        """Each step yields True if it took long enough to end the turn."""
+        """Each step yields True if it was slow enough that :meth:`advance` should return."""
 
     @property
     def is_busy(self) -> bool:

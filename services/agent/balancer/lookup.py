@@ -1,4 +1,4 @@
-"""Lookup of frontends in the kernel, as bpf/lib/lb/frontend.h does it."""
+"""Looks up Service frontends in the BPF map, with the logic of bpf/lib/lb/frontend.h."""
 
 from collections.abc import Callable
 from ipaddress import ip_address
@@ -12,10 +12,10 @@ from services.agent.balancer.frontends import ANY_NODE
 
 
 class FrontendLookup:
-    """Reader of cilia_frontends.
+    """Reads cilia_frontends.
 
     Args:
-        is_node: Tells whether an address is one of some node's.
+        is_node: Returns True if an address belongs to any node.
     """
 
     def __init__(self, objects: LoadedObject, is_node: Callable[[str], bool]) -> None:
@@ -24,7 +24,7 @@ class FrontendLookup:
         self._is_node = is_node
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self._frontends.close()
         self._own.close()
 
@@ -36,7 +36,7 @@ class FrontendLookup:
         return None
 
     def find(self, to: FrontendKey) -> tuple[FrontendKey, Frontend] | None:
-        """Return the same for any destination; None: it is no frontend."""
+        """Return the key and entry for any destination, or None if it is not a frontend."""
         found, address = self.match(to), text(unpacked(to.address))
         if found is None or ip_address(address).is_loopback or ip_address(address).is_unspecified:
             return None

@@ -37,13 +37,13 @@ ENDED: Final = (U32.pack(0), U32.pack(BackendFlag.SKIPS_REDIRECT))
 
 
 class ServiceMaps:
-    """The maps of bpf/maps/service.h, as the table of a reconciler.
+    """Writes the maps of bpf/maps/service.h on behalf of the reconciler.
 
     Attributes:
-        held: Service -> its entries in the kernel, but for retired ones.
-        counts: Entries of each map, with these.
+        held: Service ID -> its entries in the kernel, excluding retired entries.
+        counts: Number of entries in each map, including retired entries.
         is_stale: The kernel may differ from ``held``; :meth:`adopt` must precede the next write.
-        listeners: Called after a write, even a failed one, with backends whose flows it was to end.
+        listeners: Called after a write, even if it failed, with the backends whose flows must end.
     """
 
     def __init__(self, objects: LoadedObject, *, adopts: bool = True) -> None:
@@ -55,8 +55,10 @@ class ServiceMaps:
         """Key -> number of the sweep that removes it."""
         self._sweeps = 0
         self._claims: dict[bytes, dict[int, bytes]] = {}
-        """Addresses that services share, and frontends that pass from one to another, whose shard
-        is ahead; the last holds.
+        """Frontend keys that several Services claim. The last claim wins.
+
+        This happens when Services share an address, or when a frontend moves to a Service whose
+        shard is updated first.
         """
         self.held: dict[int, Entries] = {}
         self.counts = [0 for _ in PARTS]
@@ -65,7 +67,7 @@ class ServiceMaps:
             pass
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         for each in self.maps:
             each.close()
         self._change.close()
@@ -80,15 +82,15 @@ class ServiceMaps:
 
     @property
     def services(self) -> int:
-        """Number of services in the maps, without the health endpoint's port."""
+        """Number of Services in the maps, without the health endpoint's port."""
         return len(self.held) - sum(each in self.held for each in AGENT_IDS)
 
     def is_contested(self, frontend: bytes) -> bool:
-        """Tell whether several services have an entry of cilia_frontends."""
+        """Return True if several Services claim the same key of cilia_frontends."""
         return frontend in self._claims
 
     def write(self, changes: Mapping[int, Entries | None]) -> WriteResult[int]:
-        """Write services, and remove those that are None."""
+        """Write Services, and remove those that are None."""
         updates: list[Pairs] = [{} for _ in PARTS]
         removals: list[set[bytes]] = [set() for _ in PARTS]
         refused = {
@@ -112,7 +114,7 @@ class ServiceMaps:
 
     @property
     def has_retired(self) -> bool:
-        """Tell whether :meth:`sweep` has something to do."""
+        """Whether there are retired entries for :meth:`sweep` to delete."""
         return any(self._retired)
 
     @property
@@ -121,7 +123,7 @@ class ServiceMaps:
         return any(self._retired[part] and 2 * self.counts[part] > self.maps[part].info.max_entries for part in PARTS)
 
     async def sweep(self, synchronize_rcu: Callable[[], Awaitable[None]]) -> None:
-        """Remove what is retired now, once no program reads it."""
+        """Delete the currently retired entries after an RCU grace period."""
         self._sweeps += 1
         await synchronize_rcu()
         for part, retired in enumerate(self._retired):
@@ -132,7 +134,7 @@ class ServiceMaps:
                 del retired[key]
 
     def _plan(self, service: int, entries: Entries, updates: list[Pairs], removals: list[set[bytes]]) -> str:
-        """Add what a service needs to the updates and removals, or return why it has no room."""
+        """Add a Service's changes to the updates and removals, or return why they do not fit."""
         held, wanted = parts_of(self.held.get(service, NO_ENTRIES)), parts_of(entries)
         steps = []
         for part in PARTS:
@@ -157,7 +159,7 @@ class ServiceMaps:
         return ""
 
     def _claim(self, key: bytes, service: int, value: bytes | None, updates: Pairs, removals: set[bytes]) -> None:
-        """Plan that a service has a frontend, or (None) has it no more."""
+        """Plan the update of a Service's frontend, or its removal if ``value`` is None."""
         claims = self._claims.pop(key, {})
         present = None if claims or key in removals else updates.get(key) or self.maps[FRONTENDS].lookup_bytes(key)
         if present is not None:

@@ -33,14 +33,14 @@ MAX_RETRY_SECONDS: Final = 5.0
 
 
 class ServiceReconciler(Reconciler[int, Entries]):
-    """Keeps the maps as the directory says; whoever feeds that calls ``wake``.
+    """Programs the directory's Services into the maps. Call ``wake`` after feeding the directory.
 
     Args:
-        wait_tables: Waits until the directory was fed all of both tables.
+        wait_tables: Waits until the directory has received all rows of both tables.
 
     Attributes:
-        names: Id -> name of each service.
-        unreadable: Name -> why its rows make no entries; it stays as it was.
+        names: Service ID -> name.
+        unreadable: Service name -> why its rows are unusable. The Service keeps its old entries.
         realised_ns: Unix time in ns of the latest write.
     """
 
@@ -52,9 +52,12 @@ class ServiceReconciler(Reconciler[int, Entries]):
         self._max_targets = max(BACKENDS_MAP.max_entries, maps.maps[BACKENDS].info.max_entries)
         self._wanted: dict[int, Entries] = {}
         self._inherited = dict.fromkeys(maps.held)
-        """Ids that a former agent left, and that no row has named."""
+        """Service IDs that the previous agent left in the maps, and that no row has used yet."""
         self._displaced: dict[str, int] = {}
-        """Services whose id another has too: a restored etcd gives it again, and shards differ."""
+        """Services whose ID was taken by another Service.
+
+        A restored etcd can allocate an ID again, and the two shards are updated at different times.
+        """
         self.names: dict[int, str] = {}
         self.unreadable: dict[str, str] = {}
         self.realised_ns = 0
@@ -72,11 +75,11 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
     @property
     def services(self) -> int:
-        """Number of desired services, without the agent's own."""
+        """Number of desired Services, without the agent's own."""
         return self.desired - sum(each in self._wanted for each in AGENT_IDS)
 
     async def step(self) -> bool:
-        """Write one batch; tell whether there may be another."""
+        """Write one batch. Return True if more work may be pending."""
         if self._maps.is_stale:
             await self._adopt()
         if await super().step():
@@ -84,32 +87,32 @@ class ServiceReconciler(Reconciler[int, Entries]):
         return self.plan.has_more or self.intake.is_busy or self._maps.is_stale or bool(self._directory.changed)
 
     def unrealised(self) -> set[str]:
-        """Return the services of which the directory was fed more than the kernel has.
+        """Return the names of the Services with changes that are not in the kernel yet.
 
-        One that is gone and still in the kernel goes by the empty name.
+        The empty name represents deleted Services that are still in the kernel.
         """
         pending = (each for each in self.plan.unapplied() if self.plan.status(each) is not Status.DONE)
         directory = self._directory
         return {*directory.changed, *directory.torn, *self.unreadable, *(self.names.get(each, "") for each in pending)}
 
     async def wait_realised(self, shards: Container[str]) -> None:
-        """Wait until the kernel has what the directory was fed of some shards, and nothing that a
-        former agent left.
+        """Wait until the received changes of these shards are programmed, and the previous agent's
+        leftover entries are deleted.
         """
         await self.written.wait_until(lambda: self.plan.applied.keys().isdisjoint(self._inherited))
         await self._wait_past(lambda: {name for name in self.unrealised() if not name or shard_of(name) in shards})
 
     def move(self, here: Place) -> None:
-        """Have every service's backends chosen anew, as from another place."""
+        """Select every Service's backends again if the node's place in the topology has changed."""
         if here != self._here:
             self._here = here
             self._directory.changed.update(dict.fromkeys(self._directory.views))
             self.wake()
 
     def keep_unlisted(self, view: ServiceView) -> bool:
-        """Write a service of the agent's own now; return true if the kernel has it.
+        """Write an agent-internal Service immediately. Return True if the kernel has it.
 
-        It stays out of the directory, so no other part of the agent takes it for a user's service.
+        It stays out of the directory, so that other subsystems do not treat it as a user's Service.
         """
         service, entries = view.service.id, entries_of(view, self._here)
         self._inherited.pop(service, None)
@@ -136,11 +139,16 @@ class ServiceReconciler(Reconciler[int, Entries]):
         self._inherited = dict.fromkeys(list(self._inherited))  # a smaller hash table
 
     async def _wait_past(self, behind: Callable[[], set[str]]) -> None:
-        """Wait until each service that is behind now has once not been; others may be by then."""
+        """Wait until each Service that is pending now has caught up at least once.
+
+        Services that become pending later are ignored.
+        """
         awaited, steps = behind(), count()
 
         def have_passed() -> bool:
-            is_due = len(self._directory.changed) <= LONG_BACKLOG or not next(steps) % BATCH  # a look reads all of it
+            is_due = (
+                len(self._directory.changed) <= LONG_BACKLOG or not next(steps) % BATCH
+            )  # a check reads the backlog
             if awaited and is_due:
                 awaited.add("")  # one of them may have lost its name, and still be in the kernel
                 awaited.intersection_update(behind())
@@ -190,9 +198,9 @@ class ServiceReconciler(Reconciler[int, Entries]):
             return self.plan.applied.get(view.service.id, NO_ENTRIES)
 
     def _check_size(self, view: ServiceView) -> None:
-        """Refuse a service that cannot fit, before millions of its entries stall the event loop.
+        """Refuse a Service that cannot fit, before millions of its entries stall the event loop.
 
-        The load balancer admits services, but not the pods that they select later.
+        The loadbalancer component admits Services, but not the pods that they select later.
 
         Raises:
             ValueError: Its backends have more ports than cilia_backends has entries.

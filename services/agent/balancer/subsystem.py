@@ -39,13 +39,13 @@ from services.agent.subsystem import Entries, Subsystem
 
 MAX_WAIT_SECONDS: Final = 10.0
 SWEEP_SECONDS: Final = 1.0
-"""Pause between two sweeps of retired sets."""
+"""Interval between sweeps of retired backend sets."""
 CROWDED_SWEEP_SECONDS: Final = 0.1
-"""Pause while updates may need the space of the retired sets."""
+"""Sweep interval while updates may need the space of the retired sets."""
 
 
 class BalancerSubsystem(Subsystem):
-    """The maps of bpf/maps/service.h.
+    """Keeps the maps of bpf/maps/service.h in line with the cluster's Services.
 
     Args:
         count_endpoints: Returns the number of this node's pods.
@@ -61,7 +61,7 @@ class BalancerSubsystem(Subsystem):
         self._backends = TableStream(node.bus, BACKENDS, SHARDS)
         self.directory = ServiceDirectory()
         self.barriers: list[Callable[[], Awaitable[None]]] = []
-        """Waits of other subsystems, which come between a write and its acknowledgement."""
+        """Hooks of other subsystems that are awaited after a write, before it is acknowledged."""
         self.maps = maps
         self.reconciler = ServiceReconciler(self.directory, self.maps, here, self.wait_tables)
         self._feeds: Mapping[TableStream[Any, Any], Callable[..., None]] = {
@@ -81,22 +81,24 @@ class BalancerSubsystem(Subsystem):
         return cls(config, kernel, node, count_endpoints, maps)
 
     def set_zone(self, zone: str) -> None:
-        """Have backends chosen as from a zone."""
+        """Set the node's zone, which affects the selection of backends."""
         self._tracer = replace(self._tracer, here=self._tracer.here._replace(zone=zone))
         self.reconciler.move(self._tracer.here)
 
     def serve_own(self, name: str, view: ServiceView | None) -> None:
-        """Have a service of this node alone in force; None: no longer."""
+        """Program a node-local Service. None removes it."""
         self.directory.feed_own(name, view)
         self.reconciler.wake()
 
     def service_at(self, address: bytes, port: int, protocol: int) -> str:
-        """Return the name of the service that has a frontend; empty: none has it any more."""
+        """Return the name of the Service with this frontend, or an empty string if there is
+        none.
+        """
         found = self._frontends.match(FrontendKey(address, port, protocol, is_external=False))
         return self.reconciler.names.get(found[1].service, "") if found else ""
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops of the tables and of the maps."""
+        """Return the loops that receive the tables and write the maps."""
         return {
             "table services": self._services.run,
             "table backends": self._backends.run,
@@ -108,14 +110,14 @@ class BalancerSubsystem(Subsystem):
         }
 
     def calls(self) -> Calls:
-        """Return the calls about services."""
+        """Return the handlers that wait for a revision and trace a flow."""
         return {
             "services-await": (AwaitServices, self._await),
             "services-trace": (TraceService, self._trace),
         }
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at the maps."""
+        """Return the drift check of the Service maps."""
         return {"services": ServiceDrift(self.maps, self.reconciler).look}
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -125,21 +127,21 @@ class BalancerSubsystem(Subsystem):
         yield LoopStatus(LoopName.SERVICES, each.services, pending, each.failures, each.last_error)
 
     def errors(self) -> Iterable[str]:
-        """Return why services are missing."""
+        """Return the reasons why Services are not programmed."""
         yield self.reconciler.last_error
         for name, reason in islice(self.reconciler.unreadable.items(), 1):
             yield f"failed to program Service {name}: {reason}"
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many services there are."""
+        """Register the gauge of programmed Services."""
         metrics.gauge("services_in_force", "Services programmed into this node's BPF maps", lambda: self.maps.services)
 
     def map_entries(self) -> Entries:
-        """Return the entries that were written."""
+        """Return the number of entries in each Service map."""
         return {layout.name: partial(self._count_entries, part) for part, layout in enumerate(LAYOUTS)}
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self.maps.close()
         self._frontends.close()
 
@@ -179,12 +181,12 @@ class BalancerSubsystem(Subsystem):
     async def _await(self, wanted: AwaitServices) -> ServicesInForce:
         try:
             async with asyncio.timeout(min(wanted.timeout_seconds, MAX_WAIT_SECONDS)):
-                await self._wait_in_force(wanted)
+                await self._wait_programmed(wanted)
         except TimeoutError:
             return ServicesInForce(complete=False)
         return ServicesInForce(True, self.reconciler.realised_ns, self._count_endpoints())
 
-    async def _wait_in_force(self, wanted: AwaitServices) -> None:
+    async def _wait_programmed(self, wanted: AwaitServices) -> None:
         for table, sequences in zip(self._feeds, (wanted.services, wanted.backends), strict=True):
             for shard, sequence in sequences.items():
                 await table.wait_sequence(shard, sequence)

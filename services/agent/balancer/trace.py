@@ -20,20 +20,20 @@ LOAD_SAMPLES: Final = 16
 
 
 class Situation(NamedTuple):
-    """Frontend that a flow meets, and what the kernel remembers."""
+    """The frontend that a traced flow matches, and the related kernel state."""
 
     service: str
     balancing: Balancing
     frontend: Frontend
     backends: Targets
     affinity: Target | None
-    """Backend that the client had, within the timeout."""
+    """The client's previous backend, if its session affinity has not expired."""
     loads: Mapping[Target, int]
-    """Live flows, where they are counted."""
+    """Number of active flows per backend, if the algorithm counts them."""
 
 
 def trace_flow(flow: TraceService, met: Situation, here: Place) -> ServiceTraced:
-    """Return the prospects of each backend."""
+    """Return each backend's chance of receiving the flow, with the reasons."""
     is_local = met.frontend.is_local
     eligible = eligible_backends(met.backends, here, met.balancing, is_local=is_local)
     shares, why = _choose(flow, met, eligible)

@@ -1,4 +1,7 @@
-"""Handles ``services-trace``: reads the kernel's state and passes it to :mod:`~.trace`."""
+"""Handles ``services-trace`` requests, which predict the backend of a new flow to a Service.
+
+It reads the frontend, session affinity and load maps, and passes the results to :mod:`~.trace`.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -20,7 +23,7 @@ from services.agent.balancer.trace import Situation, trace_flow, trace_redirect
 
 @dataclass(frozen=True, slots=True)
 class Tracer:
-    """Tracer of flows on this node; it changes nothing."""
+    """Traces flows to Services on this node, without changing any state."""
 
     objects: LoadedObject
     frontends: FrontendLookup
@@ -29,16 +32,16 @@ class Tracer:
     here: Place
 
     async def trace(self, flow: TraceService) -> ServiceTraced:
-        """Return what a new flow would meet.
+        """Return how a new flow would be load-balanced.
 
         Raises:
-            Refused: It is no flow, or goes to no frontend.
+            Refused: A field is invalid, or the destination is not a frontend.
         """
         to = structs.FrontendKey(_address("address", flow.address), flow.port, flow.protocol, flow.is_external)
         client = _address("source", flow.source)
-        for field, most in (("port", 0xFFFF), ("source_port", 0xFFFF), ("protocol", 0xFF)):
-            if not 0 <= getattr(flow, field) <= most:
-                raise Refused(Problem(ProblemCode.INVALID, f"must be 0 to {most}", field, str(getattr(flow, field))))
+        for field, maximum in (("port", 0xFFFF), ("source_port", 0xFFFF), ("protocol", 0xFF)):
+            if not 0 <= getattr(flow, field) <= maximum:
+                raise Refused(Problem(ProblemCode.INVALID, f"must be 0 to {maximum}", field, str(getattr(flow, field))))
         key, entry = self.frontends.find(to) or (None, None)
         name = self.names.get(entry.service, "") if entry else ""
         if name and (redirected := trace_redirect(flow, name, self.views[name], self.here)):

@@ -69,9 +69,9 @@ def test_the_closest_are_preferred_and_never_to_nobody(names: str, preference: P
     ("name", "is_local", "why"),
     [
         ("far", True, "traffic policy is Local"),
-        ("far", False, "others are closer"),
+        ("far", False, "other backends are closer"),
         ("weightless", True, "weight is 0"),
-        ("terminating", False, "others are active"),
+        ("terminating", False, "other backends are active"),
         ("quarantined", False, "quarantined"),
     ],
 )
@@ -110,6 +110,6 @@ def test_affinity_is_given_as_the_reason_only_where_it_is() -> None:
         why_not_eligible(BACKENDS[name], targets(chosen), HERE, choices, is_local=False) for name, chosen in cases
     ] == [
         "the service's affinity is local",
-        "others are closer",
-        "others are active",
+        "other backends are closer",
+        "other backends are active",
     ]
