@@ -1,1 +1,1 @@
-"""L2 announcements: one node of a link answers ARP and neighbour discovery for each address."""
+"""L2 announcements: one elected node per link answers ARP and NDP for each Service address."""

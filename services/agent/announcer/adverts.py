@@ -19,24 +19,24 @@ MAGIC: Final = b"CIL1"
 HEAD: Final = Struct("!4s8sBHHB")
 ADDRESS_BYTES: Final = 16
 PAGE_ADDRESSES: Final = 75
-"""Addresses that fit the least MTU of IPv6."""
+"""Number of addresses per page, chosen so that a frame fits the minimum IPv6 MTU."""
 MAX_LIFE_SECONDS: Final = 5.0
 MAX_PAGES: Final = 8192
 MAX_CLAIMS: Final = 65_536
 
 
 class Advert(NamedTuple):
-    """One page of a holder."""
+    """An advertisement: one page of the list of addresses that a node claims."""
 
     sender: Candidate
     page: int
     life_seconds: float
     packed: bytes
-    """Its addresses, each a ``struct address``."""
+    """The page's addresses, each in ``struct address`` form."""
 
     @classmethod
     def parse(cls, payload: bytes) -> Self | None:
-        """Read a frame's payload; None: it is no advertisement."""
+        """Parse a frame's payload. Return None if it is not a valid advertisement."""
         if len(payload) < HEAD.size:
             return None
         magic, sender, standing, page, life_ms, number = HEAD.unpack_from(payload)
@@ -46,30 +46,33 @@ class Advert(NamedTuple):
         return cls(Candidate(sender, Standing(standing)), page, min(life_ms / 1000, MAX_LIFE_SECONDS), packed)
 
     def pack(self) -> bytes:
-        """Return it as a frame's payload."""
+        """Encode the advertisement as a frame's payload."""
         life_ms, number = round(self.life_seconds * 1000), len(self.packed) // ADDRESS_BYTES
         return HEAD.pack(MAGIC, *self.sender, self.page, life_ms, number) + self.packed
 
     def addresses(self) -> set[bytes]:
-        """Return the addresses that it claims."""
+        """Return the addresses that the sender claims on this page."""
         return {self.packed[at : at + ADDRESS_BYTES] for at in range(0, len(self.packed), ADDRESS_BYTES)}
 
 
 class Holdings:
-    """Addresses that this node holds; each stays on its page, so that a change changes one."""
+    """The addresses that this node announces, grouped into pages.
+
+    An address never moves to another page, so adding or removing it changes only one page.
+    """
 
     def __init__(self) -> None:
         self.page_of: dict[bytes, int] = {}
         self.pages: dict[int, list[bytes]] = {}
 
     def add(self, address: bytes) -> int:
-        """Hold an address; return its page."""
+        """Add an address to the first page with free space, and return the page number."""
         page = self.page_of[address] = next(each for each in count() if len(self.pages.get(each, ())) < PAGE_ADDRESSES)
         self.pages.setdefault(page, []).append(address)
         return page
 
     def remove(self, address: bytes) -> int:
-        """Hold it no more; return the page that had it."""
+        """Remove an address, and return the number of the page that contained it."""
         page = self.page_of.pop(address)
         self.pages[page].remove(address)
         if not self.pages[page]:
@@ -81,7 +84,10 @@ PageKey = tuple[bytes, int]
 
 
 class Claims:
-    """Pages of others that are alive, within bounds; one that is as before costs a comparison."""
+    """The unexpired advertisements of other nodes, limited by MAX_PAGES and MAX_CLAIMS.
+
+    An unchanged advertisement costs only one comparison.
+    """
 
     def __init__(self) -> None:
         self._pages: dict[PageKey, Advert] = {}
@@ -90,11 +96,11 @@ class Claims:
         self._bytes = 0
 
     def rivals(self, address: bytes) -> Iterable[Candidate]:
-        """Return those who claim an address."""
+        """Return the other candidates that claim an address."""
         return self._by_address.get(address, {}).values()
 
     def hear(self, advert: Advert, now: float) -> set[bytes]:
-        """Take a page; return the addresses whose claims it may have changed."""
+        """Store a received page, and return the addresses whose claims may have changed."""
         key = (advert.sender.id, advert.page)
         changed: set[bytes] = set()
         if self._pages.get(key) != advert:
@@ -110,12 +116,12 @@ class Claims:
         return changed
 
     def expire(self, now: float) -> set[bytes]:
-        """Forget the pages whose time is up; return their addresses."""
+        """Remove the expired pages, and return their addresses."""
         over = [key for key, end in self._ends.items() if end <= now]
         return {address for key in over for address in self._forget(key)}
 
     def next_end(self) -> float:
-        """Return when the next page's time is up."""
+        """Return the time at which the next page expires."""
         return min(self._ends.values(), default=inf)
 
     def _forget(self, key: PageKey) -> set[bytes]:

@@ -34,13 +34,13 @@ class Candidacy:
         self.addresses: set[bytes] = set()
 
     def follow(self, before: ServiceView | None, after: ServiceView | None, name: str = "") -> set[bytes]:
-        """Take a change of a Service; return the addresses that were added or removed."""
+        """Apply a change of a Service, and return the addresses that were added or removed."""
         if not (self._rules or self._votes or (after and after.service.announced_ips)):
             return set()
         return self._decide(self._count(name, before, -1) | self._count(name, after, 1))
 
     def recount(self, rules: tuple[L2Rule, ...], views: Mapping[str, ServiceView]) -> set[bytes]:
-        """Take the uplink's L2 rules; return the addresses that were added or removed."""
+        """Replace the uplink's L2 rules, and return the addresses that were added or removed."""
         self._rules = rules
         self._votes.clear()
         return self._decide(self.addresses.union(*(self._count(name, view, 1) for name, view in views.items())))
@@ -61,12 +61,15 @@ class Candidacy:
         return changed
 
     def _votes_of(self, name: str, view: ServiceView) -> Iterator[tuple[bytes, bool]]:
-        """Yield a vote for each address, but none under the policy Local if no node serves."""
+        """Yield each announced address of a Service, and whether this node can serve it.
+
+        With ``externalTrafficPolicy: Local``, the Service abstains if no node has a backend.
+        """
         selected = (address for rule in self._rules for address in rule.services.addresses_of(name, view.service))
         for address in {*view.service.announced_ips, *selected}:
             nodes = _serving_nodes(view, ":" in address) if view.service.balancing.external_local else {self._node}
             if nodes:
-                with suppress(OSError, ValueError):  # the balancer tells of rows that can't be read
+                with suppress(OSError, ValueError):  # the load balancer subsystem reports invalid rows
                     yield parse_packed(address), self._node in nodes
 
 

@@ -16,16 +16,19 @@ from services.agent.announcer.rank import Candidate, Standing
 BEAT_SECONDS: Final = 0.3
 LIFE_SECONDS: Final = 4 * BEAT_SECONDS
 LISTEN_SECONDS: Final = 2.5 * BEAT_SECONDS
-"""Time in which a newcomer to the link only listens."""
+"""Time for which a node that has just joined the link listens before it claims addresses."""
 REPEAT_SECONDS: Final = 1.0
 FAREWELL_PAGES: Final = 0x8000
-"""First page of a farewell, which the successor's pages don't replace while they still grow."""
+"""First page number of the advertisements that a stopping agent sends.
+
+They have their own numbers so that the next agent's incomplete pages do not replace them.
+"""
 MAX_ANNOUNCED: Final = 128
-"""Announcements of one step."""
+"""Maximum number of addresses announced in one step."""
 
 
 class Step(NamedTuple):
-    """Frames to send, and news."""
+    """The result of an election step: frames to send, and the addresses gained and lost."""
 
     adverts: list[Advert]
     announced: list[bytes]
@@ -35,10 +38,10 @@ class Step(NamedTuple):
 
 
 class Election:
-    """One candidate's part.
+    """The election state of one candidate, which is one uplink of this node.
 
     Args:
-        wanted: Addresses that it may hold; whoever changes them calls :meth:`review`.
+        wanted: Addresses that the candidate may claim. Call :meth:`review` after changing them.
     """
 
     def __init__(self, own: Candidate, wanted: Set[bytes], now: float) -> None:
@@ -53,31 +56,35 @@ class Election:
         self._repeat_at: dict[bytes, float] = {}
 
     def review(self, addresses: Iterable[bytes]) -> None:
-        """Have the next step decide anew about some addresses."""
+        """Mark addresses for re-evaluation in the next step."""
         self._doubted.update(addresses)
 
     def stand(self, standing: Standing) -> None:
-        """Take the node's present standing."""
+        """Update the state of the node's bus connection, which affects its rank."""
         if standing is not self._own.standing:
             self._own = self._own._replace(standing=standing)
             self.review(self._wanted)
 
     def hear(self, advert: Advert, now: float) -> None:
-        """Take an advertisement. Neighbours may have believed a rival, and are told again."""
+        """Process a received advertisement.
+
+        Contested addresses are announced again, because neighbours may have cached the rival's MAC.
+        """
         if advert.sender.id != self._own.id:
             changed = self._claims.hear(advert, now)
             self.review(changed)
             self.announce(changed)
 
     def announce(self, addresses: Iterable[bytes]) -> None:
-        """Have neighbours told of those of some addresses that are held."""
+        """Queue an announcement for each of the given addresses that this node holds."""
         self._unannounced.update((address, None) for address in addresses if address in self.held)
 
     def step(self, now: float) -> Step:
-        """Yield, claim and advertise what is due."""
+        """Release and claim addresses, and return the frames that are due."""
         doubted, self._doubted = self._doubted | self._claims.expire(now), set()
         lost = [address for address in doubted if not self._contend(address, now) and address in self.held]
-        # once more as they were: after a partition the winner may not know that it had a rival
+        # Send the old pages once more: after a partition, the winner may not know that it had a
+        # rival.
         adverts = self._adverts({self._holdings.page_of[address] for address in lost}, LIFE_SECONDS)
         gained = [address for address, at in self._claim_at.items() if at <= now]
         for address in gained:
@@ -90,19 +97,19 @@ class Election:
         return Step(adverts + self._adverts(pages, LIFE_SECONDS), self._take_announcements(now), gained, lost)
 
     def next_step(self) -> float:
-        """Return when the next step is due, if nothing is heard until then."""
+        """Return when the next step is due, unless an advertisement arrives earlier."""
         if self._unannounced:
             return 0.0
         repeat = islice(self._repeat_at.values(), 1)
         return min(self._beat_at, self._claims.next_end(), *self._claim_at.values(), *repeat)
 
     def farewell(self) -> list[Advert]:
-        """Return the last advertisements of an agent: its successor has time to go on."""
+        """Return a stopping agent's last advertisements, which live long enough for a restart."""
         adverts = self._adverts(self._holdings.pages, MAX_LIFE_SECONDS)
         return [each._replace(page=FAREWELL_PAGES + each.page) for each in adverts]
 
     def _contend(self, address: bytes, now: float) -> bool:
-        """Tell whether an address should be ours, and plan its claim or drop that."""
+        """Schedule or cancel the claim of an address. Return True if this node should hold it."""
         wins = Candidate.beats if address in self.held else Candidate.deters
         if address not in self._wanted or any(wins(each, self._own, address) for each in self._claims.rivals(address)):
             self._claim_at.pop(address, None)
@@ -118,7 +125,7 @@ class Election:
         first = list(islice(self._unannounced, MAX_ANNOUNCED))
         for address in first:
             del self._unannounced[address]
-            self._repeat_at.pop(address, None)  # they stand in the order of their times
+            self._repeat_at.pop(address, None)  # keeps the dict ordered by time
             self._repeat_at[address] = now + REPEAT_SECONDS
         due = takewhile(lambda address: self._repeat_at[address] <= now, self._repeat_at)
         again = list(islice(due, MAX_ANNOUNCED - len(first)))

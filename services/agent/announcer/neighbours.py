@@ -29,7 +29,7 @@ SOLICITED_NODES: Final = parse_packed("ff02::1:ff00:0")[:13]
 
 
 def announcement(address: bytes, mac: bytes) -> bytes:
-    """Return the frame that tells all neighbours where an address is."""
+    """Return a gratuitous ARP or an unsolicited neighbour advertisement for an address."""
     if not address.startswith(MAPPED):
         return _advertisement(address, mac, ALL_NODES, OVERRIDE)
     arp = ARP.pack(IPV4_ON_ETHERNET, REQUEST, mac, address[12:], bytes(6), address[12:])
@@ -37,38 +37,41 @@ def announcement(address: bytes, mac: bytes) -> bytes:
 
 
 def answer_arp(frame: bytes, held: Container[bytes], mac: bytes) -> bytes | None:
-    """Return the reply to a request for a held address; another's announcement is no request."""
+    """Return the reply to an ARP request for an address in ``held``. Gratuitous ARP is ignored."""
     if len(frame) < ETHERNET.size + ARP.size:
         return None
-    kind, operation, asker_mac, asker, _, target = ARP.unpack_from(frame, ETHERNET.size)
+    kind, operation, sender_mac, sender, _, target = ARP.unpack_from(frame, ETHERNET.size)
     if (kind, operation) != (IPV4_ON_ETHERNET, REQUEST) or MAPPED + target not in held:
         return None
-    if asker == target or _is_group(asker_mac):
+    if sender == target or _is_group(sender_mac):
         return None
-    return ETHERNET.pack(asker_mac, mac, ETH_P_ARP) + ARP.pack(kind, REPLY, mac, target, asker_mac, asker)
+    return ETHERNET.pack(sender_mac, mac, ETH_P_ARP) + ARP.pack(kind, REPLY, mac, target, sender_mac, sender)
 
 
 def answer_solicitation(frame: bytes, held: Container[bytes], mac: bytes) -> bytes | None:
-    """Return the advertisement for a valid solicitation of a held address (7.1.1, 7.2.4)."""
+    """Return the reply to a valid neighbour solicitation for an address in ``held``.
+
+    See RFC 4861, sections 7.1.1 and 7.2.4.
+    """
     if len(frame) < ETHERNET.size + IPV6.size + DISCOVERY.size:
         return None
-    _, asker_mac, _ = ETHERNET.unpack_from(frame)
-    _, length, protocol, hops, asker, destination = IPV6.unpack_from(frame, ETHERNET.size)
+    _, sender_mac, _ = ETHERNET.unpack_from(frame)
+    _, length, protocol, hops, sender, destination = IPV6.unpack_from(frame, ETHERNET.size)
     message = frame[ETHERNET.size + IPV6.size :]
     kind, code, _, _, target = DISCOVERY.unpack_from(message)
     if (protocol, hops, kind, code) != (IPPROTO_ICMPV6, ON_LINK_HOPS, SOLICITATION, 0) or target not in held:
         return None
-    if not DISCOVERY.size <= length <= len(message) or length % 8 or _checksum(asker, destination, message[:length]):
+    if not DISCOVERY.size <= length <= len(message) or length % 8 or _checksum(sender, destination, message[:length]):
         return None
-    if target.startswith(MAPPED) or _is_group(asker_mac):
+    if target.startswith(MAPPED) or _is_group(sender_mac):
         return None
-    if not any(asker):  # somebody is about to take the address
+    if not any(sender):  # duplicate address detection by another host
         return announcement(target, mac)
-    return _advertisement(target, mac, (asker_mac, asker), SOLICITED | OVERRIDE)
+    return _advertisement(target, mac, (sender_mac, sender), SOLICITED | OVERRIDE)
 
 
 def solicited_group(address: bytes) -> bytes | None:
-    """Return the multicast group in which neighbours ask for an address; None: it is of IPv4."""
+    """Return the solicited-node multicast group of an address, or None for IPv4."""
     return None if address.startswith(MAPPED) else SOLICITED_NODES + address[13:]
 
 

@@ -10,17 +10,17 @@ from math import inf
 from typing import Final, NamedTuple
 
 GROUPS: Final = 32
-"""Addresses go to nodes in so many groups, which bounds the nodes that advertise."""
+"""Number of groups in which addresses are assigned. It limits how many nodes advertise."""
 SKEW_STEPS: Final = 14
 STEP_SECONDS: Final = 0.025
 DOUBT_SECONDS: Final = 15.0
 
 
 class Standing(IntEnum):
-    """Contact of a node with the bus.
+    """The state of a node's connection to the bus.
 
-    Only the two ends count against each other, so no address moves when the bus goes or comes for
-    all nodes, which they notice at different moments.
+    Only CONNECTED against CUT_OFF affects the ranking. Nodes notice a cluster-wide outage or
+    recovery at different moments, and IN_DOUBT keeps addresses from moving during that time.
     """
 
     CONNECTED = 0
@@ -29,13 +29,13 @@ class Standing(IntEnum):
 
 
 class Contact:
-    """History of a node's connection to the bus, as far as its standing needs it."""
+    """Tracks when the node's bus connection last changed, to derive its :class:`Standing`."""
 
     def __init__(self) -> None:
         self._is_connected, self._since = True, -inf
 
     def standing(self, now: float, *, is_connected: bool) -> Standing:
-        """Take the present state, and return the standing."""
+        """Record the current connection state, and return the resulting :class:`Standing`."""
         if is_connected != self._is_connected:
             self._is_connected, self._since = is_connected, now
         if now < self._since + DOUBT_SECONDS:
@@ -50,26 +50,30 @@ class Candidate(NamedTuple):
     standing: Standing = Standing.CONNECTED
 
     def beats(self, other: "Candidate", address: bytes) -> bool:
-        """Tell whether an address is rather this one's than the other's."""
+        """Return True if this candidate ranks above ``other`` for an address."""
         if abs(self.standing - other.standing) > 1:
             return self.standing < other.standing
         return _rank(self.id, address[-1] % GROUPS) < _rank(other.id, address[-1] % GROUPS)
 
     def deters(self, other: "Candidate", address: bytes) -> bool:
-        """Tell whether this one's claim keeps the other from making one. Who is cut off takes
-        nothing from who isn't: three standings can beat each other in a circle.
+        """Return True if this candidate's claim keeps ``other`` from claiming the address.
+
+        A candidate that is cut off never takes an address from a candidate that is not. Otherwise,
+        candidates in three different states could displace each other in a cycle.
         """
         return self.standing < other.standing == Standing.CUT_OFF or self.beats(other, address)
 
     def skew_seconds(self, address: bytes) -> float:
-        """Return its wait before a claim. Each step has twice the nodes of the one before, so a
-        few claim first and silence the rest, whether there are three or thousands.
+        """Return how long this candidate waits before it claims an address.
+
+        Each delay step has twice as many nodes as the previous step. A few nodes therefore claim
+        first and silence the rest, whether the link has three nodes or thousands.
         """
         return STEP_SECONDS * (1 + (_rank(self.id, address[-1] % GROUPS) >> 64 - SKEW_STEPS).bit_length())
 
 
 def candidate_id(*names: str) -> bytes:
-    """Return the eight bytes by which a candidate goes on the link."""
+    """Return the eight-byte ID that identifies a candidate on the link."""
     return blake2b("/".join(names).encode(), digest_size=8).digest()
 
 

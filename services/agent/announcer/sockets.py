@@ -16,14 +16,14 @@ from services.agent.announcer.neighbours import ETH_P_ARP, ETH_P_IPV6, ETHERNET,
 ETH_P_ADVERT: Final = 0x88B5
 """IEEE 802's first EtherType for local use."""
 ADVERT_GROUP: Final = b"\x03cilia"
-"""Locally administered multicast address: devices of others don't pass the frames up."""
+"""Locally administered multicast MAC address. The NICs of unrelated hosts filter it out."""
 SOL_PACKET, PACKET_ADD_MEMBERSHIP, SO_ATTACH_FILTER, SO_RCVBUFFORCE = 263, 1, 26, 33
 ADVERT_BUFFER_BYTES: Final = 1 << 20
 FRAME_BYTES: Final = 1514
 MAX_FRAMES: Final = 256
-"""Frames that are read of a socket at a time."""
+"""Maximum number of frames read from a socket at a time."""
 GROUPS_PER_SOCKET: Final = 256
-"""Memberships that fit the least default of net.core.optmem_max."""
+"""Number of multicast memberships that fit the smallest default of net.core.optmem_max."""
 LOAD_BYTE, JUMP_IF_EQUAL, RETURN = 0x30, 0x15, 0x06
 ONLY_SOLICITATIONS: Final = (
     (LOAD_BYTE, 0, 0, ETHERNET.size + 6),
@@ -35,11 +35,11 @@ ONLY_SOLICITATIONS: Final = (
     (RETURN, 0, 0, FRAME_BYTES),
     (RETURN, 0, 0, 0),
 )
-"""Classic socket filter that keeps out the rest of IPv6, and all from beyond the link."""
+"""Classic BPF filter that accepts only neighbour solicitations from the local link."""
 
 
 class LinkSockets:
-    """Sockets for advertisements, ARP and solicitations, and memberships in groups of IPv6."""
+    """An uplink's sockets for advertisements, ARP and NDP, and its IPv6 multicast memberships."""
 
     def __init__(self, ifindex: int) -> None:
         self._ifindex, self.name = ifindex, socket.if_indextoname(ifindex)
@@ -61,16 +61,16 @@ class LinkSockets:
             self._stack = stack.pop_all()
 
     def close(self) -> None:
-        """Give all sockets back, and with them the memberships."""
+        """Close all sockets, which also leaves the multicast groups."""
         self._stack.close()
 
     def send(self, frame: bytes) -> None:
-        """Send a frame, or lose it as a link may."""
+        """Send a frame. Errors are ignored, because the protocol tolerates loss."""
         with suppress(OSError):
             self.adverts.sendto(frame, (self.name, ETHERNET.unpack_from(frame)[2]))
 
     def join(self, groups: Set[bytes]) -> None:
-        """Be a member of just these groups, which the kernel tells the device and the switches."""
+        """Join exactly these multicast groups. The kernel informs the device and the switches."""
         missing, device = set(groups), struct.pack("I", self._ifindex)
         for member, joined in self._members.items():
             for group in joined - groups:
@@ -78,11 +78,11 @@ class LinkSockets:
                 joined.remove(group)
             missing -= joined
         for group in missing:
-            member = self._member_with_room()
+            member = self._member_with_capacity()
             member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, group + device)
             self._members[member].add(group)
 
-    def _member_with_room(self) -> socket.socket:
+    def _member_with_capacity(self) -> socket.socket:
         for member, joined in self._members.items():
             if len(joined) < GROUPS_PER_SOCKET:
                 return member
@@ -92,8 +92,8 @@ class LinkSockets:
 
 
 def receive(opened: socket.socket) -> Iterator[bytes]:
-    """Yield frames that wait at a socket, but none for another host or of another VLAN."""
-    with suppress(OSError):  # there is no more, or the device went down
+    """Yield a socket's queued frames, except those for another host or another VLAN."""
+    with suppress(OSError):  # the queue is empty, or the device went down
         for _ in range(MAX_FRAMES):
             frame, (_, _, kind, *_) = opened.recvfrom(FRAME_BYTES)
             if kind != socket.PACKET_OTHERHOST:

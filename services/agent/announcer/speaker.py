@@ -14,16 +14,19 @@ from services.agent.netlink.queries import Carrier
 
 REST_SECONDS: Final = 0.02
 REST_FACTOR: Final = 4
-"""Rest after a round, in multiples of its time, up to five times the least: floods get a share."""
+"""Delay after a round, as a multiple of its duration, which limits CPU use under a flood.
+
+The delay stays between one and five times REST_SECONDS.
+"""
 
 
 class Speaker:
-    """Silent until it is told of a carrier.
+    """Announces addresses on one uplink, once :meth:`set_carrier` reports that the link is up.
 
     Args:
-        wanted: Addresses that the node may hold; whoever changes them calls :meth:`review`.
-        standing: Returns the node's standing now.
-        tell: Listener to the addresses that were gained, and those that were lost.
+        wanted: Addresses that the node may claim. Call :meth:`review` after changing them.
+        standing: Returns the current state of the node's bus connection.
+        tell: Called with the addresses that were gained and the addresses that were lost.
     """
 
     def __init__(
@@ -42,26 +45,30 @@ class Speaker:
 
     @property
     def held(self) -> Set[bytes]:
-        """Addresses for which it answers."""
+        """The addresses for which this node answers ARP and NDP on the uplink."""
         return self._election.held
 
     def review(self, addresses: Iterable[bytes]) -> None:
-        """Take addresses that are wanted now, or no more."""
+        """Re-evaluate addresses that were added to ``wanted`` or removed from it."""
         self._election.review(addresses)
         self._due.set()
 
     def set_carrier(self, carrier: Carrier) -> None:
-        """Hold nothing while the link is down; announce anew if it was, or has another MAC."""
-        former, self._carrier = self._carrier, carrier
-        if carrier.is_up != former.is_up:
+        """Apply the link's state.
+
+        All addresses are released while the link is down. They are announced again after a flap or
+        a change of the MAC address.
+        """
+        previous, self._carrier = self._carrier, carrier
+        if carrier.is_up != previous.is_up:
             self._tell((), self.held)
             self._election = Election(self._own, self._wanted if carrier.is_up else frozenset(), self._loop.time())
-        elif carrier != former:
+        elif carrier != previous:
             self._election.announce(self.held)
         self._due.set()
 
     async def run(self) -> None:
-        """Speak until cancelled; what is still wanted then is kept for the next agent."""
+        """Run until cancelled, and then reserve the held addresses for the next agent."""
         try:
             while True:
                 began = self._loop.time()
@@ -73,7 +80,10 @@ class Speaker:
             self._advertise(self._election.farewell())
 
     def _speak(self, now: float) -> None:
-        """Hear rivals first: after a pause of the process they may hold what was ours."""
+        """Run one round of the election, and answer ARP and NDP.
+
+        Advertisements are read first, because other nodes may have taken over during a stall.
+        """
         sockets, election, mac = self._sockets, self._election, self._carrier.mac
         for frame in receive(sockets.adverts):
             if advert := Advert.parse(frame[ETHERNET.size :]):

@@ -30,13 +30,13 @@ T = TypeVar("T")
 
 RETRY_SECONDS: Final = 2.0
 REST_SECONDS: Final = 0.05
-"""Least pause between two looks at an uplink: each pod's link makes notices, too."""
+"""Minimum interval between checks of an uplink. Pod links also cause netlink notifications."""
 MAX_NOTED: Final = 64
-"""Addresses of one change that become events."""
+"""Maximum number of gained or lost addresses per change that are logged as events."""
 
 
 class AnnouncerSubsystem(Subsystem):
-    """Answers to ARP and neighbour discovery for the addresses of services."""
+    """Answers ARP and neighbour discovery for the addresses of Services."""
 
     def __init__(self, cluster: str, kernel: Kernel, bus: Bus, directory: ServiceDirectory, events: EventLog) -> None:
         self._cluster, self._kernel, self._bus, self._events = cluster, kernel, bus, events
@@ -54,15 +54,15 @@ class AnnouncerSubsystem(Subsystem):
         self._apply_rules()
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loop of all uplinks."""
+        """Return the loop that runs the speakers of all uplinks."""
         return {"announcements": self._uplinks.run}
 
     def errors(self) -> Iterable[str]:
-        """Return why an uplink doesn't answer."""
+        """Return an error for each uplink on which announcing fails."""
         return [error for uplink, error in self._errors.items() if uplink in self._attended]
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many addresses the node holds."""
+        """Register the gauge of announced addresses."""
         metrics.gauge(
             "addresses_announced",
             "Service IPs that this node announces, counted once per uplink",
@@ -80,17 +80,17 @@ class AnnouncerSubsystem(Subsystem):
                 )
 
     def follow(self, row: Announcements) -> None:
-        """Take the node's new L2 rules."""
+        """Apply the node's new L2 announcement rules."""
         self._rules = row.l2
         self._apply_rules()
 
     def _apply_rules(self) -> None:
-        former, self._applied = self._applied, {}
+        previous, self._applied = self._applied, {}
         for uplink in self._kernel.devices.uplinks:
             name = device_name(uplink) if self._rules else ""
             rules = tuple(rule for rule in self._rules if applies_to(rule, name))
             self._applied[uplink] = name, rules
-            if former.get(uplink) != (name, rules):
+            if previous.get(uplink) != (name, rules):
                 candidacy = self._candidacies.setdefault(uplink, Candidacy(self._events.node))
                 self._review(uplink, candidacy.recount(rules, self._directory.views.select_public()))
         self._choose_uplinks()
@@ -112,7 +112,7 @@ class AnnouncerSubsystem(Subsystem):
         self._attended = wanted
 
     async def _attend(self, uplink: int) -> None:
-        sockets = await self._insist(uplink, partial(self._kernel.links.run, LinkSockets, uplink))
+        sockets = await self._retry(uplink, partial(self._kernel.links.run, LinkSockets, uplink))
         own, changed = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), Wakeup()
         tell = partial(self._note, sockets.name, changed)
         speaker = self._speakers[uplink] = Speaker(
@@ -124,7 +124,7 @@ class AnnouncerSubsystem(Subsystem):
                     group.create_task(speaker.run())
                     group.create_task(notices.watch(changed.set))
                     while True:
-                        await self._insist(uplink, partial(self._look, uplink, sockets, speaker))
+                        await self._retry(uplink, partial(self._look, uplink, sockets, speaker))
                         await asyncio.sleep(REST_SECONDS)
                         await changed.wait()
         finally:
@@ -135,7 +135,7 @@ class AnnouncerSubsystem(Subsystem):
         speaker.set_carrier(await self._kernel.links.run(read_carrier, uplink))
         await self._kernel.links.run(sockets.join, set(filter(None, map(solicited_group, speaker.held))))
 
-    async def _insist(self, uplink: int, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, uplink: int, attempt: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
                 result = await attempt()
