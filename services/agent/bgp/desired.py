@@ -1,4 +1,4 @@
-"""Computes the prefixes that this node should advertise. No I/O."""
+"""Computes the prefixes that this node should advertise over BGP. No I/O."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -87,7 +87,7 @@ class DesiredRoutes:
         return {wish.prefix for wish in old ^ new}
 
     def class_of(self, prefix: str) -> RouteClass:
-        """Return who gets a prefix, and with which attributes; empty if no peer does."""
+        """Return the peer configs that receive a prefix, each with its path attributes."""
         wishes, merged = self.prefixes.get(prefix, ()), dict[str, Attributes]()
         for wish in wishes:
             merged[wish.peer_config] = wish.attributes.merge(merged.get(wish.peer_config, Attributes()))

@@ -1,4 +1,4 @@
-"""Reports the state of the node's BGP sessions, as the speaker sees it."""
+"""Queries BIRD for the node's BGP sessions and advertised routes, for status and metrics."""
 
 import asyncio
 from collections.abc import Iterator, Mapping

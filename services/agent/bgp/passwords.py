@@ -1,4 +1,4 @@
-"""Fetches the TCP MD5 passwords of this node's sessions, from Kubernetes or from files."""
+"""Fetches the TCP MD5 passwords of this node's BGP sessions, from Kubernetes or from files."""
 
 import asyncio
 from collections.abc import Collection, Mapping

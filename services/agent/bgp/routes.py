@@ -1,4 +1,4 @@
-"""Reconciles the speaker's kernel table with the desired routes.
+"""Writes the desired BGP prefixes to the kernel routing table from which BIRD advertises.
 
 A prefix is advertised only after its Service is in the BPF maps. Routes of the previous agent stay
 until all Services are known, so that a restart withdraws nothing.
@@ -19,7 +19,7 @@ from services.agent.bgp.table import Blackhole, loop_guard, read_routes, write_r
 
 BATCH: Final = 64
 BATCH_PAUSE_SECONDS: Final = 0.005
-"""Pause between batches. A burst would overflow BIRD's netlink socket."""
+"""Delay between batches. A burst would overflow BIRD's netlink socket."""
 _NETWORKS: Final = ""
 """Source of the prefixes that belong to no Service."""
 

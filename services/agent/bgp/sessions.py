@@ -1,4 +1,4 @@
-"""Completes a peering with the host's addresses and the password. No I/O."""
+"""Builds a BGP session from a configured peer, the host's addresses and the password. No I/O."""
 
 from ipaddress import ip_address
 

@@ -1,4 +1,4 @@
-"""Writes the speaker's configuration, and has the speaker load it."""
+"""Writes the configuration of BIRD, the node's BGP speaker, and makes BIRD load it."""
 
 import asyncio
 import shutil
@@ -24,7 +24,7 @@ NEXT_FILE: Final = "next.conf"
 
 
 class SpeakerState(Struct, frozen=True):
-    """What a restarted agent needs to keep the configuration as it is."""
+    """Stored state from which a restarted agent renders the same BIRD configuration."""
 
     classes: dict[int, RouteClass] = {}
     passwords: dict[str, str] = {}

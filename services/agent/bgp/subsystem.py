@@ -1,4 +1,7 @@
-"""BGP subsystem. On a node that has never had a BGP peer, its loops only wait."""
+"""BGP subsystem: keeps BIRD's sessions and advertised routes up to date.
+
+It is idle on a node that has never had a BGP peer.
+"""
 
 import asyncio
 import logging
@@ -41,7 +44,7 @@ DRAIN_SECONDS: Final = 10.0
 
 
 class BgpSubsystem(Subsystem):
-    """Keeps the speaker's sessions and routes as the node's announcements say."""
+    """Reconciles BIRD's sessions and routes with the node's row in the announcements table."""
 
     def __init__(self, config: Config, kernel: Kernel, bus: Bus, balancer: BalancerSubsystem) -> None:
         self._config, self._kernel, self._bus, self._balancer = config, kernel, bus, balancer
@@ -59,7 +62,7 @@ class BgpSubsystem(Subsystem):
         balancer.directory.listeners.append(self._follow_service)
 
     def follow(self, row: Announcements) -> None:
-        """Take the node's new announcements."""
+        """Apply the node's new row of the announcements table."""
         if row.peerings or self._speaker.was_used or self._row:
             self._row, self._poll_at = row, -math.inf
             self._drained_at = min(self._drained_at, self._clock()) if row.draining else math.inf
@@ -77,7 +80,9 @@ class BgpSubsystem(Subsystem):
         }
 
     def warnings(self) -> Iterable[str]:
-        """Return what is wrong. A session that is down must not keep pods off the node."""
+        """Return BGP problems as warnings, because a down session must not keep pods off the
+        node.
+        """
         return self._error, *self._monitor.warnings()
 
     def measure(self, metrics: Metrics) -> None:

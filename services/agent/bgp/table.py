@@ -1,4 +1,4 @@
-"""Reads and writes the blackhole routes that stand for advertised prefixes.
+"""Reads and writes the kernel blackhole routes that tell BIRD which prefixes to advertise.
 
 Calls block on RTNL and must run in the worker thread.
 """
