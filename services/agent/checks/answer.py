@@ -10,10 +10,10 @@ from services.agent.balancer.directory import ServiceView
 
 
 def answers_of(name: str, view: ServiceView, node: str) -> dict[bool, bytes]:
-    """Return the answer by whether the question comes by IPv6.
+    """Return the HTTP responses for requests over IPv4 (key False) and IPv6 (key True).
 
-    Backends that terminate don't count, so that balancers turn away while they still serve. Of a
-    service with both families those count that have the question's.
+    Terminating backends are not counted, so that load balancers drain the node while they still
+    serve. For a dual-stack Service, only backends of the request's IP family are counted.
     """
     ready = {
         key.address

@@ -1,4 +1,7 @@
-"""Probes the backends assigned to this node, and reports results until the table reflects them."""
+"""Runs the health checks of the Service backends that are assigned to this node.
+
+Results are reported to the loadbalancer component until the backends table reflects them.
+"""
 
 import asyncio
 import logging
@@ -23,11 +26,11 @@ log = logging.getLogger(__name__)
 
 MAX_CONCURRENT: Final = 256
 MAX_PER_SERVICE: Final = 32
-"""Checks of one service at once: its backends may all hang, and others' still get their turn."""
+"""Maximum concurrent checks per Service, so that hung backends cannot starve other Services."""
 MAX_PER_NAMESPACE: Final = 128
-"""Checks of one namespace at once: its owner chooses how many services hang, and how long."""
+"""Maximum concurrent checks per namespace, because a tenant can create many hanging Services."""
 GAP_SECONDS: Final = 0.002
-"""Least time between the beginnings of two checks; beyond that rate, intervals stretch."""
+"""Minimum time between the starts of two checks. Beyond that rate, check intervals grow."""
 MAX_REPORTED: Final = 256
 FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.2, 2.0
 
@@ -42,12 +45,13 @@ class CheckCounters:
 
 
 class Checker:
-    """Active checks of one node. ``probes.run`` and ``report`` go to the supervisor.
+    """Runs this node's active health checks. The supervisor runs ``probes.run`` and ``report``.
 
     Args:
-        probe: Returns why a backend fails; empty: it passes.
+        probe: Returns why a backend fails, or an empty string if it passes.
         send: Calls ``loadbalancer.health``.
-        tell: Listener to a new finding that the table lacks, with the probe's words.
+        tell: Called with a backend and its probe result when its health starts to differ from the
+            backends table.
     """
 
     def __init__(
@@ -69,7 +73,7 @@ class Checker:
         self.last_error = ""
 
     def follow(self, _name: str, before: ServiceView | None, after: ServiceView | None) -> None:
-        """Take a change of the directory."""
+        """Start and stop checks after a Service has changed."""
         wanted = targets_of(after, self._node)
         for target in targets_of(before, self._node).keys() - wanted:
             del self._findings[target]
@@ -81,7 +85,9 @@ class Checker:
             self.probes.set(target, is_wanted=True)
 
     async def report(self) -> None:
-        """Tell the loadbalancer the findings that its table lacks, until cancelled."""
+        """Report results that differ from the backends table to the loadbalancer, until
+        cancelled.
+        """
         while True:
             await self._due.wait()
             backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
@@ -92,7 +98,7 @@ class Checker:
 
     async def _report_some(self) -> None:
         some = {target: self._news.pop(target) for target in list(islice(self._news, MAX_REPORTED))}
-        self._news |= some  # behind the others, for the next time
+        self._news |= some  # move them to the end of the queue
         failing = tuple(target.backend for target, finding in some.items() if not finding.passes)
         passing = tuple(target.backend for target, finding in some.items() if finding.passes)
         try:

@@ -12,18 +12,18 @@ from cilia.contracts.services import BackendKey, BackendState, HealthCheck
 from services.agent.balancer.directory import ServiceView
 
 PASSES: Final = {BackendState.ACTIVE: True, BackendState.TERMINATING: True, BackendState.QUARANTINED: False}
-"""States in which backends are checked, and what each says of the checks."""
+"""Backend states that are checked, and whether each state counts as passing."""
 
 
 class Target(NamedTuple):
-    """A backend, and how it is checked; counting begins anew when any of this changes."""
+    """A backend and its check settings. Counting restarts when any field changes."""
 
     backend: BackendKey
     port: int
     check: HealthCheck
     pod: str = ""
     absent_node: str = ""
-    """Node of the backend, if the checker only stands in for its agent."""
+    """The backend's node, if this node checks on behalf of that node's absent agent."""
 
 
 @dataclass(slots=True)
@@ -32,24 +32,26 @@ class Finding:
 
     passes_in_table: bool
     passes: bool | None = None
-    """None: too few results in a row agree so far."""
+    """None until enough consecutive results agree."""
     streak: int = 0
-    """Latest results that agree: passes above 0, failures below."""
+    """Number of consecutive equal results: positive for passes, negative for failures."""
 
     def count(self, check: HealthCheck, *, has_passed: bool) -> None:
-        """Take one more result."""
+        """Record the result of one check."""
         self.streak = max(self.streak, 0) + 1 if has_passed else min(self.streak, 0) - 1
         if abs(self.streak) >= (check.rise if has_passed else check.fall):
             self.passes = has_passed
 
     @property
     def is_news(self) -> bool:
-        """Tell whether the table says otherwise."""
+        """Whether the measured health differs from the backends table."""
         return self.passes not in (None, self.passes_in_table)
 
 
 def targets_of(view: ServiceView | None, node: str) -> dict[Target, bool]:
-    """Return what a node checks of a service, and whether the table has each as passing."""
+    """Return the Service's backends that a node checks, and whether the table lists each as
+    passing.
+    """
     if view is None or (check := view.service.balancing.check) is None:
         return {}
     targets = {}

@@ -16,43 +16,45 @@ from services.agent.checks.answer import answers_of
 from services.agent.keyed_loops import KeyedLoops
 
 MAX_CONNECTIONS: Final = 256
-"""Connections at all ports together; one more ends the oldest."""
+"""Maximum connections over all ports. A further connection closes the oldest."""
 MAX_BYTES: Final = 8192
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 5.0
 
 
 class HealthPorts:
-    """Listeners on all addresses of the node. ``listeners.run`` goes to the supervisor.
+    """Serves health check ports on all node addresses. The supervisor runs ``listeners.run``.
 
     Args:
-        tell: Listener to a service whose port can't be opened, with the reason.
+        tell: Called with a Service's name and the reason when its port cannot be opened.
 
     Attributes:
-        errors: Port -> why it isn't open.
+        errors: Port -> why it is not open.
     """
 
     def __init__(self, node: str, tell: Callable[[str, str], None]) -> None:
         self._node, self._tell = node, tell
         self._answers: dict[int, dict[str, dict[bool, bytes]]] = {}
-        """Answers by port and service: while a port passes to another, the later one's hold."""
+        """Responses by port and Service. While a port moves between Services, the newer Service
+        wins.
+        """
         self._connections: dict[asyncio.Transport, None] = {}
         self.listeners = KeyedLoops(self._serve)
         self.errors: dict[int, str] = {}
 
     def follow(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
-        """Take a change of the directory."""
-        former, port = (view.service.health_port if view else 0 for view in (before, after))
-        if former and former != port:
-            del self._answers[former][name]
-            if not self._answers[former]:
-                del self._answers[former]
-                self.listeners.set(former, is_wanted=False)
+        """Update the ports and their responses after a Service has changed."""
+        previous, port = (view.service.health_port if view else 0 for view in (before, after))
+        if previous and previous != port:
+            del self._answers[previous][name]
+            if not self._answers[previous]:
+                del self._answers[previous]
+                self.listeners.set(previous, is_wanted=False)
         if after and port:
             self._answers.setdefault(port, {})[name] = answers_of(name, after, self._node)
             self.listeners.set(port, is_wanted=True)
 
     def close(self) -> None:
-        """End the connections."""
+        """Abort all open connections."""
         for transport in list(self._connections):
             transport.abort()
 
@@ -81,8 +83,8 @@ class HealthPorts:
 
 
 def _listen(port: int) -> socket.socket:
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # there may be more ports than 1,024
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))  # there may be more ports than 1,024
     has_both = socket.has_dualstack_ipv6()
     return socket.create_server(
         ("", port), family=socket.AF_INET6 if has_both else socket.AF_INET, dualstack_ipv6=has_both
@@ -90,7 +92,7 @@ def _listen(port: int) -> socket.socket:
 
 
 class _Exchange(asyncio.Protocol):
-    """One request, whatever its path, and its answer."""
+    """Responds to one HTTP request, regardless of its path."""
 
     def __init__(self, answer: Callable[[bool], bytes], connections: dict[asyncio.Transport, None]) -> None:
         self._answer, self._connections = answer, connections

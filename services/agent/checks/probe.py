@@ -15,19 +15,20 @@ from services.agent.checks.findings import Target
 MAX_BYTES: Final = 4096
 FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.01, 1.0
 STATUS: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+\r\n)*+HTTP/1\.[01] ([2-9]\d\d)\s")
-"""Final status of an answer, behind interim ones (RFC 9110, 15.2)."""
+"""Matches the final status of a response, after any interim responses (RFC 9110, 15.2)."""
 OWN_FAULTS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
 
 
 async def probe(target: Target, is_alive: Callable[[str], Awaitable[bool]]) -> str:
-    """Return why a backend fails its check; empty: it passes.
+    """Return why a backend fails its check, or an empty string if it passes.
 
     Args:
-        is_alive: Tells whether the kernel of a node answers.
+        is_alive: Returns True if a node's kernel responds to probes.
 
     Raises:
-        OSError: Nothing can be said: this node has no socket, or policy may keep it from a pod of
-            another node, which forwards without its agent.
+        OSError: The check is inconclusive. Either this node lacks socket resources, or the probe
+            timed out on a node that still forwards without its agent, where policy may have dropped
+            it.
     """
     address, loop = target.backend.address, asyncio.get_running_loop()
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as opened:
@@ -62,5 +63,5 @@ async def _judge_answer(opened: socket.socket) -> str:
         answer += more
         if status := STATUS.match(answer):
             return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"
-        await backoff.pause()  # or who sends byte by byte would keep the agent busy
+        await backoff.pause()  # a backend that sends byte by byte must not keep the agent busy
     return "no valid HTTP response"

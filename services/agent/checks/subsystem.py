@@ -24,7 +24,7 @@ from services.agent.subsystem import Subsystem
 
 
 class CheckSubsystem(Subsystem):
-    """Active checks of backends, and the ports at which this node is checked."""
+    """Runs active checks of backends, and serves ``healthCheckNodePort``."""
 
     def __init__(self, config: Config, node: NodeSubsystem, directory: ServiceDirectory, events: EventLog) -> None:
         self._config, self._nodes, self._events = config, node.tables.nodes, events
@@ -42,15 +42,15 @@ class CheckSubsystem(Subsystem):
         }
 
     def errors(self) -> Iterable[str]:
-        """Return why findings aren't known, or a port isn't open."""
+        """Return why results cannot be reported, or why a port is not open."""
         return self._checker.last_error, *islice(self._ports.errors.values(), 1)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the counters."""
+        """Register the counters."""
         metrics.count("backend_checks", self._checker.counters)
 
     def close(self) -> None:
-        """End the connections of balancers."""
+        """Close the connections of external load balancers."""
         self._ports.close()
 
     async def _is_alive(self, node: str) -> bool:
