@@ -1,4 +1,7 @@
-"""Takes a CleanupRequest as JSON, cleans this node, and prints the items as JSON."""
+"""Entry point that removes Cilium's leftovers from this node.
+
+It takes a CleanupRequest as JSON, and prints the outcome for each leftover as JSON.
+"""
 
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -1,4 +1,4 @@
-"""Checks that Cilium has stopped, and that the given paths are what they should be."""
+"""Checks before a cleanup that Cilium has stopped, and that the given paths are valid."""
 
 import os
 from contextlib import suppress
