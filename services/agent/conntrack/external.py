@@ -22,8 +22,10 @@ REST_SECONDS: Final = 0.001
 
 
 def lifetime_seconds(flow: ExternalFlow, timeouts: TimeoutConfig) -> int:
-    """Return for how long a flow may idle. A closed one keeps its port while the backend remembers
-    it (TIME_WAIT), and a guest outlives what its entry node knows of it.
+    """Return the idle timeout of an external client's flow.
+
+    A closed flow keeps its port while the backend is in TIME_WAIT. A flow that another node has
+    SNATed (``Way.GUEST``) gets twice the timeout, so that it outlives that node's entry.
     """
     is_dsr = flow.way == Way.DSR
     ended = ExternalState.CLIENT_ENDED if is_dsr else ExternalState.ENDED
@@ -44,11 +46,11 @@ def backend_of(flow: ExternalFlow) -> Backend:
 
 
 class ExternalFlows:
-    """The maps cilia_external and cilia_external_keys.
+    """Sweeps the maps cilia_external and cilia_external_keys.
 
     Attributes:
-        found: Map -> entries that the latest sweep left.
-        loads: Flows of them that count as the load of a backend.
+        found: Map name -> number of entries that remained after the latest sweep.
+        loads: Backend -> number of remaining flows that count towards its load.
     """
 
     def __init__(self, objects: LoadedObject, clock_ticks: Callable[[], int]) -> None:
@@ -59,12 +61,12 @@ class ExternalFlows:
         self.loads = Counter[Backend]()
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self._flows.close()
         self._keys.close()
 
     async def sweep(self, timeouts: TimeoutConfig) -> None:
-        """Look at every flow once, in small steps; raises MapError."""
+        """Remove expired flows and count the rest, in small steps. Raises MapError."""
         found, loads = Counter[str](), Counter[Backend]()
         for _, values in self._flows.batches(STEP):
             now = self._clock_ticks()
@@ -83,9 +85,9 @@ class ExternalFlows:
         self.found, self.loads = found, loads
 
     def _remove(self, flow: ExternalFlow) -> None:
-        """Remove a flow, unless it went on or its number became another's since it was read.
+        """Remove a flow, unless it was refreshed or its number was reused since it was read.
 
-        Its keys go first: no sweep would find them without it.
+        Its keys are deleted first, because no sweep would find them without the flow.
         """
         if self._flows.lookup(flow.number) != flow:
             return

@@ -38,50 +38,50 @@ from services.agent.conntrack.twins import FRONT, Twins
 log = logging.getLogger(__name__)
 
 STEP: Final = 128
-"""Flows that are looked at in one go, which takes half a millisecond."""
+"""Number of entries per batch. A batch takes about half a millisecond."""
 TURN_SECONDS: Final = 0.002
-"""Time for which a sweep takes steps without a pause."""
+"""Time for which a sweep processes batches before it sleeps."""
 REST_SECONDS: Final = 0.001
-"""Pause after it. To let others have one turn of the loop isn't enough: a change of policy needs a
-dozen.
+"""Length of a sweep's sleep. Yielding for one event loop iteration is not enough, because a policy
+change needs about a dozen iterations.
 """
 GATHER_SECONDS: Final = 1.0
-"""Pods that go together share a sweep."""
+"""Delay before a sweep, so that pods that are deleted together share it."""
 CROWDED_PAUSE_SECONDS: Final = 2.0
-"""Longest pause between sweeps while an endpoint holds its share."""
+"""Maximum interval between sweeps while an endpoint is at its quota."""
 LOOK_SECONDS: Final = 10.0
 """Interval at which quotas are checked while there are no flow events."""
 TCP, UDP, DNS_PORT = 6, 17, 53
 
 
 class Space(Enum):
-    """Space that flows that idle have."""
+    """The pressure on the conntrack table, which determines the idle timeouts."""
 
     AMPLE = "ample"
     """Less than half of the table is taken."""
     SCARCE = "scarce"
     CROWDED = "crowded"
-    """The flow's endpoint holds its share."""
+    """The flow's endpoint is at or near its quota."""
 
 
 def is_answered(protocol: int, entry: CtEntry) -> bool:
-    """Tell whether both ends have said that they talk to each other."""
+    """Return True if both ends have sent a packet or, for TCP, an ACK."""
     one, other = entry.side
     return bool(one.tcp_flags & other.tcp_flags & TcpFlag.ACK if protocol == TCP else one.packets and other.packets)
 
 
 def is_closed(state: int) -> bool:
-    """Tell whether a connection of TCP was reset, or both ends have sent their last."""
+    """Return True if a TCP connection was reset, or both ends have sent a FIN."""
     return bool(state and (state & CtState.RESET or state & CtState.ENDED == CtState.ENDED))
 
 
 def is_query(key: Ct4Key | Ct6Key) -> bool:
-    """Tell whether a flow is a query of DNS, which is over once it has its answer."""
+    """Return True for DNS over UDP, where a flow is finished after the first reply."""
     return key.protocol == UDP and DNS_PORT in key.port
 
 
 def is_health_probe(entry: CtEntry) -> bool:
-    """Return true if a flow has a health endpoint at one end, and no local pod at the other."""
+    """Return True if a flow has a health endpoint at one end, and no local pod at the other."""
     return not any(entry.policy_slot) and Reserved.HEALTH in entry.identity
 
 
@@ -95,11 +95,12 @@ def remote_pods(entry: CtEntry) -> list[int]:
 def lifetime_seconds(
     protocol: int, entry: CtEntry, timeouts: TimeoutConfig, space: Space = Space.SCARCE, *, is_brief: bool = False
 ) -> int:
-    """Return for how long a flow may idle. One that is denied is remembered for as long as its ends
-    may go on trying, of whatever protocol.
+    """Return the idle timeout of a flow.
+
+    A denied flow of any protocol gets the TCP timeout, because its ends may retry for that long.
 
     Args:
-        is_brief: Nothing comes after its first answer.
+        is_brief: The flow is finished after its first reply.
     """
     if protocol == TCP and is_closed(entry.state):
         return timeouts.closing_seconds
@@ -132,11 +133,11 @@ def is_expired(
     *,
     is_brief: bool = False,
 ) -> bool:
-    """Tell whether a flow has idled too long; ``now_ticks`` counts as ``last_seen`` does."""
+    """Return True if a flow has timed out. ``now_ticks`` uses the clock of ``last_seen``."""
     idle = (now_ticks - entry.last_seen) % TICKS_WRAP
     if idle > TICKS_WRAP // 2:  # a program on another CPU was ahead of our clock
         return False
-    if entry.role:  # its front may have stood in for so long
+    if entry.role:  # the paired Service entry may be up to a second newer
         idle -= TICKS_PER_SECOND
     return idle > lifetime_seconds(protocol, entry, timeouts, space, is_brief=is_brief) * TICKS_PER_SECOND
 
@@ -151,19 +152,19 @@ class ConntrackCounters:
 
 @dataclass(frozen=True, slots=True)
 class FlowTable(Generic[K]):
-    """Flows of one family, and functions that read their keys."""
+    """The conntrack map of one IP family, and functions that decode its keys."""
 
     map: Map[K, CtEntry]
     keys: Callable[[Buffer], Iterable[K]]
     address: Callable[[Any], int]
-    """Number of an address as a key has it."""
+    """Converts an address from its form in a key to an integer."""
     family: int
     """0: IPv4, 1: IPv6."""
 
     def remove(self, dead: Mapping[K, CtEntry]) -> int:
         """Remove entries, and count them.
 
-        A new connection may have taken the ports of a closed one or of a service flow since they
+        A new connection may have taken the ports of a closed one or of a Service flow since they
         were read. Its entry must stay, or it would lose its verdict, backend or listener.
         """
         return sum(
@@ -174,7 +175,7 @@ class FlowTable(Generic[K]):
 
 @dataclass(slots=True)
 class Sweep:
-    """One sweep: the addresses whose flows go, and what it has found so far."""
+    """The state of one sweep: the addresses whose flows are purged, and the counts so far."""
 
     gone: Set[int]
     tally: SweepTally
@@ -183,7 +184,7 @@ class Sweep:
 
 
 class Conntrack:
-    """Sweeps cilia_ct4 and cilia_ct6. ``run`` goes to the supervisor."""
+    """Sweeps cilia_ct4 and cilia_ct6. The supervisor runs ``run``."""
 
     def __init__(
         self,
@@ -220,7 +221,7 @@ class Conntrack:
         return sum(self.found.values())
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         for table in self._tables:
             table.map.close()
         self._gateways.close()
@@ -228,7 +229,9 @@ class Conntrack:
         self.external.close()
 
     def batches(self) -> Iterator[tuple[Buffer, Buffer]]:
-        """Yield the packed keys and entries of all flows, one for each, a step at a time."""
+        """Yield packed keys and entries in batches, with paired entries merged into one per
+        flow.
+        """
         for table in self._tables:
             yield from starmap(self._twins[table.family].fold, table.map.batches(STEP))
 
@@ -247,7 +250,7 @@ class Conntrack:
         return found
 
     def purge(self, address: int) -> None:
-        """Forget the flows of an address, soon."""
+        """Schedule a sweep that removes all flows of an address."""
         self._gone.add(address)
         self._wakeup.set()
 
@@ -257,8 +260,11 @@ class Conntrack:
             self._wakeup.set()
 
     async def run(self) -> None:
-        """Sweep at once, since quotas hold from then on; now and then; soon after a pod has gone or
-        an endpoint has come near its share; and often while it holds that. Until cancelled.
+        """Sweep until cancelled.
+
+        The first sweep starts immediately, because quotas are enforced only after it. Further
+        sweeps run periodically, soon after a pod is deleted or an endpoint nears its quota, and
+        frequently while an endpoint is at its quota.
         """
         while True:
             try:
@@ -267,10 +273,10 @@ class Conntrack:
                 log.warning("failed to sweep the conntrack table, will retry: %s", error)
             if await self._pause():
                 await asyncio.sleep(GATHER_SECONDS if self._gone else GATHER_SECONDS / 2)
-                await self._wakeup.wait(0.0)  # pods that went meanwhile are in this sweep
+                await self._wakeup.wait(0.0)  # this sweep covers the pods deleted meanwhile
 
     async def _pause(self) -> bool:
-        """Wait until a sweep is due; return true if it was requested."""
+        """Wait until a sweep is due; return True if it was requested."""
         loop, is_crowded = asyncio.get_running_loop(), bool(self._quota.crowded)
         due = loop.time() + (min(self.sweep_seconds, CROWDED_PAUSE_SECONDS) if is_crowded else self.sweep_seconds)
         while (left := due - loop.time()) > 0:
@@ -281,10 +287,10 @@ class Conntrack:
         return False
 
     async def sweep(self) -> None:
-        """Look at every flow once, in small steps.
+        """Remove expired entries and count the rest, in small steps.
 
         Raises:
-            MapError: The kernel refused a read; pods that are gone are left to the next sweep.
+            MapError: The kernel refused a read. The next sweep purges the deleted pods' flows.
         """
         gone, self._gone = self._gone, set()
         try:

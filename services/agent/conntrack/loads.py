@@ -23,10 +23,10 @@ def backend_of(key: FlowKey, back: CtEntry) -> Backend:
 
 
 class Loads:
-    """The map cilia_loads.
+    """Maintains cilia_loads, the number of active flows per backend.
 
     Attributes:
-        sources: Give the flows that others than conntrack keep.
+        sources: Functions that count the flows that are tracked outside the conntrack table.
     """
 
     def __init__(self, objects: LoadedObject) -> None:
@@ -34,11 +34,11 @@ class Loads:
         self.sources: list[Callable[[], Mapping[Backend, int]]] = []
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map."""
         self._map.close()
 
     async def recount(self, found: Mapping[Backend, int]) -> None:
-        """Correct the loads by what a sweep has found, and forget backends without flows."""
+        """Replace the loads with a sweep's counts, and delete backends without flows."""
         flows = Counter(found)
         for source in self.sources:
             flows.update(source())

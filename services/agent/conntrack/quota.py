@@ -1,8 +1,8 @@
 """Maintains the per-endpoint conntrack quotas and their usage counts.
 
-The BPF programs count the entries that they create (bpf/maps/quota.h). A sweep counts the entries
-that existed at its start and those that it removes, so every sweep corrects earlier counting
-errors.
+Each endpoint has one quota (``share`` in the code) per IP family and direction. The BPF programs
+count the entries that they create (bpf/maps/quota.h). A sweep counts the entries that existed at
+its start and those that it removes, so every sweep corrects earlier counting errors.
 """
 
 import os
@@ -24,32 +24,32 @@ FAMILIES: Final[tuple[MapLayout[Any, CtEntry], ...]] = (maps.CT4, maps.CT6)
 WORD_BYTES: Final = 4
 WRAP: Final = 1 << 32
 WHOLE: Final = 256
-"""``share`` counts parts of it."""
+"""Denominator of the fraction of free entries that one quota may use."""
 HELD_BACK: Final = 2 * TableLimit.HELD_BACK
-"""Slots that are left free for each CPU: it holds some back from the others, and needs one more to
-replace an entry.
+"""Map slots left free per CPU. Each CPU caches some free slots, and needs one more to replace an
+entry.
 """
 LEASE_SWEEPS: Final = 4
-"""Sweeps that may be missing before the programs take the agent to be away."""
+"""Number of missed sweeps after which the BPF programs assume that the agent is down."""
 
 
 def share_of(entry: CtEntry, family: int) -> int:
-    """Return the index of what a flow is charged to."""
+    """Return the index of the quota that a flow counts against."""
     return entry.endpoint % FlowShareLimit.ENDPOINTS * 4 + entry.is_outgoing * 2 + family
 
 
 def endpoint_of(share: int) -> int:
-    """Return the id of an endpoint, modulo FLOW_SHARE_ENDPOINTS."""
+    """Return the ID of a quota's endpoint, modulo FLOW_SHARE_ENDPOINTS."""
     return share // 4
 
 
 def fair_share(held: Collection[int], capacity: int, part: int) -> int:
-    """Return the flows that each of those who ask for more than that can hold side by side.
+    """Return the number of flows per quota when all heavy users compete for the table.
 
-    It is what they come to by themselves, since each may hold ``part`` / WHOLE of what is free.
+    Usage converges to this value, because each quota may use ``part`` / WHOLE of the free entries.
 
     Args:
-        held: Flows that each share holds.
+        held: The current number of flows of each quota.
     """
     free, greedy = capacity, len(held)
     for flows in sorted(held):
@@ -60,15 +60,15 @@ def fair_share(held: Collection[int], capacity: int, part: int) -> int:
 
 
 def answered_share(total: int, fair: int, capacity: int, part: int) -> int:
-    """Return the answered flows that one share may keep.
+    """Return how many established flows one quota may keep.
 
-    Who got them while quotas held keeps them, whoever comes after: nobody gets more than a single
-    one may hold then, and together they never fill the table. Beyond that they go if nobody else
-    could have a fair share.
+    Flows that were admitted while quotas were enforced are never evicted for later endpoints. They
+    cannot exceed the limit of a sole user, and together they cannot fill the table. Flows beyond
+    that are evicted if another endpoint could not get its fair share.
 
     Args:
-        total: Flows that all shares hold.
-        fair: What :func:`fair_share` gives for them.
+        total: The number of flows of all quotas.
+        fair: The result of :func:`fair_share` for those flows.
     """
     if total >= capacity:
         return fair
@@ -77,11 +77,11 @@ def answered_share(total: int, fair: int, capacity: int, part: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """Flows that a share which holds more may keep.
+    """The limits to which a sweep trims a quota that exceeds its fair share.
 
     Attributes:
-        flows: All together, as far as nobody answered them.
-        answered: All together, where somebody did.
+        flows: Once this many flows are kept, further flows without a reply are evicted.
+        answered: Once this many flows are kept, established flows are evicted too.
     """
 
     flows: int
@@ -90,12 +90,12 @@ class Allowance:
 
 @dataclass(slots=True)
 class SweepTally:
-    """Flows that one sweep found and removed, by share.
+    """The numbers of flows that one sweep found and removed, by quota.
 
     Attributes:
-        number: The sweep's; flows that were created since it began have it.
-        created: What the programs had created when it began.
-        allowances: What those may keep who hold more than is fair.
+        number: The sweep's sequence number. Flows created since its start carry this number.
+        created: The BPF programs' counts of created flows at the start of the sweep.
+        allowances: The limits of the quotas that exceed their fair share.
     """
 
     number: int
@@ -106,7 +106,7 @@ class SweepTally:
     removed: Counter[int] = field(default_factory=Counter)
 
     def exceeds(self, share: int, is_answered: bool) -> bool:
-        """Tell whether a flow has to go for others to have room."""
+        """Return True if a flow must be evicted to make space for other endpoints."""
         allowance = self.allowances[share]
         kept = self.found[share] - self.removed[share]
         return kept >= (allowance.answered if is_answered else allowance.flows)
@@ -126,7 +126,7 @@ class FlowQuota:
         """Set the limits.
 
         Args:
-            share: Part of the free entries that one endpoint may hold, 0..1.
+            share: Fraction of the free entries that one endpoint may use, from 0 to 1.
         """
         self._account, self._shares = objects.array(maps.FLOW_ACCOUNT), objects.array(maps.FLOW_SHARES)
         self._part = max(1, round(share * WHOLE))
@@ -138,24 +138,24 @@ class FlowQuota:
         self._store(FlowAccountOffset.SHARE, self._part)
         self.expect_sweeps(sweep_seconds)
         self.crowded: frozenset[int] = frozenset()
-        """Shares that were taken, or nearly so, when the latest sweep ended."""
+        """Quotas that were exhausted, or nearly so, when the latest sweep ended."""
         self._allowances: dict[int, Allowance] = {}
 
     def close(self) -> None:
-        """Give maps and memory back."""
+        """Close and unmap the maps."""
         self._account.close()
         self._shares.close()
 
     def expect_sweeps(self, seconds: float) -> None:
-        """Have quotas hold for as long as a few sweeps take that are so far apart."""
+        """Set the sweep interval. Quotas lapse after LEASE_SWEEPS intervals without a sweep."""
         self._store(FlowAccountOffset.LEASE, int(LEASE_SWEEPS * (seconds + 1) * TICKS_PER_SECOND))
 
     def begin(self) -> SweepTally:
         """Begin a sweep.
 
-        What was created is read before the programs learn of the sweep. A flow that begins in
-        between counts twice until the next one; the other way round it would not count at all, and
-        a flood would fill the tables through this gap.
+        The creation counters are read before the BPF programs see the new sweep number. A flow that
+        starts in between is counted twice until the next sweep. In the opposite order it would not
+        be counted at all, and a flood could fill the tables through that gap.
         """
         totals = self._load(FlowAccountOffset.CREATED), self._load(FlowAccountOffset.CREATED, 1)
         shares = memoryview(self._shares.copy())
@@ -166,7 +166,9 @@ class FlowQuota:
         return SweepTally(number, created, totals, self._allowances)
 
     def end(self, tally: SweepTally, now_ticks: int) -> None:
-        """Tell the programs what a sweep has found: all that is held but what they create since."""
+        """Set each quota's usage to the sweep's count plus the flows created since the sweep
+        began.
+        """
         for share in tally.created.keys() | tally.found.keys() | tally.removed.keys():
             removed = tally.created.get(share, 0) - tally.found[share] + tally.removed[share]
             self._shares.store_u32(share, removed % WRAP, FlowShareOffset.REMOVED)
@@ -180,21 +182,23 @@ class FlowQuota:
         self._judge({share: self.held(share) for share in tally.found})
 
     def take_pressure(self) -> bool:
-        """Tell whether an endpoint has come near its share since the last call."""
+        """Return True if an endpoint has come near its quota since the last call."""
         is_pressed = self._load(FlowAccountOffset.IS_PRESSED) > 0
         if is_pressed:
             self._store(FlowAccountOffset.IS_PRESSED, 0)
         return is_pressed
 
     def held(self, share: int) -> int:
-        """Return the flows that are charged to a share."""
+        """Return the number of flows that count against a quota."""
         created = self._shares.load_u32(share, FlowShareOffset.CREATED)
         return (created - self._shares.load_u32(share, FlowShareOffset.REMOVED)) % WRAP
 
     def _judge(self, held: Mapping[int, int]) -> None:
-        """Find who holds much, and what those may keep who hold more than is fair: they got it when
-        nothing was limited, or others less. What somebody answered goes a sweep later than the
-        rest, if at all.
+        """Find the nearly exhausted quotas, and set limits for those above their fair share.
+
+        A quota can exceed its fair share if it filled while quotas were not enforced, or while
+        other endpoints used less. Established flows are evicted one sweep later than the rest, if
+        at all.
         """
         crowded, allowances = set[int](), {}
         for family, capacity in enumerate(self._capacity):

@@ -16,7 +16,7 @@ from services.agent.subsystem import Entries, Subsystem
 
 
 class ConntrackSubsystem(Subsystem):
-    """cilia_ct4 and cilia_ct6."""
+    """Maintains the conntrack tables cilia_ct4 and cilia_ct6."""
 
     def __init__(self, config: Config, kernel: Kernel) -> None:
         self.clock = CoarseClock(kernel.objects.program("read_clock"))
@@ -25,11 +25,13 @@ class ConntrackSubsystem(Subsystem):
         self.gc = Conntrack(kernel.objects, self.quota, config.timeouts, sweep_seconds, self.clock.now)
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loop of sweeps."""
+        """Return the garbage collection loop."""
         return {"conntrack sweep": self.gc.run}
 
     def live(self) -> Iterable[Live[Config]]:
-        """Return the settings of sweeps, and the times for which flows may idle."""
+        """Return the settings that can change at runtime: the sweep interval and the idle
+        timeouts.
+        """
         timeouts = (f"timeouts.{name}" for name in TimeoutConfig.__struct_fields__)
         yield Live(("conntrack_sweep_seconds", *timeouts), self._reconfigure)
 
@@ -38,7 +40,7 @@ class ConntrackSubsystem(Subsystem):
         self.gc.sweep_seconds, self.gc.timeouts = config.conntrack_sweep_seconds, config.timeouts
 
     def measure(self, metrics: Metrics) -> None:
-        """Show counters and the flows that the latest sweep found."""
+        """Register the sweep counters, and the gauges of flows and exhausted quotas."""
         metrics.count("conntrack", self.gc.counters)
         metrics.gauge("conntrack_flows", "flows in the conntrack table at the latest sweep", lambda: self.gc.flows)
         metrics.gauge(
@@ -48,14 +50,14 @@ class ConntrackSubsystem(Subsystem):
         )
 
     def statuses(self) -> Iterable[LoopStatus]:
-        """Return which endpoints hold their share of the flows."""
+        """Report the endpoints that are at their conntrack quota."""
         endpoints = sorted(set(map(endpoint_of, self.quota.crowded)))
         yield LoopStatus(
             LoopName.FLOW_QUOTA, self.gc.flows, len(endpoints), 0, ", ".join(f"endpoint {each}" for each in endpoints)
         )
 
     def map_entries(self) -> Entries:
-        """Return the flows that the latest sweep found."""
+        """Return the number of entries per map at the latest sweep."""
         found = self.gc.found
         return {
             maps.CT4.name: lambda: found[maps.CT4.name],
@@ -65,6 +67,6 @@ class ConntrackSubsystem(Subsystem):
         }
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self.gc.close()
         self.quota.close()

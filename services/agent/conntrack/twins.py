@@ -37,15 +37,16 @@ def end_of(key: FlowKey, side: int) -> End:
 
 
 def client_of(key: FlowKey, entry: CtEntry) -> bytes:
-    """Return the address of who began a flow; a hairpin's key has the gateway's instead."""
+    """Return the address of a flow's client. In a hairpin flow's key, the gateway replaces it."""
     return end_of(key, entry.initiator ^ bool(entry.role & CtRole.HAIRPIN))[0]
 
 
 class Twins:
-    """Twins in the table of one family.
+    """Finds the paired entries in the conntrack table of one IP family.
 
     Args:
-        gateway: Gives the address that a pod sees in place of its own.
+        gateway: Returns the source address that a pod sees when it reaches itself through a
+            Service.
     """
 
     def __init__(self, table: Map[Any, CtEntry], gateway: Callable[[], bytes | None]) -> None:
@@ -53,12 +54,14 @@ class Twins:
         self._gateway = gateway
 
     def back_of(self, key: FlowKey, front: CtEntry) -> tuple[FlowKey, CtEntry] | None:
-        """Return the flow of a front, if it is still there."""
+        """Return the backend entry that is paired with a Service entry, if it still exists."""
         client = self._gateway() if front.role & CtRole.HAIRPIN else end_of(key, front.initiator)[0]
         return self._find(key, front, client, key.protocol & ~ASIDE) if client else None
 
     def fold(self, keys: Buffer, entries: Buffer) -> tuple[Buffer, Buffer]:
-        """Return a packed batch without its fronts, each back with all that its client has sent."""
+        """Drop the Service entries from a packed batch, and merge their counters into the backend
+        entries.
+        """
         size, codec = CT_ENTRY.size, self._table.layout.key
         roles = bytes(entries[CtEntryOffset.ROLE :: size])
         if not any(roles):
