@@ -1,1 +1,1 @@
-"""The agent's part in DNS policy and service names."""
+"""The agent's DNS support: maintains the pods' DNS caches and configures ``cilia-dns``."""

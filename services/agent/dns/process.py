@@ -28,7 +28,7 @@ from services.agent.subsystem import Subsystem
 
 CHECK_SECONDS: Final = 1.0
 STATUS_SECONDS: Final = 3.0
-PATIENCE_SECONDS: Final = 5.0
+GRACE_SECONDS: Final = 5.0
 """Time that the process has to start or recover before the status warns."""
 LINGER_SECONDS: Final = 30.0
 """Time for which a port stays open after its last rule, because short-lived pods come back."""
@@ -69,7 +69,7 @@ class DnsProcessSubsystem(Subsystem):
 
     def warnings(self) -> Iterable[str]:
         """Return why the process does not work, if the node needs it."""
-        is_lasting = time.monotonic() - self._problem_since >= PATIENCE_SECONDS
+        is_lasting = time.monotonic() - self._problem_since >= GRACE_SECONDS
         return self._write_problem, self._problem if is_lasting else ""
 
     async def _run(self) -> None:
@@ -127,7 +127,7 @@ class DnsProcessSubsystem(Subsystem):
         return f"it reports: {'; '.join(problems)}" if problems else ""
 
     def _unregister_proxy(self) -> None:
-        """Tell the programs that there is no proxy, which a killed process could not do."""
+        """Tell the BPF programs that there is no proxy, which a killed process could not do."""
         with suppress(DatapathError), Map.open_pinned(Path(self._config.pin_directory), maps.DNS_PROXY) as table:
             table.update(0, DnsProxy(0, bytes(6)))
 

@@ -1,4 +1,4 @@
-"""DNS subsystem: exports the programs' DNS counters, and frees the caches of deleted pods."""
+"""DNS subsystem: exports the BPF programs' DNS counters, and frees the caches of deleted pods."""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
@@ -32,7 +32,7 @@ class DnsSubsystem(Subsystem):
         self._sets: dict[str, int] = {}
         self._swept = self._activity()
         self._unstored = 0
-        """Messages that found no room between the last two sweeps."""
+        """Number of DNS messages that did not fit into the maps between the last two sweeps."""
 
     def loops(self) -> dict[str, Loop]:
         """Return the sweep."""
@@ -58,7 +58,7 @@ class DnsSubsystem(Subsystem):
         return self._count(DnsOutcome.QUERY), self._count(DnsOutcome.NO_ROOM)
 
     def warnings(self) -> Iterable[str]:
-        """Return a warning while lookups find no room."""
+        """Return a warning while DNS lookups do not fit into the maps."""
         if self._unstored:
             yield (
                 f"{self._unstored} DNS lookups in the last {SWEEP_SECONDS:g} s could not be stored, "
@@ -67,7 +67,7 @@ class DnsSubsystem(Subsystem):
 
     def measure(self, metrics: Metrics) -> None:
         """Export the number of DNS messages by outcome."""
-        metrics.counters("cilia_dns_messages_total", "DNS messages of pods, by what became of them", self._messages)
+        metrics.counters("cilia_dns_messages_total", "DNS messages of pods, by outcome", self._messages)
 
     def _messages(self) -> Series:
         return (({"outcome": outcome.name.lower()}, self._count(outcome)) for outcome in _OUTCOMES)
