@@ -1,6 +1,6 @@
-"""Moves the programs, the ipcache, the routes to pods and the pods' MTU to a phase of encryption.
+"""Applies a phase of the encryption rollout to the BPF programs, ipcache, routes and pod MTUs.
 
-The order of the changes ensures that each packet has a way at every moment.
+The changes are ordered so that packets have a working path at every moment.
 """
 
 from collections.abc import Callable, Mapping, Set
@@ -49,7 +49,7 @@ class Datapath:
         return not self._is_native or all(plan.is_complete and plan.pending == plan.refusals for plan in plans)
 
     async def apply(self, wanted: DatapathEncryption, wireguard: Set[int]) -> None:
-        """Enforce a phase, and attach the programs to the WireGuard devices."""
+        """Enforce a phase, and attach the BPF programs to the WireGuard devices."""
         if wanted == self._applied:
             await self._kernel.host.set_encryption(wanted, wireguard)
             return

@@ -23,7 +23,7 @@ class Members(NamedTuple):
 
 
 class NodePeer(NamedTuple):
-    """A peer, and the node that it stands for."""
+    """A WireGuard peer, and the name of its node."""
 
     node: NodeName
     peer: Peer

@@ -1,4 +1,4 @@
-"""Keeps the node's WireGuard devices and their peers as the plan requires.
+"""Reconciles the node's WireGuard devices and their peers with the cluster's encryption plan.
 
 The kernel holds all state, so a restarted agent continues with the same keys and sessions. Calls
 block, and must run in the worker thread for links.

@@ -1,7 +1,8 @@
-"""One pass that brings the node to a plan's step. It also repairs whatever others have changed.
+"""Applies the current step of the cluster's encryption plan to this node, and repairs drift.
 
-A pass reads the kernel and writes only differences. It removes no peer, route or prefix while the
-tables are incomplete. If a device cannot be created, traffic that needs it is dropped.
+Each pass reads the kernel and writes only differences. It removes no peer, route or prefix while
+the tables are incomplete. If a WireGuard device cannot be created, traffic that needs it is
+dropped.
 """
 
 from collections.abc import Mapping
@@ -82,7 +83,9 @@ class EncryptionReconciler:
     async def _move_traffic(
         self, plan: Plan, members: Members | None, wireguard: set[int], *, has_prefixes: bool
     ) -> None:
-        """Write the routing and load the programs. They enforce the step even if routing fails."""
+        """Write the routing and load the BPF programs. They enforce the step even if routing
+        fails.
+        """
         step, run, directory = plan.step, self._kernel.links.run, Path(self._config.state_directory)
         is_loose = is_asymmetric(step.phase, is_native=self._config.routing is RoutingMode.NATIVE)
         try:

@@ -1,7 +1,7 @@
-"""Loosens a strict rp_filter while the nodes move their routes, and restores it afterwards.
+"""Loosens a strict rp_filter while encryption changes the nodes' routes, and restores it later.
 
-The nodes do not move at the same moment. Meanwhile, packets arrive on another device than the one
-that leads back to their sender. Files keep the former values, because the agent may restart.
+Nodes do not switch at the same moment, so routing is asymmetric for a while. The previous values
+are stored in files, because the agent may restart.
 """
 
 import logging
@@ -43,7 +43,7 @@ def loosen_filters(state_directory: Path, devices: Iterable[str]) -> None:
             (state_directory / DIRECTORY).mkdir(exist_ok=True)
             (state_directory / DIRECTORY / device).write_text(value)
             loosen_rp_filter(device)
-            log.info("rp_filter of %s is loose until all nodes have moved their routes", device)
+            log.info("set rp_filter of %s to loose until all nodes have switched their routes for encryption", device)
 
 
 def restore_filters(state_directory: Path) -> None:

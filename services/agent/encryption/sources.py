@@ -1,4 +1,4 @@
-"""Reads what encryption needs from the agent's tables, and reports the changes that matter."""
+"""Reads WireGuard peers and pod networks from the agent's tables, and signals their changes."""
 
 from collections.abc import Callable, Iterable, Mapping
 

@@ -1,4 +1,7 @@
-"""Encryption subsystem: follows ipam's plan, publishes the node's keys, and acknowledges steps."""
+"""Encryption subsystem: applies the rollout plan that the ipam component coordinates.
+
+It publishes the node's WireGuard public keys, and acknowledges each step of the plan.
+"""
 
 import asyncio
 import logging
@@ -38,14 +41,14 @@ ANSWER_SECONDS: Final = 2.0
 SYNC_SECONDS: Final = 0.8
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 2.0
 REST_SECONDS_PER_PEER: Final = 0.0001
-"""Pause after a pass. A pass reads all peers, so changes in a large cluster are batched."""
+"""Delay after a pass. A pass reads all peers, so changes in a large cluster are batched."""
 NO_PLAN: Final = (
     "this node encrypts, but ipam has no encryption state; run `cilia encrypt enable` or `cilia encrypt disable`"
 )
 
 
 class EncryptionSubsystem(Subsystem):
-    """The node's part in encryption. While that is off, it does no periodic work."""
+    """Manages encryption on this node. It does no periodic work while encryption is off."""
 
     def __init__(
         self, config: Config, kernel: Kernel, *, node: NodeSubsystem, mesh: Follower, datapath: Datapath
@@ -93,7 +96,7 @@ class EncryptionSubsystem(Subsystem):
         return self._disagreement, "" if any(self.errors()) else self._failure
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the phase, the peers and failures."""
+        """Export metrics for the phase, the peers and failures."""
         devices = self._reconciler.devices
         text = "phase of encryption: 0 is off, 5 is strict for pods, 8 is strict for nodes too"
         metrics.gauge("encryption_phase", text, lambda: self._reconciler.enforced.rank)
@@ -130,7 +133,9 @@ class EncryptionSubsystem(Subsystem):
         return self._state()
 
     async def _on_registered(self, answer: Registered) -> None:
-        """Take the plan, and hold pods back until the programs refuse what the plan forbids."""
+        """Adopt the plan, and delay new pods until the BPF programs drop the plaintext that it
+        forbids.
+        """
         plan = answer.encryption or Plan()
         if not self._is_confirmed:
             self._take(plan)
@@ -223,7 +228,7 @@ class EncryptionSubsystem(Subsystem):
         return problem and f"failed to publish the node's WireGuard key: {problem}"
 
     async def _ask_ipam(self, keys: tuple[WireguardKey, ...] | None) -> str:
-        """Publish keys if given, and take the plan; return the problem or an empty string."""
+        """Publish keys if given, and adopt ipam's plan. Return the problem or an empty string."""
         bus, registration = self._node.bus, self._node.registration
         if not registration.is_registered:
             return "the node is not registered"
