@@ -16,9 +16,9 @@ from cilia.contracts.agent_events import AgentEvent, AgentEventKind
 from cilia.contracts.ids import NodeName
 
 RING_BYTES: Final = 32_768
-"""JSON that is kept of each kind: 100 to 250 events."""
+"""Bytes of JSON kept per event kind, enough for 100 to 250 events."""
 MAX_TEXT_LENGTH: Final = 2048
-"""Characters that an event keeps of its detail, and of its labels together."""
+"""Maximum characters in an event's detail, and in all of its labels together."""
 
 
 class _Entry(NamedTuple):
@@ -50,7 +50,7 @@ class EventLog:
         previous_revision: int = 0,
         identities: tuple[int, ...] = (),
     ) -> None:
-        """Note what has happened just now."""
+        """Record an event with the current time."""
         fitting = sum(length <= MAX_TEXT_LENGTH for length in accumulate(map(len, labels)))
         if fitting < len(labels):
             detail += f" (labels omitted: {len(labels) - fitting})"
@@ -71,6 +71,6 @@ class EventLog:
         return ring[-1].event if (ring := self._rings[kind]) else None
 
     def after(self, sequence: int) -> tuple[AgentEvent, ...]:
-        """Return what is left of the events after the one with this number, the oldest first."""
+        """Return the retained events after a sequence number, oldest first."""
         tails = (takewhile(lambda entry: entry.sequence > sequence, reversed(ring)) for ring in self._rings.values())
         return tuple(entry.event for entry in sorted(entry for tail in tails for entry in tail))

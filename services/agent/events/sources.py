@@ -12,7 +12,10 @@ from services.agent.events.log import EventLog
 
 
 def note_endpoint(log: EventLog, before: Pod | None, pod: Pod) -> None:
-    """Note a change of a pod's record; it is an endpoint from its identity to its disconnection."""
+    """Log an endpoint's creation, relabelling or deletion.
+
+    A pod counts as an endpoint from the time it gets an identity until it starts to disconnect.
+    """
     if not pod.identity or (before and before.disconnecting):
         return
     if pod.disconnecting:
@@ -28,26 +31,26 @@ def note_endpoint(log: EventLog, before: Pod | None, pod: Pod) -> None:
 
 
 def note_policy(log: EventLog, realised: Mapping[Identity, Revision]) -> None:
-    """Note a hand-over of policy to the kernel."""
+    """Log that a policy revision was programmed into the kernel."""
     revision = max(realised.values())
-    whom = f"identity {min(realised)}" if len(realised) == 1 else f"{len(realised)} identities"
+    subjects = f"identity {min(realised)}" if len(realised) == 1 else f"{len(realised)} identities"
     previous = log.latest(AgentEventKind.POLICY_REALISED)
     log.add(
         AgentEventKind.POLICY_REALISED,
         number=revision,
-        detail=f"revision {revision} for {whom}",
+        detail=f"revision {revision} for {subjects}",
         previous_revision=previous.number if previous and previous.number <= revision else 0,
         identities=tuple(realised) if len(realised) <= MAX_IDENTITIES else (),
     )
 
 
 def note_drift(log: EventLog, drift: Drift) -> None:
-    """Note foreign changes that were repaired."""
+    """Log the repair of changes that another program made."""
     more = f" (and {drift.total - 1} more)" if drift.total > 1 else ""
     log.add(AgentEventKind.DRIFT, drift.part, detail=drift.differences[0] + more)
 
 
 def note_peer(log: EventLog, peer: PeerHealth) -> None:
-    """Note that other probes of a node fail than before, or none any more."""
+    """Log that the set of failing probes to another node has changed."""
     kind = AgentEventKind.NODE_UNREACHABLE if peer.failing else AgentEventKind.NODE_REACHABLE
     log.add(kind, peer.node, detail=peer.detail)

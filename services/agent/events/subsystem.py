@@ -18,19 +18,19 @@ from services.agent.events.log import EventLog
 from services.agent.subsystem import Subsystem
 
 BATCH_SECONDS: Final = 1.0
-"""Least pause between two messages; an event after a quiet time leaves at once."""
+"""Minimum interval between messages. The first event after a quiet period is sent immediately."""
 
 
 @dataclass(slots=True)
 class EventCounters:
-    """Counters of the publication."""
+    """Counters of published and lost agent events."""
 
     published: int = counter("agent events published to NATS")
     lost: int = counter("agent events overwritten before they were published")
 
 
 class EventSubsystem(Subsystem):
-    """The log of events, which is the queue of their publication, too."""
+    """Owns the event log, which also serves as the queue of events to publish."""
 
     def __init__(self, bus: Bus, node: NodeName) -> None:
         self.bus = bus
@@ -40,7 +40,7 @@ class EventSubsystem(Subsystem):
         self._published = 0
 
     def calls(self) -> Calls:
-        """Return the call that tells the events."""
+        """Return the handler that lists recent events."""
         return {"events": (RecallEvents, self._recall)}
 
     def loops(self) -> dict[str, Loop]:
@@ -48,7 +48,7 @@ class EventSubsystem(Subsystem):
         return {"agent events": self._run}
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the counters."""
+        """Register the counters."""
         metrics.count("agent_events", self.counters)
 
     async def _recall(self, request: RecallEvents) -> AgentEvents:
