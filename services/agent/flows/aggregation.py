@@ -39,9 +39,9 @@ VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
     (EventKind.DROP, DropReason.DENIED_BY_RULE): PolicyVerdict.DENIED,
     (EventKind.DROP, DropReason.AUTH_REQUIRED): PolicyVerdict.DENIED,
 }
-"""Kind, and the reason or whether it is audited -> verdict; other drops are not policy's."""
+"""(Event kind, drop reason or audit flag) -> verdict. Other drops are not policy verdicts."""
 LAST_POD: Final = (1 << 24) - 1
-"""Identities above it stand for prefixes."""
+"""The highest pod identity. Higher identities belong to prefixes."""
 MAX_REQUEST_CHARACTERS: Final = 50_000
 """Total length of the requests in a report, so that it fits into a message."""
 HOST: Final = Reserved.HOST.value
@@ -57,7 +57,7 @@ RequestKey = tuple[Key, RequestSummary]
 
 @dataclass(slots=True)
 class DistinctCounters:
-    """Counts of distinct flows that made room."""
+    """Counters of evicted distinct flows."""
 
     evicted: int = counter("distinct flows evicted from the agent's full table")
     lost: int = counter("distinct flows evicted before they were exported to the recorder")
@@ -65,9 +65,11 @@ class DistinctCounters:
 
 @dataclass(slots=True)
 class Row:
-    """A distinct flow.
+    """The state of one distinct flow.
 
-    ``pending``: verdicts that the recorder hasn't heard of; ``is_known``: it has heard of others.
+    Attributes:
+        pending: Number of verdicts that have not been reported to the recorder.
+        is_known: The flow has been reported before.
     """
 
     ports: NamedPorts
@@ -78,7 +80,9 @@ class Row:
     is_known: bool = False
     is_nxdomain: bool = False
     example: str = ""
-    """One address of a destination that has too many. Its key then has no address."""
+    """A sample address of a destination that has too many addresses. The key then has no
+    address.
+    """
     request: RequestSummary | None = None
 
 
@@ -113,7 +117,7 @@ class DistinctFlows:
 
     @property
     def has_fresh(self) -> bool:
-        """Tell whether there is one that the recorder has never heard of."""
+        """Whether any flow has never been reported to the recorder."""
         return self._fresh > 0
 
     def add(self, event: Event, flow: Flow) -> None:
@@ -147,7 +151,7 @@ class DistinctFlows:
         request_key = key, without_example(request)
         row = self._requests.get(request_key)
         if row is None:
-            self._make_room()
+            self._evict_if_full()
             ports = () if example else self._ports_of(event, 1)
             row = self._requests[request_key] = Row(ports, 0, flow.time_ns, 0, (), example=example, request=request)
             self._fresh += 1
@@ -166,7 +170,7 @@ class DistinctFlows:
             self._note_query(flow, key)
         row = rows.get(key)
         if row is None:
-            self._make_room()
+            self._evict_if_full()
             ports = () if example else self._ports_of(event, 0 if event.is_reply else 1)
             rows[key] = Row(ports, 1, flow.time_ns, flow.time_ns, flow.isolated_by, example=example)
             self._fresh += 1
@@ -175,24 +179,23 @@ class DistinctFlows:
         row.last_ns, row.isolated_by = flow.time_ns, flow.isolated_by
         rows.move_to_end(key)
 
-    def take_unreported(self, most: int, *, everything: bool) -> tuple[tuple[DistinctFlow, ...], int]:
-        """Return what the recorder hasn't heard of, and how many distinct flows were lost before;
-        it counts as reported.
+    def take_unreported(self, limit: int, *, everything: bool) -> tuple[tuple[DistinctFlow, ...], int]:
+        """Return unreported flows and mark them as reported. Also return the number of lost flows.
 
         Args:
-            most: So many flows at a time.
-            everything: What it has heard of before as well, if it was seen again.
+            limit: Maximum number of flows to return.
+            everything: Include already reported flows that have been seen again.
         """
         taken: list[DistinctFlow] = []
-        room = MAX_REQUEST_CHARACTERS
+        budget = MAX_REQUEST_CHARACTERS
         requests = ((key, row) for (key, _), row in self._requests.items())
         for rows in (self._inside.items(), self._outside.items(), requests):
             for key, row in rows:
-                if len(taken) == most or room < 0:
+                if len(taken) == limit or budget < 0:
                     break
                 if not row.is_known or (everything and row.pending):
                     taken.append(_seen(key, row))
-                    room -= len(str(row.request or ""))
+                    budget -= len(str(row.request or ""))
                     self._fresh -= not row.is_known
                     row.pending, row.is_known = 0, True
         lost, self._lost = self._lost, 0
@@ -218,7 +221,7 @@ class DistinctFlows:
             self._fresh += row.is_known
             row.is_nxdomain, row.is_known = is_nxdomain, False
 
-    def _make_room(self) -> None:
+    def _evict_if_full(self) -> None:
         if len(self) < self._limit:
             return
         _, row = (self._requests or self._outside or self._inside).popitem(last=False)
@@ -230,9 +233,9 @@ class DistinctFlows:
 
 
 def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key | None:
-    """Return what makes a flow distinct; None for what is no verdict of policy.
+    """Return the aggregation key of a flow, or None if the event is not a policy verdict.
 
-    An answer counts as its question.
+    A reply gets the key of its request.
     """
     kind = EventKind.VERDICT if flow.dns and event.kind == EventKind.TRACE else event.kind  # without a DNS rule
     verdict = VERDICTS.get((kind, event.reason or event.audited))
@@ -257,7 +260,7 @@ def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key
     if flow.dns:
         return source, destination, event.protocol, port, verdict, True, flow.policy, flow.dns.query
     names = flow.source_names if event.is_reply else flow.destination_names
-    # A connection outlives its names, but no rule by name would allow a new one after them.
+    # A connection can outlive its DNS names, but no FQDN rule allows a new one after they expire.
     if names and not (flow.names_expired_ns and (verdict is not PolicyVerdict.ALLOWED or flow.tcp_flags & TcpFlag.SYN)):
         destination = replace(destination, names=names)
     return source, destination, event.protocol, port, verdict, flow.direction is Direction.EGRESS, flow.policy, ""

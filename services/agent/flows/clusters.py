@@ -9,7 +9,7 @@ from services.agent.address import Prefix, prefix
 
 
 class RemoteClusters:
-    """Rows of the table of clusters, but for ours."""
+    """An index of the mesh's remote clusters, by cluster ID and by pod network."""
 
     def __init__(self, rows: Iterable[Cluster]) -> None:
         remotes = [row for row in rows if not row.is_local]
@@ -19,7 +19,7 @@ class RemoteClusters:
         self.unknown_pods = frozenset(row.numbering.unknown_pod for row in remotes)
 
     def find(self, identity: int, address: int) -> Cluster | None:
-        """Return the cluster that an end is a pod of; the address counts if it has no identity."""
+        """Return the remote cluster of a pod, by its identity or, if that is 0, by its address."""
         if identity:
             return self._by_id.get(identity >> self._shift) if is_pod(Identity(identity)) else None
         return next((row for network, row in self._networks if network.holds(Prefix(address))), None)

@@ -24,8 +24,10 @@ Learnt = Callable[[int], Callable[[bytes], Sequence[LearntAddress]]]
 
 
 class DnsNames:
-    """Reads each record once. Use it only for events that happened before it was created, so that
-    a connection never misses the lookup that preceded it.
+    """Adds DNS names to flows, and reads each cache record only once.
+
+    Use an instance only for events that happened before it was created, so that a connection never
+    misses the DNS lookup that preceded it.
     """
 
     def __init__(self, learnt: Learnt) -> None:

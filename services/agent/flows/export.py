@@ -28,11 +28,11 @@ ANSWER_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 2.0
 MAX_RETRY_SECONDS: Final = 4.0
 BATCH_FLOWS: Final = 500
-"""Flows of a batch: some 150 KB, well below what a message may hold."""
+"""Maximum flows per batch: about 150 KB, well below the message size limit."""
 
 
 class FlowExport:
-    """Sender of batches. ``run`` goes to the supervisor."""
+    """Sends batches of distinct flows to the recorder. The supervisor runs ``run``."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class FlowExport:
             self._backoff.reset()
 
     def next_batch(self) -> RecordFlows | None:
-        """Return what the recorder should hear of now; None: nothing."""
+        """Return the next batch for the recorder, or None if nothing is due."""
         now = self._clock()
         everything = now - self._refreshed >= REFRESH_SECONDS
         if not everything and not self._flows.has_fresh:
@@ -84,7 +84,7 @@ class FlowExport:
         return RecordFlows(self._node, connections, f"{self._life}-{self._batches}", lost, queries, requests)
 
     async def send(self, batch: RecordFlows) -> bool:
-        """Send a batch; tell whether the recorder has it now."""
+        """Send a batch. Return True if the recorder acknowledged it."""
         try:
             subject = self._bus.subjects.request("recorder", "record")
             await self._bus.request(subject, batch, Empty, timeout=ANSWER_SECONDS)

@@ -49,14 +49,14 @@ _labels = lru_cache(maxsize=1024)(labels_in_flows)
 
 
 class Lookup:
-    """Names by number (:class:`~.naming.Names`); the directory is asked for what isn't here.
+    """Implements :class:`~.naming.Names` from local state, and queries the directory for the rest.
 
     Args:
-        pools: Gives the pools of pods' addresses.
-        clusters: Gives the clusters of the mesh.
-        in_force: Gives the sequence of the policy that is in force for a subject.
-        service_at: Gives the service at an address, a port and a protocol.
-        prefixes: Gives the rows of the prefixes table.
+        pools: Returns the pod address pools.
+        clusters: Returns the clusters of the mesh.
+        in_force: Returns the sequence number of the policy that is enforced for an identity.
+        service_at: Returns the name of the Service at an address, a port and a protocol.
+        prefixes: Returns the rows of the prefixes table.
     """
 
     def __init__(
@@ -207,7 +207,7 @@ class Lookup:
         return (subject and self._directory.isolating.get(subject)) or ()
 
     def service(self, event: Event) -> str:
-        """Return the name of the service that has an event's frontend; empty if none has."""
+        """Return the name of the Service that has an event's frontend; empty if none has."""
         return self._service_at(event.frontend, event.frontend_port, event.protocol)
 
     def device(self, index: int) -> str:

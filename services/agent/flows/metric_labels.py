@@ -12,10 +12,10 @@ from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
 from services.agent.flows.series import OTHER, Pairs
 
 PROTOCOLS: Final = {"tcp": "TCP", "udp": "UDP", "sctp": "SCTP", "icmp": "ICMPv4", "icmpv6": "ICMPv6"}
-"""Protocols with series of their own: a pod may send any of 256."""
+"""Protocols with their own series. The set is limited because a pod can send any of 256."""
 TYPES: Final = {FlowKind.VERDICT: "PolicyVerdict", FlowKind.DROP: "Drop", FlowKind.TRACE: "Trace"}
 RECORD_TYPES: Final = frozenset({"A", "AAAA", "CNAME", "HTTPS", "MX", "PTR", "SRV", "TXT"})
-"""DNS record types with series of their own: a pod may ask for any of 65,536."""
+"""DNS record types with their own series. The set is limited because there are 65,536 types."""
 MAX_IPS: Final = 8
 """Largest value of the label ``ips_returned``."""
 
@@ -30,7 +30,7 @@ class Sample(NamedTuple):
 
 
 class DnsTraits(NamedTuple):
-    """Fields of a DNS flow on which its series depend, but for its ends."""
+    """The fields of a DNS flow that determine its series, except source and destination."""
 
     verdict: FlowVerdict
     is_answer: bool
@@ -42,7 +42,7 @@ class DnsTraits(NamedTuple):
 
 
 class Traits(NamedTuple):
-    """Fields of a flow on which its series depend, but for its ends."""
+    """The fields of a flow that determine its series, except source and destination."""
 
     kind: FlowKind
     verdict: FlowVerdict

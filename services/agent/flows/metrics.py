@@ -34,11 +34,11 @@ from services.agent.flows.series import End, Key, SeriesTable
 log = logging.getLogger(__name__)
 
 TALLIES: Final = 2048
-"""Tallies that wait for their labels."""
+"""Number of groups of similar flows above which their labels are computed."""
 MAX_PENDING: Final = 8192
-"""Flows in these tallies."""
+"""Number of pending flows above which their labels are computed."""
 AT_ONCE: Final = 256
-"""Addresses of one question about pods: the answer has their labels, and must fit a message."""
+"""Maximum addresses per pod lookup. The response includes labels, and must fit into a message."""
 SIDES: Final = ("source", "destination")
 WORLD: Final = Reserved.WORLD.label
 METRICS: Final = {
@@ -58,11 +58,11 @@ METRICS: Final = {
 
 
 class FlowMetrics:
-    """Counters of flows. ``add`` is the sink, ``run`` goes to the supervisor.
+    """Hubble's flow metrics. ``add`` is the flow sink, and the supervisor runs ``run``.
 
     Args:
-        local: Gives the pods of this node.
-        locate: Gives the pods that have some addresses now, as ``[cluster/]namespace/name``.
+        local: Returns the pods of this node.
+        locate: Returns the current pods at the given addresses, as ``[cluster/]namespace/name``.
     """
 
     def __init__(
@@ -135,7 +135,7 @@ class FlowMetrics:
                 self._durations[key].observe_all([each / 1e6 for each in latencies_us])
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the flows' counters, and those of their bounds."""
+        """Register the flow metrics, and the metrics about their series limits."""
         for metric, (name, text) in METRICS.items():
             metrics.counters(name, text, partial(self._read, metric))
         text = "time from the start of an HTTP request to the start of its response"
@@ -150,7 +150,9 @@ class FlowMetrics:
             await self.sweep()
 
     async def sweep(self) -> None:
-        """Expire idle open series, and ask which silent pods exist; without an answer all do."""
+        """Expire idle open series and those of deleted pods. If the lookup fails, all pods are
+        kept.
+        """
         self._label()
         self._table.expire()
         self._prune_durations()

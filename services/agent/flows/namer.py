@@ -41,7 +41,7 @@ class Namer:
     """Names events, and remembers their shapes briefly.
 
     Args:
-        clock: Seconds.
+        clock: Returns the time in seconds.
     """
 
     def __init__(self, node: NodeName, names: Names, clock: Callable[[], float]) -> None:

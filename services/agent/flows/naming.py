@@ -40,23 +40,23 @@ JUDGED: Final = (
     DropReason.POLICY_NOT_READY,
     DropReason.AUTH_REQUIRED,
 )
-"""Drops that the policy of one side is behind."""
+"""Drop reasons that result from the ingress or egress policy of an endpoint."""
 
 
 class Peer(NamedTuple):
-    """End of a flow, as far as it is known; ``pod`` is ``namespace/name``."""
+    """The known details of a flow's source or destination. ``pod`` is ``namespace/name``."""
 
     identity: int
     pod: str = ""
     labels: tuple[str, ...] = ()
     id: int = 0
-    """Id of a local endpoint."""
+    """ID of a local endpoint."""
     owner: str = ""
     """A pod's workload as ``Kind/name``."""
 
 
 class Names(Protocol):
-    """Lookups of names by number."""
+    """Resolves the numeric IDs and addresses in events to names."""
 
     async def settle(self, events: Sequence[Event]) -> int:
         """Wait for pod changes that preceded events; return a number that changes with any pod."""
@@ -67,7 +67,7 @@ class Names(Protocol):
         ...
 
     async def learn(self, events: Sequence[Event]) -> None:
-        """Make the names known that events need."""
+        """Fetch the names that these events need."""
         ...
 
     def peer(self, event: Event, end: int) -> Peer:
@@ -83,7 +83,7 @@ class Names(Protocol):
         ...
 
     def service(self, event: Event) -> str:
-        """Return the name of the service that has an event's frontend; empty if none has."""
+        """Return the name of the Service that has an event's frontend; empty if none has."""
         ...
 
     def device(self, index: int) -> str:
@@ -158,7 +158,7 @@ def _egress_verdict(names: Names, ingress: Event, egress: Event) -> EgressVerdic
 
 
 def verdict_of(event: Event) -> FlowVerdict:
-    """Return the fate of an event's packet."""
+    """Return whether an event's packet was forwarded, dropped or audited."""
     if event.kind == EventKind.DROP:
         return FlowVerdict.DROPPED
     return FlowVerdict.AUDIT if event.audited else FlowVerdict.FORWARDED
@@ -175,7 +175,7 @@ def reason_name(reason: int) -> str:
 
 @lru_cache(maxsize=4096)
 def _address(data: bytes, family: int) -> str:
-    """Return an address as text; empty where the packet has none that we know to read."""
+    """Return an address as text, or an empty string if the packet is neither IPv4 nor IPv6."""
     match family:
         case 4:
             return inet_ntoa(data[12:])

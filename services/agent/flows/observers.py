@@ -1,4 +1,7 @@
-"""Tracks observers' flow subscriptions, which expire unless renewed, and sends their batches."""
+"""Tracks the flow subscriptions of observers such as ``cilia monitor``, and builds their batches.
+
+A subscription expires unless the observer renews it.
+"""
 
 import asyncio
 import logging
@@ -21,17 +24,17 @@ from services.agent.flows.stream import Stream
 log = logging.getLogger(__name__)
 
 MAX_STREAMS: Final = 32
-"""Streams that are served at once; who finds no room is told so, and heard again a second later."""
+"""Maximum concurrent streams. A further observer gets a refusal, and retries a second later."""
 LARGEST_BYTES: Final = 256 << 10
-"""Size of an announcement beyond which it is not read: its filters would take too long."""
+"""Maximum size of a subscription request. Larger filters would take too long to evaluate."""
 
 
 class Observers:
-    """Streams by name. ``run`` goes to the supervisor.
+    """The active flow streams, by name. The supervisor runs ``run``.
 
     Args:
-        unshown: Gives the number of events lost, and of those above a limit, until now.
-        clock: Seconds.
+        unshown: Returns the total numbers of lost events and of rate-limited events.
+        clock: Returns the time in seconds.
     """
 
     def __init__(
@@ -52,19 +55,19 @@ class Observers:
         self._lapsed: dict[str, Stream] = {}
         self._refused: set[str] = set()
         self.recent: Sequence[Flow] = ()
-        """The node's ring, for observers who listened while they weren't heard."""
+        """The node's recent flows, replayed to observers whose subscription arrived late."""
         self.agent_run = AgentRun(unix_ns())
-        """The run that numbers the flows of ``recent``."""
+        """Identifies the agent process that assigned the sequence numbers in ``recent``."""
         self.unshown_with_layer7 = unshown
         """Like ``unshown``, but including DNS and HTTP flows, for the observers that want them."""
         self.on_new_stream: Callable[[], None] = lambda: None
         self.wants_records = Wakeup()
         """Set when a stream begins that wants records."""
         self.local: dict[str, Callable[[bytes], None]] = {}
-        """Stream -> taker of its batches in this process, in place of the bus."""
+        """Stream name -> in-process callback that receives its batches instead of the bus."""
 
     async def run(self) -> None:
-        """Listen to announcements until cancelled."""
+        """Receive subscription requests until cancelled."""
         decoder = msgspec.json.Decoder(ObserveFlows)
 
         async def deliver(message: Msg) -> None:
@@ -87,10 +90,10 @@ class Observers:
             stream.owes_position = True
 
     def hear(self, wanted: ObserveFlows, local: str = "") -> None:
-        """Take an announcement: of the bus, or for one of the streams in ``local``.
+        """Start or renew a subscription, from the bus or for the in-process stream named ``local``.
 
         Raises:
-            ValueError: It names a prefix that is none, or too many.
+            ValueError: The filters contain an invalid prefix, or are too expensive.
         """
         if wanted.nodes and self._node not in wanted.nodes:
             return
@@ -107,18 +110,18 @@ class Observers:
         stream.renew(wanted, now)
 
     def _begin(self, name: str, wanted: ObserveFlows, now: float) -> Stream:
-        """Return a new stream, or the former one of an observer who has never left."""
+        """Create a stream, or resume an expired stream whose observer kept listening."""
         if reason := too_costly(wanted):
             raise ValueError(reason)
-        former, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
+        previous, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
         unshown = self.unshown_with_layer7 if wanted.wants_layer7 else self._unshown
         since_ns = max(self._unix_ns() - int(max(age, 0) * 1e9), 0)
-        if former and now - age <= former.ends:
-            stream = former
+        if previous and now - age <= previous.ends:
+            stream = previous
         else:
             stream = Stream(wanted, now, unshown(), run=self.agent_run, since_ns=since_ns)
         stream.began, stream.owes_position = now, age > 0
-        is_exact = stream is former or now - age <= self._started
+        is_exact = stream is previous or now - age <= self._started
         stream.resume(self.recent, since_ns if age > 0 else 1 << 63, is_exact=is_exact)
         return stream
 
@@ -134,7 +137,7 @@ class Observers:
         self._refused.discard(local)
 
     def streams(self) -> dict[str, Stream]:
-        """Return the streams that somebody wants now."""
+        """Expire the streams that were not renewed, and return the active streams."""
         now = self._clock()
         if lapsed := {name: stream for name, stream in self._streams.items() if stream.ends < now}:
             self._streams = {name: stream for name, stream in self._streams.items() if name not in lapsed}
@@ -142,7 +145,7 @@ class Observers:
         return self._streams
 
     def batches(self) -> list[tuple[str, FlowBatch]]:
-        """Take what is to be sent, by stream."""
+        """Remove and return the pending batches, each with its stream's name."""
         if not self._streams:
             return []
         now, of_packets, with_layer7 = self._clock(), cache(self._unshown), cache(self.unshown_with_layer7)

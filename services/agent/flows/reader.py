@@ -45,17 +45,17 @@ from services.agent.flows.observers import Observers
 log = logging.getLogger(__name__)
 
 DRAIN: Final = 256
-"""Events taken at a time; the loop's other work runs in between."""
+"""Maximum events read at a time. Other tasks run between reads."""
 QUEUE_EVENTS: Final = 32768
-"""Events that wait, some 3.4 MB."""
+"""Maximum number of queued events, about 3.4 MB."""
 DNS_QUEUE_EVENTS: Final = QUEUE_EVENTS // 4
-"""Length of the queue from which on DNS events are dropped; they take at most 5.2 MB."""
+"""Queue length at which DNS events are dropped. They use at most 5.2 MB."""
 HTTP_QUEUE_FLOWS: Final = 8192
-"""HTTP flows that wait. The second half of the queue takes only denials and audits."""
+"""Maximum number of queued HTTP flows. The second half is reserved for denials and audits."""
 PUBLISH_SECONDS: Final = 0.2
-"""Pause between two looks at the ring while flows are observed or aggregated."""
+"""Interval for polling the ring buffer while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5
-"""Pause while events are only counted."""
+"""Polling interval while events are only counted."""
 ASLEEP_SECONDS: Final = 30.0
 """Longest wait for a first event, in case its wake-up was lost."""
 PILE_BYTES: Final = 1 << 15
@@ -81,7 +81,7 @@ class Ring(Protocol):
 
     @property
     def pending_bytes(self) -> int:
-        """Size of the records that wait."""
+        """Total size of the unread records."""
         ...
 
     def fileno(self) -> int:
@@ -94,12 +94,12 @@ class Ring(Protocol):
 
 
 class Unreported(NamedTuple):
-    """Counts of what the programs didn't report, from the beginning of the map that holds them."""
+    """Counts of the events that the BPF programs did not report, since their map was created."""
 
     lost: Callable[[], int]
-    """Events that found no room in the ring."""
+    """Returns the number of events lost because the ring buffer was full."""
     limited: Callable[[], int]
-    """Events above a limit."""
+    """Returns the number of events suppressed by a rate limit."""
 
 
 class DnsSource(NamedTuple):
@@ -112,7 +112,7 @@ class DnsSource(NamedTuple):
 
 @dataclass(slots=True)
 class FlowCounters:
-    """Counts of events and flows that went by."""
+    """Counters of the events read and the flows published."""
 
     events: int = counter("events read from the BPF ring buffer")
     published: int = counter("flows sent to observers")
@@ -120,11 +120,11 @@ class FlowCounters:
 
 
 class EventReader:
-    """The ring's one consumer. ``run`` goes to the supervisor.
+    """The only consumer of the event ring buffer. The supervisor runs ``run``.
 
     Args:
-        unreported: Gives how many events have not come into the ring so far.
-        share: Part of the loop's time in which events are named and sent while more of them wait.
+        unreported: Counts of the events that never entered the ring buffer.
+        share: Fraction of the event loop's time used to process a backlog of events.
         publishes_all: Send every flow on ``flow.<node>``, without an observer's request.
     """
 
@@ -165,21 +165,21 @@ class EventReader:
         self._handed_on = Broadcast()
         self.counters = FlowCounters()
         self.dropped = 0
-        """Events that found no room in the queue."""
+        """Number of events dropped because the queue was full."""
         self.dropped_dns = self.dropped_http = 0
         self._http: deque[tuple[Event, Flow]] = deque()
         self.unreported_http = (0, 0)
-        """HTTP flows that were lost, and those above a limit, before they came here."""
+        """Numbers of HTTP flows that were lost and rate-limited before they reached this reader."""
         self.wait_for_http: Callable[[], Awaitable[None]] | None = None
         """Waits until the latest requests have been added."""
         if dns:
             self.observers.unshown_with_layer7 = partial(self._unshown_with_layer7, dns.unreported)
 
     async def run(self) -> None:
-        """Take events, and hand flows on, until cancelled.
+        """Read events and deliver flows until cancelled.
 
         The loop polls while there are events or observers, because a wake-up costs more than a
-        packet. Otherwise it sleeps until the programs report an event.
+        packet. Otherwise it sleeps until the BPF programs report an event.
         """
         loop = asyncio.get_running_loop()
         with select.epoll() as signals:  # edge-triggered, so that events can wait for the next poll
@@ -217,7 +217,7 @@ class EventReader:
         self._handed_on.notify()
 
     async def catch_up(self) -> None:
-        """Wait until what has happened so far is handed on; in a flood, only for a moment."""
+        """Wait until all events so far are delivered, with a short timeout in case of a flood."""
         if self.wait_for_http:
             await self.wait_for_http()
         if self.drain():
@@ -258,10 +258,10 @@ class EventReader:
                 self.dropped_http += 1
 
     async def hand_on(self) -> None:
-        """Name what is queued, and send what observers want of it."""
+        """Convert the queued events into flows, and deliver them to sinks and observers."""
         dns_names, covered = None, 0
         while self._queue or self._http:
-            began = time.thread_time()  # waiting for names is no work
+            began = time.thread_time()  # CPU time, which excludes waiting for lookups
             events, flows = list[Event](), list[Flow]()
             if self._queue:
                 if not covered:  # DNS caches must be read after the events that they name
@@ -294,7 +294,7 @@ class EventReader:
         return [event for event, _ in merged], [replace(flow, sequence=sequence) for (_, flow), sequence in numbered]
 
     async def name(self, events: Sequence[Event]) -> list[Flow]:
-        """Return events as flows that have no place in the ring."""
+        """Convert events into flows without assigning sequence numbers or storing them."""
         clock = UnixClock.now()
         events, flows = await self._namer.name(b"".join(map(Event.pack, events)), itertools.repeat(0), clock)
         if self._dns:
@@ -354,7 +354,7 @@ class EventReader:
                 take(payload)
                 continue
             if not self._bus.connected:
-                continue  # the offset of a later batch tells of it
+                continue  # a later batch's offset reveals the loss
             try:
                 await self._bus.publish(self._bus.subjects.flow(stream, self._node), payload)
                 self.counters.published += len(batch.flows)

@@ -27,7 +27,7 @@ class RecentFlows:
     """Ring of the latest flows, at most ``limit``.
 
     Args:
-        clock: Seconds.
+        clock: Returns the time in seconds.
         run: The agent's process, which numbers the flows.
     """
 
@@ -38,11 +38,11 @@ class RecentFlows:
         self._clock = clock
         self._started = clock()
         self._marks: deque[tuple[int, int]] = deque(maxlen=RATE_SECONDS)
-        """Seconds that had flows, each with the flows before it."""
+        """Each recent second that had flows, with the total number of flows before that second."""
         self._namespaces: OrderedDict[str, int] = OrderedDict()
 
     def add(self, flows: Sequence[Flow]) -> None:
-        """Remember flows, perhaps in place of the oldest."""
+        """Store flows, overwriting the oldest if the buffer is full."""
         second = int(self._clock())
         if not self._marks or self._marks[-1][0] != second:
             self._marks.append((second, self._seen))
@@ -63,13 +63,13 @@ class RecentFlows:
         return self._flows
 
     def state(self) -> RingState:
-        """Return how much it has, and since when."""
+        """Return the buffer's fill level and the time of its oldest flow."""
         flows, now_ns = self._flows, time.time_ns()
         oldest_ns = flows[0].time_ns if flows else now_ns
         return RingState(self._seen, len(flows), flows.maxlen or 0, oldest_ns, now_ns, self._run)
 
     def status(self, version: str) -> FlowStatus:
-        """Return its state, and what has gone through it lately."""
+        """Return the buffer's state, the recent flow rate and the recently seen namespaces."""
         now = self._clock()
         uptime = now - self._started
         before = next((seen for second, seen in self._marks if now - second <= RATE_SECONDS), self._seen)
@@ -78,10 +78,10 @@ class RecentFlows:
         return FlowStatus(self.state(), version, int(uptime * 1e9), rate, namespaces)
 
     def recall(self, request: RecallFlows) -> Steps[RecalledFlows]:
-        """Return the latest or the oldest flows that are wanted, as many as an answer holds.
+        """Return the newest or oldest matching flows, as many as fit into one response.
 
         Raises:
-            Refused: A filter makes no sense.
+            Refused: A filter is invalid or too expensive.
         """
         try:
             if reason := too_costly(request.wanted):
@@ -89,16 +89,16 @@ class RecentFlows:
             selection = Selection(request.wanted)
         except ValueError as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "wanted")) from error
-        flows, ring, found, room = [*self._flows], self.state(), list[Flow](), ANSWER_BYTES
+        flows, ring, found, free_bytes = [*self._flows], self.state(), list[Flow](), ANSWER_BYTES
         first, since_ns = ring.overwritten + 1, ring.oldest_ns if ring.overwritten else 0
         forwards = range(max(first, request.before), ring.seen + 1)
         backwards = range(min(ring.seen, request.before or ring.seen), first - 1, -1)
         for place in forwards if request.oldest_first else backwards:
             flow = flows[place - first]
             if request.since_ns <= flow.time_ns <= (request.until_ns or flow.time_ns) and selection.matches(flow):
-                if len(found) >= request.last or room <= 0:
+                if len(found) >= request.last or free_bytes <= 0:
                     return RecalledFlows(tuple(found), place, since_ns, ring)
                 found.append(flow)
-                room -= len(msgspec.json.encode(flow))
+                free_bytes -= len(msgspec.json.encode(flow))
             yield
         return RecalledFlows(tuple(found), 0, since_ns, ring)

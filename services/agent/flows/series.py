@@ -26,8 +26,8 @@ BUSY_SAMPLES: Final = 8
 """Samples that a new open series needs in one batch once half of its limit is used."""
 IDLE_SWEEPS: Final = 5
 """Sweeps without a sample after which an open series may be removed."""
-WITNESSES: Final = 4
-"""Pods that are remembered of a namespace or workload, the latest."""
+MAX_RECENT_PODS: Final = 4
+"""Number of most recently seen pods that are remembered per namespace or workload."""
 
 
 class End(NamedTuple):
@@ -45,7 +45,7 @@ class End(NamedTuple):
 
 @dataclass(slots=True)
 class SeriesCounters:
-    """Counts of the table's bounds at work."""
+    """Counters of the effects of the series limits."""
 
     refused: int = counter("samples counted without context labels because the series limit was reached")
     removed: int = counter("series removed because their pods were deleted")
@@ -54,13 +54,13 @@ class SeriesCounters:
 
 @dataclass(slots=True)
 class _Life:
-    witnesses: dict[str, str] = field(default_factory=dict)
-    """Addresses by pod, the latest last."""
+    recent_pods: dict[str, str] = field(default_factory=dict)
+    """Pod name -> address, with the most recently seen pod last."""
     is_recent: bool = True
     """Named by a flow since the last sweep."""
     is_gone: bool = False
     is_read: bool = False
-    """Read since it was last counted."""
+    """The metrics have been scraped since the context's last sample."""
 
 
 class _OpenSeries:
@@ -116,7 +116,7 @@ class SeriesTable:
         key: Key = metric, labels, source.context, destination.context
         if source.is_open or destination.is_open:
             if self._open_named.add(key, count):
-                self._witness(source, destination)
+                self._remember_pods(source, destination)
                 return key
             self.counters.folded += count
             source, destination = source.closed(), destination.closed()
@@ -124,7 +124,7 @@ class SeriesTable:
             key = metric, labels, source.context, destination.context
             if key in self._named or len(self._named) < self._limit:
                 self._named[key] = self._named.get(key, 0) + count
-                self._witness(source, destination)
+                self._remember_pods(source, destination)
                 return key
             self.counters.refused += count
         key = metric, labels, (), ()
@@ -139,7 +139,7 @@ class SeriesTable:
         for value, count in counts.items():
             own = (*labels, (label, str(value)))
             if has_context and self._open_named.add((metric, own, source.context, destination.context), count):
-                self._witness(source, destination)
+                self._remember_pods(source, destination)
             elif not plain.add((metric, own, (), ()), count):
                 others += count
             elif has_context:
@@ -165,15 +165,17 @@ class SeriesTable:
         self._is_read = False
 
     def doubted(self, local: Set[Pairs]) -> dict[str, str]:
-        """Return addresses by pod, for the contexts that are silent and not of local pods."""
+        """Return pod name -> address for the remote contexts without flows since the last sweep."""
         silent = (life for context, life in self._lives.items() if not life.is_recent and context not in local)
-        return {pod: address for life in silent for pod, address in life.witnesses.items()}
+        return {pod: address for life in silent for pod, address in life.recent_pods.items()}
 
     def sweep(self, dead: Set[str], local: Set[Pairs]) -> None:
-        """Remove the series of contexts whose pods are dead, as the former sweep found too."""
+        """Remove the series of contexts whose pods were missing in this sweep and the previous
+        one.
+        """
         ended = set[Pairs]()
         for context, life in self._lives.items():
-            is_gone = not life.is_recent and context not in local and life.witnesses.keys() <= dead
+            is_gone = not life.is_recent and context not in local and life.recent_pods.keys() <= dead
             if is_gone and life.is_gone and life.is_read:
                 ended.add(context)
             life.is_gone, life.is_recent = is_gone, False
@@ -187,13 +189,13 @@ class SeriesTable:
         used = {context for key in chain(self._named, self._open_named.counts) for context in key[2:]}
         self._lives = {context: life for context, life in self._lives.items() if context in used}
 
-    def _witness(self, *ends: End) -> None:
+    def _remember_pods(self, *ends: End) -> None:
         for end in ends:
             if not end.pod:
                 continue
             life = self._lives.get(end.context) or self._lives.setdefault(end.context, _Life())
             life.is_recent, life.is_read = True, False
-            life.witnesses.pop(end.pod, None)
-            life.witnesses[end.pod] = end.address
-            if len(life.witnesses) > WITNESSES:
-                del life.witnesses[next(iter(life.witnesses))]
+            life.recent_pods.pop(end.pod, None)
+            life.recent_pods[end.pod] = end.address
+            if len(life.recent_pods) > MAX_RECENT_PODS:
+                del life.recent_pods[next(iter(life.recent_pods))]

@@ -1,4 +1,4 @@
-"""Decodes how each side's policy decided on the packet of an event. No I/O."""
+"""Decodes the ingress and egress policy verdicts in a flow event. No I/O."""
 
 from typing import Final
 
@@ -31,7 +31,7 @@ def sides_of(event: Event) -> tuple[Event, ...]:
 
 
 def match_of(event: Event) -> PolicyMatch:
-    """Return what the rule that decided an event selects."""
+    """Return the match type, such as L3-only or L3/L4, of the rule that decided an event."""
     if bits := event.match[event.direction]:
         return _MATCHES.get(bits & MatchBits.SHAPE, _PORTS)[bool(bits & MatchBits.PEER)]
     is_exempt = not (event.reason or event.cookie or event.audited)  # a pod reaches itself through a Service

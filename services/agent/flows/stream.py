@@ -13,18 +13,18 @@ from cilia.flows.selection import Selection
 STEP: Final = 32
 BATCH_FLOWS: Final = 512
 RATE_SECONDS: Final = 2.5
-"""Time for which a rate holds against lower ones: observers share streams."""
+"""Time for which a requested rate overrides lower rates, because observers share streams."""
 MAX_SECONDS: Final = 30.0
-"""Time after which an observer is forgotten in any case unless he repeats himself."""
+"""Maximum lifetime of a subscription that is not renewed."""
 COUNTS_SECONDS: Final = 1.0
-"""Pause between two batches that only tell what was lost."""
+"""Minimum interval between batches that contain only loss counts."""
 
 
 class Stream:
-    """Flows that some observers want, until ``ends``.
+    """A filtered stream of flows for one or more observers, which expires at ``ends``.
 
     Args:
-        unshown: Events lost, and those above a limit, until now.
+        unshown: The current totals of lost events and of rate-limited events.
         since_ns: Unix time from which the stream has flows.
     """
 
@@ -33,12 +33,12 @@ class Stream:
     ) -> None:
         self.wanted = wanted
         self._selection = Selection(wanted)
-        self._told = unshown
-        self._told_at = now
+        self._reported = unshown
+        self._reported_at = now
         self._flows: list[Flow] = []
         self._owed: list[Flow] = []
         self._skipped = self._sent = self._latest = 0
-        self._room = float(wanted.rate)
+        self._tokens = float(wanted.rate)
         self._refilled = self._rated = now
         self.rate = wanted.rate
         self.began = self.ends = now
@@ -48,32 +48,34 @@ class Stream:
         """Send a batch even if it is empty, so that observers notice the batches they missed."""
 
     def renew(self, wanted: ObserveFlows, now: float) -> None:
-        """Go on for as long as an announcement says."""
+        """Extend the stream's lifetime and update its rate from a subscription request."""
         self.ends = max(self.ends, now + min(wanted.seconds, MAX_SECONDS))
         self.owes_position |= wanted.wants_position
         if wanted.rate >= self.rate or now - self._rated > RATE_SECONDS:
             self.rate, self._rated = wanted.rate, now
 
     def resume(self, recent: Sequence[Flow], since_ns: int, *, is_exact: bool) -> None:
-        """Owe the recent flows since a Unix time that it hasn't had; count those that are gone.
+        """Queue the missed flows since a Unix time for replay, and count overwritten flows as lost.
 
         Args:
-            is_exact: All that it hasn't had were since then; otherwise one stands for who knows how
-                many.
+            is_exact: All missed flows are newer than ``since_ns``. Otherwise the number of lost
+                flows is unknown, and is reported as 1.
         """
         self._owed += (flow for flow in recent if flow.sequence > self._latest and flow.time_ns >= since_ns)
         if self._owed and self._owed[0] is recent[0]:
             gone = recent[0].sequence - self._latest - 1
-            self._told = (self._told[0] - (gone if is_exact else min(gone, 1)), self._told[1])
-        self._room = float(self.rate)
+            self._reported = (self._reported[0] - (gone if is_exact else min(gone, 1)), self._reported[1])
+        self._tokens = float(self.rate)
         self._latest = recent[-1].sequence if recent else 0
         if not self._offered:
             self._offered = self._owed[0].sequence - 1 if self._owed else self._latest
             self._position = replace(self._position, through=self._offered)
 
     def follow(self, flows: Sequence[Flow]) -> Steps[None]:
-        """Offer it what it is owed and the node's next flows: in steps, for filters may be slow."""
-        self._room += len(self._owed)
+        """Offer the flows to replay and then the new flows, in steps because filters may be
+        slow.
+        """
+        self._tokens += len(self._owed)
         due, self._owed = [*self._owed, *flows], []
         self._latest = flows[-1].sequence if flows else self._latest
         for at in range(0, len(due), STEP):
@@ -82,28 +84,28 @@ class Stream:
             yield
 
     def offer(self, flows: Sequence[Flow]) -> None:
-        """Take the flows that are wanted, as far as there is room."""
+        """Queue the flows that match the filters, up to the rate limit."""
         wanted = self._selection.select(flows)
-        taken = wanted[: max(0, int(self._room))]
+        taken = wanted[: max(0, int(self._tokens))]
         self._flows += taken
-        self._room -= len(taken)
+        self._tokens -= len(taken)
         self._skipped += len(wanted) - len(taken)
 
     def skip(self, count: int) -> None:
-        """Count flows that there was no room to make."""
+        """Count flows that could not be produced because of a capacity limit."""
         self._skipped += count
 
     def take(self, node: NodeName, now: float, unshown: tuple[int, int], unix_ns: int) -> FlowBatch | None:
-        """Return what there is to send, if anything."""
-        self._room = min(self.rate, self._room + self.rate * (now - self._refilled))
+        """Remove and return the next batch, or None if there is nothing to send."""
+        self._tokens = min(self.rate, self._tokens + self.rate * (now - self._refilled))
         self._refilled = now
-        lost, limited = unshown[0] - self._told[0], unshown[1] - self._told[1]
-        has_counts = (lost or limited or self._skipped) and now - self._told_at >= COUNTS_SECONDS
+        lost, limited = unshown[0] - self._reported[0], unshown[1] - self._reported[1]
+        has_counts = (lost or limited or self._skipped) and now - self._reported_at >= COUNTS_SECONDS
         if not (self._flows or has_counts or self.owes_position):
             return None
         batch = FlowBatch(node, tuple(self._flows[:BATCH_FLOWS]), lost, limited, self._skipped, self._sent)
         self._sent += len(batch.flows)
-        self._flows, self._skipped, self._told, self._told_at = self._flows[BATCH_FLOWS:], 0, unshown, now
+        self._flows, self._skipped, self._reported, self._reported_at = self._flows[BATCH_FLOWS:], 0, unshown, now
         self.owes_position = False
         return replace(batch, position=self._advance(batch, unix_ns))
 

@@ -38,7 +38,7 @@ from services.agent.subsystem import Subsystem
 
 
 class FlowSubsystem(Subsystem):
-    """The ring of events and what becomes of them."""
+    """Connects the event ring buffers to observers, metrics, recent flows and the recorder."""
 
     def __init__(
         self,
@@ -124,7 +124,7 @@ class FlowSubsystem(Subsystem):
                     self._distinct.add(event, flow)
 
     def calls(self) -> Calls:
-        """Return the calls that tell the latest flows, and how many there were."""
+        """Return the handlers for recent flows and flow statistics."""
         return {"flows": (RecallFlows, self._recall), "flow-status": (Empty, self._status)}
 
     async def _status(self, _: Empty) -> FlowStatus:
@@ -136,7 +136,7 @@ class FlowSubsystem(Subsystem):
         return await in_steps(self._recent.recall(request))
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that read events, hear observers and export flows."""
+        """Return the loops that read events, receive subscriptions and export flows."""
         return {
             "flows": self._reader.run,
             "flow metrics": self._metrics.run,
@@ -150,7 +150,7 @@ class FlowSubsystem(Subsystem):
         return (self._reader.status(),)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show counters of events and of distinct flows."""
+        """Register the counters of events and of distinct flows."""
         self._metrics.measure(metrics)
         measure_loss(
             metrics,

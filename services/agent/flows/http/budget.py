@@ -38,8 +38,8 @@ class RequestBudget:
         ends = head.connection
         key = ends.client if ends.egress else ends.server, ends.egress, head.action
         spent, burst = self._pod_spent.get(key, 0), self._pod_rate * BURST_SECONDS
-        node_room = self._node_rate * BURST_SECONDS - self._node_spent[head.action] if self._node_rate else burst
-        granted = int(min(wanted, burst - spent, max(node_room, burst / 2 - spent)))
+        node_credit = self._node_rate * BURST_SECONDS - self._node_spent[head.action] if self._node_rate else burst
+        granted = int(min(wanted, burst - spent, max(node_credit, burst / 2 - spent)))
         self._pod_spent[key] = spent + granted
-        self._node_spent[head.action] += min(granted, node_room)
+        self._node_spent[head.action] += min(granted, node_credit)
         return granted

@@ -1,4 +1,4 @@
-"""Asks ``cilia-proxy`` how many lines of the access log it has discarded."""
+"""Polls ``cilia-proxy`` for the number of Envoy access log lines that it has discarded."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Groups similar lines of the access log, so that a flood is counted without decoding it."""
+"""Groups similar lines of Envoy's access log, so that a flood is counted without decoding it."""
 
 import re
 from collections import Counter, defaultdict

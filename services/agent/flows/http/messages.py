@@ -1,4 +1,4 @@
-"""Builds the flows of a logged request and of its response. No I/O."""
+"""Builds the request flow and the response flow for an entry of Envoy's access log. No I/O."""
 
 from collections import OrderedDict
 from typing import Final
@@ -27,7 +27,9 @@ class OpenRequests:
         self._had_response = OrderedDict[tuple[int, int], bool]()
 
     def news(self, request: LoggedRequest) -> tuple[bool, bool]:
-        """Return whether a line tells of a new request, and whether of a new response."""
+        """Return whether a line has an unreported request, and whether it has an unreported
+        response.
+        """
         key, has_response = (request.head.connection.id, request.start_ns), bool(request.head.status)
         had_response = self._had_response.pop(key, None)
         if request.head.is_open:

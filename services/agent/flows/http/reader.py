@@ -16,15 +16,17 @@ from services.agent.flows.http.requests import RequestFlows
 from services.agent.flows.http.secret_headers import SecretHeaders
 
 CHECK_SECONDS: Final = 1.0
-"""Pause before the pipe is opened again, after a failure or its removal."""
+"""Delay before the pipe is opened again, after a failure or its removal."""
 BURST_SECONDS: Final = 4.0
-"""Pauses that the loop may owe before it takes one. From half of this on, allowed requests are only
-counted, because a pause could fill the pipe and lose denials.
+"""Throttling delay that may accumulate before the loop sleeps.
+
+Above half of this value, allowed requests are only counted, because sleeping could fill the pipe
+and lose denials.
 """
 
 
 class LogReader:
-    """Passes the lines of the pipe to ``requests``. ``run`` goes to the supervisor.
+    """Passes the lines of the pipe to ``requests``. The supervisor runs ``run``.
 
     Args:
         share: Fraction of a CPU core that it uses at most.

@@ -1,4 +1,4 @@
-"""Counts every line of the access log, and converts the lines within the budget into flows."""
+"""Counts the lines of Envoy's access log, and converts those within the rate limit into flows."""
 
 import time
 from collections.abc import Callable, Sequence, Set
@@ -24,13 +24,13 @@ class RequestCounters:
 
     requests: int = counter("finished requests and TLS connections in Envoy's access log")
     denied: int = counter("requests and TLS connections that no rule allowed, other than audited ones")
-    limited: int = counter("lines of the access log that became no flows because of the rate limit")
+    limited: int = counter("Envoy access log lines not reported as flows because of the rate limit")
     discarded: int = counter("lines of the access log that cilia-proxy discarded")
     damaged: int = counter("incomplete lines of the access log; each marks a gap of unknown length")
 
 
 class Consumers(NamedTuple):
-    """Where requests go."""
+    """The consumers of logged requests."""
 
     reader: EventReader
     sinks: Sequence[RequestSink]
@@ -38,7 +38,7 @@ class Consumers(NamedTuple):
 
 
 class RequestFlows:
-    """The path from lines to flows and metrics."""
+    """Converts access log lines into flows and metrics."""
 
     def __init__(
         self,

@@ -42,7 +42,7 @@ class HttpFlowSubsystem(Subsystem):
         return filter(None, [self._log.problem])
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the counters of the log."""
+        """Register the counters of the log."""
         metrics.count("access_log", self._requests.counters)
 
     def close(self) -> None:

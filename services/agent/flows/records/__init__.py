@@ -1,1 +1,1 @@
-"""Records of connections from conntrack, for the observers that ask for them."""
+"""Exports per-connection traffic records from conntrack to the observers that request them."""

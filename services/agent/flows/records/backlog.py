@@ -1,4 +1,4 @@
-"""Accumulates a stream's connection readings until its reporting period ends. No I/O."""
+"""Accumulates per-connection byte counts for a flow subscription until a report is due. No I/O."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -7,16 +7,16 @@ from services.agent.flows.records.meter import Reading, has_moved, is_since
 
 MAX_SECONDS: Final = 60
 MAX_READINGS: Final = 4096
-"""Readings from which on a backlog is sent before its time."""
+"""Number of readings at which a backlog is sent early."""
 
 
 class Backlog:
-    """Readings of one stream, which began at a time of the coarse clock.
+    """The unsent readings of one stream. ``began`` is the stream's start in coarse clock ticks.
 
     Attributes:
-        period: Whole seconds, so that streams share their scans.
-        due: Time of the loop at which it is sent next.
-        is_new: The scan before this one was before its time.
+        period: Reporting period in whole seconds, so that streams can share scans.
+        due: Event loop time of the next report.
+        is_new: The stream started after the previous scan.
     """
 
     def __init__(self, wanted_seconds: float, began: int) -> None:
@@ -28,22 +28,25 @@ class Backlog:
 
     @property
     def is_full(self) -> bool:
-        """Tell whether it can't wait."""
+        """Whether the backlog must be sent before its period ends."""
         return len(self._readings) >= MAX_READINGS
 
     def add(self, readings: Iterable[Reading]) -> None:
-        """Take readings, without the bytes that were sent before the stream began."""
+        """Add readings, excluding the bytes that were sent before the stream began."""
         for reading in readings:
             connection = (reading.key, reading.started)
             if self.is_new and not is_since(reading.started, self.began):
                 if reading.has_ended and has_moved(reading.entry, self.began):
                     self._readings[connection] = reading._replace(sent_bytes=0)
-            elif former := self._readings.get(connection):
-                self._readings[connection] = reading._replace(sent_bytes=former.sent_bytes + reading.sent_bytes)
+            elif previous := self._readings.get(connection):
+                self._readings[connection] = reading._replace(sent_bytes=previous.sent_bytes + reading.sent_bytes)
             else:
                 self._readings[connection] = reading
 
     def take(self, *, everything: bool) -> list[Reading]:
-        """Return the ends, or all; the heaviest first: the stream's rate may leave some out."""
+        """Remove and return the readings of ended connections, or all readings.
+
+        The largest come first, because the stream's rate limit may drop the rest.
+        """
         ripe = [connection for connection, reading in self._readings.items() if everything or reading.has_ended]
         return sorted(map(self._readings.pop, ripe), key=lambda reading: -reading.sent_bytes)

@@ -24,19 +24,19 @@ from services.agent.flows.stream import Stream
 log = logging.getLogger(__name__)
 
 SHARE: Final = 0.1
-"""Part of a processor that scans and records take at most; periods get longer for it."""
+"""Maximum fraction of a CPU used for scans and records. Periods stretch to stay within it."""
 SCAN_SECONDS: Final = 5.0
-"""Longest pause between two scans: a closed connection stays for ``timeouts.closing_seconds``."""
+"""Maximum interval between scans. A closed connection stays only ``timeouts.closing_seconds``."""
 EARLY_SECONDS: Final = 0.05
 """Time by which a period may end early; timers and clocks differ a little."""
 
 
 class RecordExporter:
-    """Source of the records of all streams. ``run`` goes to the supervisor.
+    """Produces the connection records of all streams. The supervisor runs ``run``.
 
     Args:
-        batches: Gives the packed keys and entries of conntrack.
-        clock_ticks: The coarse clock of the programs.
+        batches: Returns the packed conntrack keys and entries.
+        clock_ticks: Reads the coarse clock of the BPF programs.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class RecordExporter:
         self._rested = 0.0
 
     async def run(self) -> None:
-        """Sleep while nobody wants records, and remember nothing then. Until cancelled."""
+        """Export until cancelled. While no stream wants records, it sleeps and keeps no state."""
         while True:
             await self._observers.wants_records.wait()
             await self._export()

@@ -15,14 +15,16 @@ from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from services.agent.conntrack.gc import STEP, is_closed
 
 MAX_CONNECTIONS: Final = 65_536
-"""Connections that are remembered, some 20 MB. Those that idle get half: they blind nobody."""
+"""Maximum tracked connections, about 20 MB. Idle connections may use only half, so that they cannot
+displace active connections.
+"""
 SETTLE_TICKS: Final = TICKS_PER_SECOND // 10
-"""Silence after which a closed connection has ended: it is closed before its last ACK."""
+"""Idle time after which a closed connection counts as ended, because its last ACK may follow."""
 _LAST_SEEN: Final = slice(int(CtEntryOffset.LAST_SEEN), CtEntryOffset.LAST_SEEN + 4)
 
 
 class Reading(NamedTuple):
-    """News of a connection: its packed key and entry, and the bytes since the reading before."""
+    """A connection's packed conntrack key and entry, and its bytes since the previous reading."""
 
     key: bytes
     entry: bytes
@@ -32,20 +34,20 @@ class Reading(NamedTuple):
 
 
 def is_since(ticks: int, since: int) -> bool:
-    """Tell whether a time of the coarse clock is known, and within a day from another on."""
+    """Return True if ``ticks`` is nonzero and falls within the day that starts at ``since``."""
     return bool(ticks) and (ticks - since) % TICKS_WRAP < 86_400 * TICKS_PER_SECOND
 
 
 def has_moved(entry: bytes, since: int) -> bool:
-    """Tell whether a packed entry has had a packet since a time of the coarse clock."""
+    """Return True if a packed entry has had a packet since a time of the coarse clock."""
     return is_since(int.from_bytes(entry[_LAST_SEEN], sys.byteorder), since)
 
 
 class Meter:
-    """Meter from a time of the coarse clock on.
+    """Measures the traffic of connections, starting at the coarse clock time ``since``.
 
     Attributes:
-        lost: Readings that were missed, or lack their bytes, since there was no room.
+        lost: Number of readings that were missed or lack a byte count, because of ``limit``.
     """
 
     def __init__(self, since: int, limit: int = MAX_CONNECTIONS) -> None:
@@ -62,7 +64,9 @@ class Meter:
         return len(self._seen) + len(self._unseen)
 
     def scan(self, batches: Iterable[tuple[Buffer, Buffer]], now: int) -> Iterator[list[Reading]]:
-        """Yield the news of all entries, a batch at a time; a scan that breaks off loses none."""
+        """Yield the readings of changed entries in batches. An interrupted scan loses no
+        readings.
+        """
         self._seen.update(self._unseen)
         self._seen, self._unseen, self._idle, self._now = {}, self._seen, 0, now
         for keys, entries in batches:
@@ -78,32 +82,32 @@ class Meter:
         key_size = count and len(keys) // count
         for at in range(count):
             key, entry = keys[at * key_size : (at + 1) * key_size], entries[at * size : (at + 1) * size]
-            former = self._unseen.pop(key, None)
-            if (entry == former and key not in self._closing) or not (former or has_moved(entry, self._since)):
-                self._keep_idle(key, entry, was_known=bool(former))
+            previous = self._unseen.pop(key, None)
+            if (entry == previous and key not in self._closing) or not (previous or has_moved(entry, self._since)):
+                self._keep_idle(key, entry, was_known=bool(previous))
             elif len(self) < self._limit:
                 self._seen[key] = entry
-                yield from self._compare(key, entry, former)
+                yield from self._compare(key, entry, previous)
             else:
                 self.lost += 1
 
     def _keep_idle(self, key: bytes, entry: bytes, *, was_known: bool) -> None:
         if 2 * self._idle >= self._limit or len(self) >= self._limit:
             self.lost += was_known and not _is_closed(entry)
-        elif not _is_closed(entry) or has_moved(entry, self._since):  # else it would be news again
+        elif not _is_closed(entry) or has_moved(entry, self._since):  # avoids reporting it again
             self._seen[key] = entry
             self._idle += 1
 
-    def _compare(self, key: bytes, packed: bytes, former: bytes | None) -> Iterator[Reading]:
+    def _compare(self, key: bytes, packed: bytes, previous: bytes | None) -> Iterator[Reading]:
         entry = CtEntry.unpack(packed)
         sent = _bytes_of(entry)
-        if former:
-            before = CtEntry.unpack(former)
+        if previous:
+            before = CtEntry.unpack(previous)
             if entry.role and before.started == entry.started and _bytes_of(before) > sent:
-                self._seen[key] = former  # its front is gone, with the latest counts
+                self._seen[key] = previous  # the paired Service entry with the latest counts is gone
                 return
             if before.started != entry.started or _bytes_of(before) > sent:  # its ports are used again
-                yield from self._end(key, former)
+                yield from self._end(key, previous)
             elif not (sent := sent - _bytes_of(before)) and key not in self._closing:
                 return
         elif not is_since(entry.started, self._since):
@@ -117,7 +121,7 @@ class Meter:
             yield Reading(key, packed, entry.started, sent, has_ended)
 
     def _end(self, key: bytes, entry: bytes) -> Iterator[Reading]:
-        """Yield the end of a connection that is no more, unless that has been told."""
+        """Yield the final reading of a vanished connection, unless its end was already reported."""
         if key in self._closing or not _is_closed(entry):
             self._closing.discard(key)
             yield Reading(key, entry, CtEntry.unpack(entry).started, 0, has_ended=True)
