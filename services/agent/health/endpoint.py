@@ -1,4 +1,4 @@
-"""The node's health endpoint: a pod of the agent's own, which sends and answers probes.
+"""Runs the node's health endpoint, an agent-internal pod that sends and answers health probes.
 
 It is created after the node's registration, so the agent's start does not wait for it.
 """
@@ -41,14 +41,16 @@ class Link(Protocol):
 
 
 class HealthEndpoint:
-    """Keeps the endpoint, its NodePort and its beacon. ``run`` goes to the supervisor.
+    """Maintains the health endpoint, its NodePort and its beacon (see :mod:`~.listeners`).
+
+    The supervisor runs ``run``.
 
     Args:
-        keep_port: Leads the NodePort to the given addresses; returns the problem if it cannot.
+        keep_port: Forwards the NodePort to the given addresses; returns the problem if it cannot.
 
     Attributes:
         addresses: The endpoint's addresses; empty while it cannot send.
-        error: Why the endpoint is not in service, if that has been so twice in a row.
+        error: Why the endpoint is not in service, after two consecutive failures.
     """
 
     def __init__(self, config: Config, link: Link, keep_port: Callable[[Sequence[str]], str]) -> None:
@@ -64,7 +66,7 @@ class HealthEndpoint:
         self.error = ""
 
     def registered(self, gateways: Addresses) -> None:
-        """Take the pods' gateways, which determine the endpoint's addresses."""
+        """Set the pod gateways, which determine the endpoint's addresses."""
         self._gateways = tuple(filter(None, gateways))
         self._changed.set()
 

@@ -34,7 +34,7 @@ class HealthLink:
         self._addresses: list[int] = []
 
     async def connect(self, gateways: Sequence[str]) -> Path:
-        """Create the link in a new namespace, in place of a former link; return that namespace.
+        """Create the link in a new namespace, replacing any previous link; return that namespace.
 
         Raises:
             AgentError, DatapathError, NoNetworkNamespace, OSError: The kernel refused a step.

@@ -16,14 +16,14 @@ from typing import Final
 from cilia.reach.sockets import Client
 
 BEACON_MSS_BYTES: Final = 600
-"""Segment size that tells the beacon from another program's listener on the same port. Some
+"""MSS that distinguishes the beacon from another program's listener on the same port. Some
 firewalls drop handshakes that offer 536 bytes or less.
 """
 MESSAGE: Final = b"cilia health probe"
 BACKLOG: Final = 128
 DEFER_SECONDS: Final = 3
 PAUSE_SECONDS: Final = 0.002
-"""Pause after each connection, which bounds the time that a flood of them takes from the agent."""
+"""Delay after each connection, which bounds the time that a flood of them takes from the agent."""
 
 
 def open_listener(client: Client, address: str, port: int) -> socket.socket:
@@ -45,12 +45,12 @@ def open_listener(client: Client, address: str, port: int) -> socket.socket:
 
 
 def is_beacon(connected: socket.socket) -> bool:
-    """Return true if a connection's other end is a listener from :func:`open_listener`."""
+    """Return True if a connection's other end is a listener from :func:`open_listener`."""
     return connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= BEACON_MSS_BYTES
 
 
 class Echo:
-    """Server that returns the first data of each connection and closes it, so it holds none.
+    """Echoes the first data of each connection and closes it, so no connection stays open.
 
     Args:
         listener: Closed with this object.

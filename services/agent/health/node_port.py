@@ -1,7 +1,8 @@
-"""The port of the node's address that leads to its health endpoint, as a NodePort does.
+"""Forwards a port of the node's address to its health endpoint, to test the NodePort path.
 
-It is a host port, because a pod's flow to a real NodePort is balanced on the pod's own node and
-would never reach the other node's uplink. It gives way to any server or pod that uses the port.
+It is implemented as a host port, because a pod's flow to a real NodePort is balanced on the pod's
+own node and would never reach the other node's uplink. The port is released if a server or a pod
+uses it.
 """
 
 import errno
@@ -18,10 +19,10 @@ NAME: Final = "health.endpoint"
 
 
 class HealthPort:
-    """Keeps the port in the maps of services while nothing else needs it.
+    """Keeps the port in the Service maps while nothing else uses it.
 
     Args:
-        serve: Writes a service into the maps, and returns true if it is in force.
+        serve: Writes a Service into the maps, and returns True if it is programmed.
         pods: The node's pods; iterated again for each check.
     """
 
@@ -32,7 +33,9 @@ class HealthPort:
         self._port = config.health.node_port
 
     def keep(self, addresses: Sequence[str]) -> str:
-        """Lead the port to the endpoint's addresses; return the problem if that is not possible."""
+        """Forward the port to the endpoint's addresses. Return the problem if that is not
+        possible.
+        """
         if not self._port:
             return ""
         families = {":" in address for address in addresses}

@@ -30,11 +30,11 @@ ENDPOINT_PATHS: Final = {
     POD_TO_NODE: "from a pod to the node's address",
     NODE_PORT: "at a NodePort",
 }
-"""Paths that need the health endpoints, with their words in a verdict."""
+"""Paths that need the health endpoints, with their descriptions for status messages."""
 
 
 class Probe(NamedTuple):
-    """One question to another node's kernel."""
+    """One ICMP or TCP probe, to which another node's kernel replies."""
 
     path: str
     protocol: str
@@ -49,7 +49,7 @@ class Probe(NamedTuple):
 
 
 Answers = Mapping[Probe, float | None]
-"""Probe -> seconds until its answer; None: there was none."""
+"""Probe -> round-trip time in seconds, or None if there was no reply."""
 
 
 def plan_probes(own: Node, peer: Node) -> list[Probe]:
@@ -100,10 +100,10 @@ def _addresses(node: Node) -> dict[tuple[str, str], str]:
 
 
 def judge(node: NodeName, answers: Answers, now_ns: int) -> PeerHealth:
-    """Return the verdict on a node.
+    """Derive a node's health from the probe results.
 
-    One protocol that answers proves a path: the other one may meet a firewall of the host, which
-    pods' packets never do.
+    A reply over either protocol proves that a path works. The other protocol may be blocked by a
+    host firewall, which pod traffic does not pass.
     """
     answered = {probe: seconds for probe, seconds in answers.items() if seconds is not None}
     failing = answers.keys() - answered.keys()
@@ -120,7 +120,7 @@ def judge(node: NodeName, answers: Answers, now_ns: int) -> PeerHealth:
 
 
 def _is_forwarding_broken(failing: Collection[Probe]) -> bool:
-    """Return true if TCP fails between the endpoints, or if it leaves the node only from the host.
+    """Return True if TCP fails between the endpoints, or if it leaves the node only from the host.
 
     A firewall may close the health port to pod addresses, or close the probes' NodePort, without
     harm to pods. So neither of these two paths counts alone.
@@ -147,7 +147,7 @@ def _describe(failing: set[Probe], probes: Collection[Probe]) -> str:
 
 
 def _set_apart(failing: set[Probe], probes: Collection[Probe]) -> str:
-    """Return what sets the failing probes apart from the others; if nothing does, their names."""
+    """Describe the traits that distinguish the failing probes, or else list their names."""
     having = {trait: {probe for probe in probes if trait in probe} for trait in _WORDS}
     shared = {trait: some for trait, some in having.items() if failing <= some < set(probes)}
     if set(probes).intersection(*shared.values()) != failing:

@@ -1,8 +1,9 @@
 """Tracks the probe order and the latest probe results of the other nodes. No I/O.
 
-A round has at most ten visits. With more peers, three of them go to this node's *neighbours*: its
-successors on a ring that all agents compute alike. Every node is therefore visited in every round.
-The other visits rotate through all peers, to find faults that affect only some pairs.
+A *visit* sends all probes to one peer, and a round has at most ten visits. With more peers, three
+visits go to this node's successors on a hash ring that is the same for all agents. Every node is
+therefore visited in every round. The other visits rotate through all peers, to find faults that
+affect only some pairs.
 """
 
 import random
@@ -23,7 +24,7 @@ NEIGHBOURS: Final = 3
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """One membership of a node; if it is deleted and joins again, that is another."""
+    """A node of the cluster. A node that is deleted and joins again gets a new object."""
 
     row: Node
     known_since: float
@@ -36,7 +37,7 @@ class Member:
 
 
 class Peers:
-    """The other nodes, in an order of this node's own: together the agents probe all evenly."""
+    """The other nodes. Each agent orders them differently, so that probes are spread evenly."""
 
     def __init__(self, node: NodeName, chance: random.Random) -> None:
         self._node = node
@@ -55,7 +56,7 @@ class Peers:
 
     @property
     def own(self) -> Member | None:
-        """This node; None while the cluster doesn't have it."""
+        """This node, or None while it is not in the nodes table."""
         return self._members.get(self._node)
 
     @property
@@ -69,7 +70,7 @@ class Peers:
         return len(self) <= WHOLE_ROW and self._counts[Reachability.PENDING] > 0
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName], now: float) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         for name in removes:
             if (gone := self._members.pop(name, None)) and name != self._node:
                 self._turns.remove(gone)
@@ -95,7 +96,7 @@ class Peers:
             self._ailing.pop(peer, None)
 
     def take_turn(self) -> Member | None:
-        """Return the next of the round; None if there are no peers."""
+        """Return the next peer to visit, or None if there are no peers."""
         return next(self._visits)
 
     def cycle(self) -> Iterator[Member]:
@@ -118,11 +119,11 @@ class Peers:
         return nsmallest(NEIGHBOURS, self._turns, key=lambda peer: (crc32(peer.row.name.encode()) - own) % 2**32)
 
     def ailing(self) -> list[Member]:
-        """Return those of which a probe fails."""
+        """Return the peers with at least one failing probe."""
         return [*self._ailing]
 
     def summarize(self, period_seconds: float) -> NodeHealth:
-        """Return this node's row of the matrix, whose size doesn't grow with the cluster."""
+        """Return this node's row of the health matrix. Its size does not grow with the cluster."""
         if len(self) <= WHOLE_ROW:
             cells = [peer.health for peer in self._turns]
         else:

@@ -34,14 +34,14 @@ MIN_SCAN_PERIOD_SECONDS: Final = 60.0
 SCANS_AT_ONCE: Final = 6
 """Peers that share one wake-up, which costs more than a probe."""
 ATTEMPTS: Final = 3
-"""Outcomes in a row by which a probe comes to count as failing, or as answered again."""
+"""Number of consecutive equal results needed to mark a probe as failing or as recovered."""
 RECOVERY_SECONDS: Final = 0.05
-"""Pause after a peer that has recovered: the others probably have, too."""
+"""Delay after a peer has recovered. It is short because the others have probably recovered too."""
 HEAD_START_SECONDS: Final = 0.005
-"""Lead of a visit's first probe, whose time would else include the work of sending the others."""
+"""Head start of a visit's first probe, so that sending the others does not inflate its latency."""
 MAX_RECHECK_SECONDS: Final = 30.0
-"""Longest pause between two rounds of the ailing. It grows with the cluster, since in the end all
-agents recheck the same node.
+"""Maximum interval between rechecks of unhealthy peers. The interval grows with the cluster,
+because all agents eventually recheck the same node.
 """
 
 
@@ -49,11 +49,11 @@ class Sender(Protocol):
     """Sends probes, like :class:`~.sockets.ProbeSockets`."""
 
     async def send(self, probe: Probe, /) -> float | None:
-        """Return the seconds until a probe's answer; None if none comes."""
+        """Return a probe's round-trip time in seconds, or None if there is no reply."""
         ...
 
     async def have_endpoints(self, gateways: Probe, /, *, after_loss: bool) -> bool:
-        """Return true if the health endpoints behind the two gateways of a probe are in service."""
+        """Return True if the health endpoints behind the two gateways of a probe are in service."""
         ...
 
 
@@ -74,7 +74,7 @@ class Prober:
     """Loops that keep the peers' health up to date.
 
     Args:
-        tell: Listener to a peer of which other probes fail than before.
+        tell: Called when a peer's set of failing probes changes.
     """
 
     def __init__(self, config: Config, peers: Peers, sender: Sender, tell: Callable[[PeerHealth], None]) -> None:
@@ -101,7 +101,7 @@ class Prober:
             self._grown.set()
 
     async def run_rounds(self) -> None:
-        """Visit the peers that are well, until cancelled; jitter keeps agents apart."""
+        """Visit the healthy peers until cancelled. Jitter keeps agents from synchronising."""
         while True:
             share = random.uniform(0.8, 1.2) / min(len(self._peers) or VISITS_PER_ROUND, VISITS_PER_ROUND)
             if self._peers.has_blank_cells:
@@ -127,7 +127,7 @@ class Prober:
                 await asyncio.sleep(due - clock())
 
     async def run_rechecks(self) -> None:
-        """Visit the peers that ail, until cancelled."""
+        """Visit the unhealthy peers until cancelled."""
         pause = self._short_seconds / VISITS_PER_ROUND
         while True:
             if not self._peers.ailing():
@@ -138,11 +138,11 @@ class Prober:
                 await asyncio.sleep(pause if peer.health.failing else RECOVERY_SECONDS)
 
     def _is_new(self, own: Member, peer: Member) -> bool:
-        """Return true if the peer's programs may not know this node yet, and would report drops."""
+        """Return True if the peer's programs may not know this node yet, and would report drops."""
         return max(own.known_since, peer.known_since) > asyncio.get_running_loop().time() - self._short_seconds / 2
 
     async def _scan(self, peer: Member) -> bool:
-        """Send one SYN on each path between the hosts; return true if one is lost."""
+        """Send one SYN on each path between the hosts; return True if one is lost."""
         own = self._peers.own
         if own is None or self._is_new(own, peer):
             return False
@@ -183,7 +183,7 @@ class Prober:
     async def _ask(
         self, probes: Sequence[Probe], before: PeerHealth, gateways: Probe | None = None
     ) -> dict[Probe, float | None]:
-        """Send probes side by side. An unsent probe has an outcome only if it was failing."""
+        """Send probes concurrently. An unsent probe has a result only if it was already failing."""
         answers: dict[Probe, float | None] = {}
 
         async def ask(probe: Probe) -> None:
@@ -216,7 +216,7 @@ class Prober:
         return await self._ask(probes, before, gateways)
 
     async def _confirm(self, probe: Probe, gateways: Probe | None, *, was_failing: bool) -> float | None:
-        """Return the first outcome that is as before, or else the last of all attempts.
+        """Repeat a probe until a result matches its previous state, and return the last result.
 
         Args:
             gateways: For an endpoint probe, the probe between the gateways of its family.

@@ -27,7 +27,7 @@ BEACON_ATTEMPTS: Final = 3
 _RECVERR: Final = {socket.AF_INET: (socket.IPPROTO_IP, 11), socket.AF_INET6: (socket.IPPROTO_IPV6, 25)}
 """IP_RECVERR of ip(7) and IPV6_RECVERR of ipv6(7), which Python 3.11 has no names for."""
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
-"""SO_LINGER of no time. The connection then leaves no state on either node."""
+"""SO_LINGER with a zero timeout. The connection then leaves no state on either node."""
 
 
 class Endpoint(Client, Protocol):
@@ -64,9 +64,9 @@ class _Source(NamedTuple):
 
 
 class ProbeSockets:
-    """Sends probes from the host or from its health endpoint, as their source address says.
+    """Sends probes from the host or from its health endpoint, depending on their source address.
 
-    Its methods raise OSError if this node has no socket, which says nothing about the other node.
+    Its methods raise OSError if this node cannot open a socket, which is no fault of the peer.
     """
 
     def __init__(self, config: HealthConfig, endpoint: Endpoint | None = None) -> None:
@@ -74,7 +74,7 @@ class ProbeSockets:
         self._endpoint = endpoint
 
     async def send(self, probe: Probe) -> float | None:
-        """Return the seconds until a probe's answer; None if none comes."""
+        """Return a probe's round-trip time in seconds, or None if there is no reply."""
         config, source, started = self._config, self._source(probe.source), time.perf_counter()
         if probe.protocol == "icmp":
             identifier = random.choice(ECHO_IDENTIFIERS)
@@ -88,7 +88,7 @@ class ProbeSockets:
         return time.perf_counter() - started if is_answered else None
 
     async def have_endpoints(self, gateways: Probe, *, after_loss: bool) -> bool:
-        """Return true if the health endpoints behind the two gateways of a probe are in service.
+        """Return True if the health endpoints behind the two gateways of a probe are in service.
 
         Args:
             after_loss: Also check that the other endpoint takes connections.
@@ -104,7 +104,7 @@ class ProbeSockets:
         return reply is _Reply.BEACON
 
     async def _is_clogged(self, source: _Source, address: str) -> bool:
-        """Return true if an endpoint ignores SYNs on its port, but resets those on a closed port.
+        """Return True if an endpoint ignores SYNs on its port, but resets those on a closed port.
 
         Its agent is frozen then, and the probes' connections have filled its accept queue.
         """
@@ -127,7 +127,7 @@ class ProbeSockets:
             return _Reply.BEACON if is_beacon(opened) else _Reply.ACCEPTED
 
     async def _delivers_data(self, source: _Source, address: str, port: int) -> bool:
-        """Return true if data comes back, or if at least the other kernel acknowledges it.
+        """Return True if data comes back, or if at least the other kernel acknowledges it.
 
         A handshake is not enough, because a firewall that sees only the client's packets lets the
         SYN pass and drops the rest.

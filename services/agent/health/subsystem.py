@@ -20,10 +20,10 @@ from services.agent.subsystem import Subsystem
 
 
 class HealthSubsystem(Subsystem):
-    """This node's row of the matrix. A peer that ails is no error of the agent's.
+    """Produces this node's row of the health matrix. An unhealthy peer is not an agent error.
 
     Args:
-        tell: Listener to a peer of which other probes fail than before.
+        tell: Called when a peer's set of failing probes changes.
     """
 
     def __init__(
@@ -36,13 +36,13 @@ class HealthSubsystem(Subsystem):
         self._prober = Prober(config, self._peers, sender or ProbeSockets(config.health, endpoint), tell)
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         if self._is_on:
             self._peers.feed(upserts, removes, asyncio.get_running_loop().time())
             self._prober.peers_changed()
 
     def summarize(self) -> NodeHealth | None:
-        """Return the row; None if probes are off."""
+        """Return this node's probe results, or None if probes are disabled."""
         if not self._is_on:
             return None
         return replace(self._peers.summarize(self._prober.all_peers_seconds), endpoint_error=self._endpoint.error)
@@ -56,7 +56,9 @@ class HealthSubsystem(Subsystem):
         return loops if self._is_on else {}
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the counters, and how many peers are in each state; no series names one."""
+        """Register the probe counters and the number of peers per state, without per-peer
+        series.
+        """
         metrics.count("health_probes", self._prober.counters)
         metrics.gauges(
             "cilium_node_health_connectivity_status", "other nodes by health probe result", self._count_peers
