@@ -24,7 +24,7 @@ R = TypeVar("R")
 
 
 class LocalAgent:
-    """One node (:class:`cilia.relay.agents.Agents`)."""
+    """Implements :class:`cilia.relay.agents.Agents` for this node only."""
 
     def __init__(self, node: Node, calls: Calls, observers: Observers, log: EventLog, bus: Bus) -> None:
         self.bus = bus
@@ -39,19 +39,19 @@ class LocalAgent:
         return {self._node.name: self._node}
 
     def silent(self) -> Collection[NodeName]:
-        """Return none."""
+        """Return no unresponsive nodes, because the local agent always responds."""
         return ()
 
     async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R:
-        """Answer as the bus would be answered."""
+        """Call the agent's request handler directly, without the bus."""
         return cast(R, await self._calls[call][1](request))
 
     async def history(self, request: RecallFlows) -> None:
-        """Tell nothing: a node has only its ring."""
+        """Return None, because a node stores only its recent flows."""
 
     @asynccontextmanager
     async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
-        """Have flows sent for the block."""
+        """Subscribe to flows for the duration of the ``async with`` block."""
         backlog, stream = Backlog(), next(self._streams)
 
         async def announce() -> None:
@@ -68,13 +68,13 @@ class LocalAgent:
 
     @asynccontextmanager
     async def events(self) -> AsyncIterator["asyncio.Queue[AgentEvents]"]:
-        """Have events sent for the block; those of a slow reader wait in the log."""
+        """Subscribe to agent events for the ``async with`` block. Unread events wait in the log."""
         waiting = asyncio.Queue[AgentEvents](1)
 
-        async def follow(told: int) -> None:
+        async def follow(delivered: int) -> None:
             while True:
                 await asyncio.sleep(PUBLISH_SECONDS)
-                events, told = self._log.after(told), self._log.sequence
+                events, delivered = self._log.after(delivered), self._log.sequence
                 if events:
                     await waiting.put(AgentEvents(self._node.name, events))
 

@@ -16,7 +16,7 @@ from services.agent.subsystem import Subsystem
 
 
 class HubbleSubsystem(Subsystem):
-    """The socket and its server."""
+    """Runs the gRPC server for Hubble's API on the agent's unix socket."""
 
     def __init__(self, config: Config, flows: FlowSubsystem, events: EventSubsystem) -> None:
         node = Node(config.node, config.ipv4, labels=tuple(config.labels))

@@ -67,7 +67,7 @@ class ExportSubsystem(Subsystem):
         return (self._writer.warning(),)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many events were written and lost."""
+        """Export how many events were written and lost."""
         metrics.count("hubble_export", self._writer.counters)
 
 

@@ -1,6 +1,6 @@
-"""Moves flows from the event reader to the export, and accounts for those that are lost.
+"""Writes flows from the event reader to the Hubble export file, and counts those that are lost.
 
-The reader only adds flows to a bounded queue. This loop encodes them in short turns, and a thread
+The reader only adds flows to a bounded queue. This loop encodes them in short batches, and a thread
 writes them, so a slow or hung disk delays nothing else.
 """
 
@@ -22,7 +22,7 @@ from cilia.relay.notices import LossCause
 log = logging.getLogger(__name__)
 
 QUEUE_FLOWS: Final = 16_384
-"""Flows that may wait, about 8 MB."""
+"""Maximum number of queued flows, about 8 MB."""
 TURN_SECONDS: Final = 0.01
 """CPU time for encoding one batch."""
 RETRY_SECONDS: Final = 5.0
@@ -43,7 +43,7 @@ class ExportCounters:
 
 
 class ExportWriter:
-    """Queue and loop of the export. ``add`` is the sink, and ``run`` goes to the supervisor.
+    """Queue and loop of the export. ``add`` is the sink, and the supervisor runs ``run``.
 
     Args:
         append: Writes and removes lines, or raises OSError. It may block.
@@ -128,7 +128,7 @@ class ExportWriter:
             log.warning("failed to export the last %d flows to %s before stopping", len(self._queue), self._name)
 
     def _take(self) -> tuple[list[bytes], float]:
-        """Encode queued flows for one turn. Return their lines and the CPU time that this took."""
+        """Encode one batch of queued flows. Return their lines and the CPU time that this took."""
         began, lines = time.thread_time(), list[bytes]()
         while self._queue and time.thread_time() - began < TURN_SECONDS:
             lines += self._encode(self._queue.popleft())
