@@ -31,74 +31,76 @@ log = logging.getLogger(__name__)
 
 
 class Kind(IntEnum):
-    """Kind of a claim; of two to one prefix the earlier kind holds."""
+    """The kind of a claim. If two claims have the same prefix, the kind listed first wins."""
 
     TUNNEL = auto()
-    """Address that a node is registered with, the end of its tunnels."""
+    """A node's registered address, which is its tunnel endpoint."""
     ADDRESS = auto()
     DOUBTFUL_ADDRESS = auto()
-    """Further address of a node whose tunnel ends at another cluster's."""
+    """Secondary address of a node whose tunnel endpoint is also claimed by another cluster."""
     GATEWAY = auto()
     BLOCK = auto()
     NETWORK = auto()
 
 
 class Claim(NamedTuple):
-    """Claim that holds."""
+    """A remote cluster's valid claim to a prefix."""
 
     kind: Kind
     identity: int
     node: Node | None = None
     is_network: bool = False
-    """The prefix is a whole network of pods, though a block may fill it."""
+    """The prefix is an entire pod network, which may consist of a single block."""
 
 
 class Claims:
-    """Claims that hold, kept up to date row by row."""
+    """The valid claims by prefix (``holding``), updated incrementally."""
 
     def __init__(self) -> None:
         self.holding: dict[Prefix, Claim] = {}
         self._changed: set[Prefix] = set()
         self._clusters: dict[str, tuple[int, tuple[str, ...], bool]] = {}
-        """Cluster -> identity of its unknown pods, its networks, and whether its blocks wait."""
+        """Cluster -> identity of its unknown pods, its networks, and whether it waits for
+        policy.
+        """
         self._networks = PrefixMap[str]()
         self._nodes: dict[str, dict[NodeName, Node]] = {}
-        """Cluster -> its nodes; ours has the empty name."""
+        """Cluster -> its nodes. The local cluster has the empty name."""
         self._made: dict[NodeName, dict[Prefix, Kind]] = {}
         self._claimants = PrefixMap[set[NodeName]]()
-        self._our_blocks = Blocks()
-        self._our_addresses = Counter[Prefix]()
+        self._local_blocks = Blocks()
+        self._local_addresses = Counter[Prefix]()
 
     def take_changes(self) -> dict[Prefix, Claim | None]:
-        """Return the claims that changed since the last call; None: none holds any more."""
+        """Return the claims that changed since the last call. None means that no claim is valid."""
         changed, self._changed = self._changed, set()
         return {each: self.holding.get(each) for each in changed}
 
     def cluster_at(self, address: int) -> str:
-        """Return the cluster whose node or pod has an address; empty: none of the others."""
+        """Return the remote cluster whose node or pod has an address, or an empty string."""
         claim = self.holding.get(Prefix(address))
         return cluster_of(claim.node.name) if claim and claim.node else self._networks.around(Prefix(address)) or ""
 
     def set_clusters(self, rows: Iterable[Cluster], waiting: Container[str] = ()) -> None:
-        """Take the remote clusters, in place of those before; no block of a waiting one holds."""
-        former = self._clusters
+        """Replace the remote clusters. Blocks of the clusters in ``waiting`` are not valid yet."""
+        previous = self._clusters
         self._clusters = {row.name: (row.numbering.unknown_pod, row.pod_networks, row.name in waiting) for row in rows}
         touched: set[Prefix] = set()
-        for name, (_, cidrs, _) in sorted(former.items() - self._clusters.items()):
+        for name, (_, cidrs, _) in sorted(previous.items() - self._clusters.items()):
             for network in map(prefix, cidrs):
                 if self._networks.get(network) == name:
                     self._networks.put(network, None)
-        for name, (_, cidrs, _) in sorted(self._clusters.items() - former.items()):
+        for name, (_, cidrs, _) in sorted(self._clusters.items() - previous.items()):
             for network in map(prefix, cidrs):
                 self._networks.put(network, name)
-        for name, (_, cidrs, _) in former.items() ^ self._clusters.items():
+        for name, (_, cidrs, _) in previous.items() ^ self._clusters.items():
             for network in map(prefix, cidrs):
                 touched.update([network], self._claimants.within(network))
             touched.update(each for node in self._nodes.get(name, ()) for each in self._made[node])
         self._update(touched)
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the nodes of any cluster, ours included."""
+        """Apply changes of local or remote nodes."""
         touched: set[Prefix] = set()
         for name in (*removes, *upserts):
             cluster = cluster_of(name)
@@ -106,23 +108,23 @@ class Claims:
             old, new = nodes.pop(name, None), upserts.get(name)
             if new is not None:
                 nodes[name] = new
-            touched |= self._feed_theirs(name, new) if cluster else self._feed_ours(name, old, new)
+            touched |= self._feed_remote(name, new) if cluster else self._feed_local(name, old, new)
         rivals = {name for each in touched for name in self._claimants.get(each) or ()}
         self._update(touched.union(*(self._made[name] for name in rivals)))
 
-    def _feed_ours(self, name: NodeName, old: Node | None, new: Node | None) -> set[Prefix]:
+    def _feed_local(self, name: NodeName, old: Node | None, new: Node | None) -> set[Prefix]:
         before, after = _addresses(old), _addresses(new)
-        self._our_addresses.update(after)
+        self._local_addresses.update(after)
         for address in before:
-            self._our_addresses[address] -= 1
-            if not self._our_addresses[address]:
-                del self._our_addresses[address]
+            self._local_addresses[address] -= 1
+            if not self._local_addresses[address]:
+                del self._local_addresses[address]
         touched = before ^ after
-        for block in self._our_blocks.feed(name, old, new):
+        for block in self._local_blocks.feed(name, old, new):
             touched.update(self._claimants.within(block), self._networks.within(block))
         return touched
 
-    def _feed_theirs(self, name: NodeName, row: Node | None) -> set[Prefix]:
+    def _feed_remote(self, name: NodeName, row: Node | None) -> set[Prefix]:
         before, after = self._made.pop(name, {}), _made_by(row)
         if row is not None:
             self._made[name] = after
@@ -142,7 +144,7 @@ class Claims:
             self._changed.add(each)
 
     def _judge(self, claimed: Prefix) -> Claim | None:
-        if claimed in self._our_addresses or self._our_blocks.around(claimed):
+        if claimed in self._local_addresses or self._local_blocks.around(claimed):
             return None
         home = self._networks.around(claimed)
         for kind, name in sorted((self._made[name][claimed], name) for name in self._claimants.get(claimed) or ()):
@@ -162,7 +164,7 @@ class Claims:
 
     def _is_contested(self, address: Prefix, cluster: str) -> bool:
         rivals = (name for name in self._claimants.get(address) or () if self._made[name][address] is Kind.TUNNEL)
-        return address in self._our_addresses or any(cluster_of(name) != cluster for name in rivals)
+        return address in self._local_addresses or any(cluster_of(name) != cluster for name in rivals)
 
 
 def _addresses(row: Node | None) -> set[Prefix]:
@@ -170,7 +172,7 @@ def _addresses(row: Node | None) -> set[Prefix]:
 
 
 def _made_by(row: Node | None) -> dict[Prefix, Kind]:
-    """Return the claims of a remote node; one whose row can't be read makes none."""
+    """Return the claims of a remote node. A node with an invalid row has no claims."""
     if row is None:
         return {}
     try:

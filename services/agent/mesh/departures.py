@@ -15,15 +15,15 @@ from services.agent.routes.desired import Abroad, Network, Route
 from services.agent.routes.reconciler import RouteReconciler
 
 PAUSE_SECONDS: Final = 0.05
-"""Pause between two looks whether the routes are gone."""
+"""Interval for checking whether the routes are gone."""
 
 
 class Departures:
-    """Holder of the removals of networks from the ipcache; ``run`` goes to the supervisor.
+    """Delays the removal of remote networks from the ipcache. The supervisor runs ``run``.
 
     Args:
-        entry_of: Returns what the kernel's ipcache has for a prefix.
-        remove: Takes the removals when it is time.
+        entry_of: Returns the kernel's ipcache entry for a prefix.
+        remove: Called with the delayed removals once the routes are gone.
     """
 
     def __init__(
@@ -38,7 +38,9 @@ class Departures:
         self._wakeup = Wakeup()
 
     def hold_back(self, entries: dict[Prefix, Location | None], routes: Mapping[Network, Abroad | None]) -> None:
-        """Take the removals of networks out of the changes of entries that go with some routes."""
+        """Move network removals out of ``entries``, until the removals in ``routes`` are
+        applied.
+        """
         for prefix, location in list(entries.items()):
             self._networks.discard(prefix)
             if location is None and (held := self._entry_of(prefix)) and held.flags & IpcacheFlag.UNPLACED:
@@ -52,7 +54,7 @@ class Departures:
             self._wakeup.set()
 
     async def run(self) -> None:
-        """Hand on what was held back once the routes are gone, until cancelled."""
+        """Apply the delayed removals once the routes are gone, until cancelled."""
         while True:
             await self._wakeup.wait(PAUSE_SECONDS if self._doomed else None)
             applied = self._routes.plan.applied

@@ -16,7 +16,7 @@ from services.agent.routes.desired import Abroad, Network
 
 
 def location_of(claim: Claim, *, tunnels: bool) -> Location:
-    """Return the entry of a claim, as that of the same thing in our cluster is."""
+    """Return a claim's ipcache entry, which mirrors the entry of an equivalent local prefix."""
     tunnel = ipv4_number(claim.node.ipv4) if claim.node and tunnels else 0
     routed = IpcacheFlag.FOREIGN | (IpcacheFlag.ROUTED if tunnels else 0)
     match claim.kind:
@@ -33,7 +33,7 @@ def location_of(claim: Claim, *, tunnels: bool) -> Location:
 
 
 def routes_of(changes: Mapping[Prefix, Claim | None], *, tunnels: bool) -> dict[Network, Abroad | None]:
-    """Return the changes of routes. Into an overlay one route leads for a whole network."""
+    """Return the route changes. In overlay mode, a single route covers an entire pod network."""
     abroad: dict[Network, Abroad | None] = {}
     for prefix, claim in changes.items():
         is_routed = claim is not None and (claim.is_network or (claim.kind is Kind.BLOCK and not tunnels))
@@ -42,10 +42,10 @@ def routes_of(changes: Mapping[Prefix, Claim | None], *, tunnels: bool) -> dict[
 
 
 def network_of(prefix: Prefix) -> Network:
-    """Return a prefix as routes have it."""
+    """Convert a prefix to the network type that routes use."""
     return ip_network(cidr_of(prefix))
 
 
 def pinned_places(entries: Mapping[Prefix, Location]) -> dict[Prefix, Location]:
-    """Return the networks, blocks and nodes of other clusters among the entries of a kernel."""
+    """Return the ipcache entries that describe networks, blocks and nodes of remote clusters."""
     return {prefix: each for prefix, each in entries.items() if each.flags & IpcacheFlag.FOREIGN and not each.owner}

@@ -30,12 +30,12 @@ from services.agent.mesh.maps import NO_MESH, NumberingWord
 from services.agent.routes.reconciler import RouteReconciler
 
 LEAVE_SECONDS: Final = 1.0
-"""Pause between two looks whether the kernel has forgotten the last of the other clusters."""
+"""Interval for checking whether the last remote-cluster entry has left the ipcache."""
 
 
 @dataclass(frozen=True, slots=True)
 class MeshTables:
-    """Mirrors that the follower reads; it adds and drops the shards of ``remote_nodes``."""
+    """The tables that the follower reads. It adds and drops the shards of ``remote_nodes``."""
 
     clusters: TableSubscriber[str, Cluster]
     remote_nodes: TableSubscriber[NodeName, Node]
@@ -43,14 +43,14 @@ class MeshTables:
 
 
 class Follower:
-    """Keeper of other clusters' entries and routes. Its loops go to the supervisor.
+    """Maintains the ipcache entries and routes of remote clusters. The supervisor runs its loops.
 
     Args:
-        tunnels: Pods of other nodes are behind tunnels.
+        tunnels: Pods of other nodes are reached through tunnels.
 
     Attributes:
-        pinned: Places that a former agent left, until the tables are complete.
-        listeners: Called after each change of the table of clusters.
+        pinned: The previous agent's remote-cluster entries, kept until the tables are complete.
+        listeners: Called after each change of the clusters table.
         node_listeners: Called after each change of the remote nodes, or of ``pinned``.
     """
 
@@ -73,9 +73,9 @@ class Follower:
         self._claims: Claims | None = None  # a cluster without a mesh pays for none
         self._shards: set[str] = set()
         self._fed: set[str] = set()
-        """Shards whose snapshots the claims have."""
+        """Shards whose snapshots have been applied to the claims."""
         self._admitted: set[tuple[str, int]] = set()
-        """Names and ids of the clusters that policy knows of."""
+        """Names and IDs of the clusters that local policy already includes."""
         self._has_clusters = False
         self._advanced = Broadcast()
         self._left = Wakeup()
@@ -93,23 +93,24 @@ class Follower:
 
     @property
     def awaited(self) -> int:
-        """Number of the clusters to hear whose nodes haven't come yet, or that wait for policy."""
+        """Number of remote clusters that still wait for their node list or for local policy."""
         return len(self._shards - self._fed | {name for name, _ in self._newcomers()})
 
     def _newcomers(self) -> set[tuple[str, int]]:
-        """Return the clusters that have nodes, and that policy may not know of. The identity of
-        their unknown pods is stored before their first node.
+        """Return the clusters that have nodes, but that local policy may not include yet.
+
+        The identity of a cluster's unknown pods is stored before its first node.
         """
         return {(name, row.cluster_id) for name, row in self._hearing.remotes.items() if row.scale} - self._admitted
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the nodes of any cluster, ours included."""
+        """Apply changes of local or remote nodes."""
         if self._claims is not None:
             self._claims.feed_nodes(upserts, removes)
             self._hand_on()
 
     def cluster_at(self, address: int) -> str:
-        """Return the cluster whose node or pod has an address; empty: none of the others."""
+        """Return the remote cluster whose node or pod has an address, or an empty string."""
         return self._claims.cluster_at(address) if self._claims else ""
 
     def set_encrypted(self, *, is_on: bool) -> None:
@@ -123,7 +124,7 @@ class Follower:
             self._write(self._claims.holding)
 
     def follow_hearing(self) -> None:
-        """Hear the clusters that are to be heard now."""
+        """Subscribe to the nodes of the chosen clusters, and unsubscribe from all others."""
         heard = self._hearing.heard
         for name in heard - self._shards:
             self._tables.remote_nodes.add_shard(name)
@@ -132,7 +133,9 @@ class Follower:
         self._shards = set(heard)
 
     async def watch_clusters(self) -> None:
-        """Take changes of the table of clusters until cancelled; our own nodes come first."""
+        """Wait for the local nodes, and then apply changes of the clusters table until
+        cancelled.
+        """
         await self._tables.nodes.wait_complete()
         async for _ in self._tables.clusters.changes():
             self._hearing.set_clusters(self._tables.clusters.rows(ONE_SHARD))
@@ -151,7 +154,7 @@ class Follower:
             self._advanced.notify()
 
     async def admit(self) -> None:
-        """Have the blocks of new clusters count once policy knows of these, until cancelled."""
+        """Activate each new cluster's blocks once local policy includes it, until cancelled."""
         while True:
             await self._advanced.wait_until(lambda: bool(self._newcomers()))
             newcomers = self._newcomers()
@@ -168,7 +171,7 @@ class Follower:
             self._hand_on()
 
     async def watch_nodes(self) -> None:
-        """Take changes of the table of remote nodes until cancelled."""
+        """Apply changes of the remote nodes table until cancelled."""
         table = self._tables.remote_nodes
         async for changes in table.changes():
             for change in changes:
@@ -177,29 +180,31 @@ class Follower:
                 (self._fed.add if is_whole else self._fed.discard)(change.shard)
                 await asyncio.sleep(0)
             self._advanced.notify()
-            self._tell_node_listeners()
+            self._notify_node_listeners()
 
-    def _tell_node_listeners(self) -> None:
+    def _notify_node_listeners(self) -> None:
         for listener in self.node_listeners:
             listener()
 
     async def run_remote_nodes(self) -> None:
-        """Run the mirror of remote nodes, once there is a mesh."""
+        """Run the subscription to remote nodes, once there is a mesh."""
         await self._tables.clusters.wait_until(lambda: bool(self._tables.clusters.rows(ONE_SHARD)))
         await self._tables.remote_nodes.run()
 
     async def prune(self) -> None:
-        """Once the tables are complete, let go of what they don't name; then idle."""
+        """Once the tables are complete, remove the previous agent's obsolete entries. Then idle."""
         await self._advanced.wait_until(lambda: self._has_clusters and not self.awaited)
-        former, self.pinned = self.pinned, {}
-        self._hand_on(former)
-        self._tell_node_listeners()
+        previous, self.pinned = self.pinned, {}
+        self._hand_on(previous)
+        self._notify_node_listeners()
         await self._routes.release()
         await asyncio.Event().wait()
 
     async def forget_numbering(self) -> None:
-        """Clear the word after our cluster has left the mesh, until cancelled: it may get another
-        id then. No entry of another cluster outlives the word, or its pods would be ours.
+        """Clear cilia_numbering whenever the local cluster leaves the mesh, until cancelled.
+
+        The cluster may get another ID afterwards. All remote-cluster entries must be gone first, or
+        their pods would be treated as local.
         """
         while True:
             while self._hearing.numbering is None and self._word.written != NO_MESH:
@@ -209,11 +214,11 @@ class Follower:
                     self._word.write(NO_MESH)
             await self._left.wait()
 
-    def _hand_on(self, former: Iterable[Prefix] = ()) -> None:
-        """Have the claims that changed written, in place of ``former`` places."""
+    def _hand_on(self, previous: Iterable[Prefix] = ()) -> None:
+        """Write the changed claims, and remove the ``previous`` prefixes that have no claim."""
         if self.pinned:
             return
-        changes: dict[Prefix, Claim | None] = dict.fromkeys(former)
+        changes: dict[Prefix, Claim | None] = dict.fromkeys(previous)
         if self._claims is not None:
             changes |= self._claims.take_changes()
         self._write(changes)

@@ -13,19 +13,19 @@ from services.agent.ipcache.prefixes import PrefixMap
 
 
 class Hearing:
-    """Remote clusters, and the uses that the node has for them.
+    """Tracks the remote clusters, and which of them this node uses.
 
     Args:
-        most_nodes: Greatest sum of the remote clusters' scales at which all are heard, or
-            infinity.
+        max_nodes: The agent subscribes to all clusters while the sum of their ``scale`` fields is
+            at most this value. It may be infinity.
 
     Attributes:
-        numbering: Ours; None: the table has no row of our cluster.
-        remotes: Those whose numbers can be told from ours.
+        numbering: The local cluster's identity numbering, or None if the table has no local row.
+        remotes: The clusters whose identities can be distinguished from local identities.
     """
 
-    def __init__(self, most_nodes: float) -> None:
-        self._most_nodes = most_nodes
+    def __init__(self, max_nodes: float) -> None:
+        self._max_nodes = max_nodes
         self.numbering: Numbering | None = None
         self.remotes: Mapping[str, Cluster] = {}
         self.is_small = True
@@ -33,12 +33,12 @@ class Hearing:
         """The node encrypts. WireGuard ignores an unknown peer, so no drop would reveal a use."""
         self._networks = PrefixMap[Set[str]]()
         self._spare: set[str] = set()
-        """Clusters that were heard when the mesh was small."""
+        """Clusters that were subscribed to while the mesh was small."""
         self._names: set[str] = set()
         self._ids: set[int] = set()
 
     def set_clusters(self, rows: Mapping[str, Cluster]) -> None:
-        """Take the table of clusters."""
+        """Apply the current clusters table."""
         own = self.numbering = next((row.numbering for row in rows.values() if row.is_local), None)
         remotes = {
             name: row
@@ -54,41 +54,43 @@ class Hearing:
                 for network in _networks(before) ^ _networks(after):
                     self._networks.put(network, (self._networks.get(network) or set()) ^ {name} or None)
         self.remotes = remotes
-        self.is_small = sum(row.scale for row in remotes.values()) <= self._most_nodes
+        self.is_small = sum(row.scale for row in remotes.values()) <= self._max_nodes
         if self.is_small:
             self._spare = {name for name, row in remotes.items() if row.scale}
 
     @property
     def heard(self) -> Set[str]:
-        """Names of the clusters to hear."""
+        """Names of the clusters to subscribe to."""
         used = (name for name, row in self.remotes.items() if name in self._names or row.cluster_id in self._ids)
         return self._spare.union(self.remotes if self.needs_all else used)
 
     @property
     def has_outgrown(self) -> bool:
-        """Tell whether clusters are still heard because the mesh was small."""
+        """Whether a large mesh still has subscriptions from the time when it was small."""
         return bool(self._spare) and not self.is_small
 
     def drop_spare(self) -> None:
-        """Hear only the clusters in use from now on, unless the mesh is small again."""
+        """Keep only the subscriptions to used clusters, unless the mesh is small again."""
         if not self.is_small:
             self._spare.clear()
 
     def use_names(self, names: Iterable[str]) -> bool:
-        """Note a use for clusters, also ahead of their rows; tell whether one is new."""
+        """Mark clusters as used, even before their rows arrive. Return True if any is new."""
         before = len(self._names)
         self._names.update(filter(None, names))
         return len(self._names) > before
 
     def use_identities(self, identities: Iterable[int], shift: int) -> bool:
-        """Note a use for the clusters that identities are of; tell whether one is new."""
+        """Mark the clusters of these identities as used. Return True if any is new."""
         before = len(self._ids)
         self._ids.update(identity >> shift for identity in identities)
         return len(self._ids) > before
 
     def use_addresses(self, addresses: Set[int]) -> bool:
-        """Note a use for the clusters whose pods or nodes may have addresses; tell whether one is
-        new. Clusters may share the networks of their nodes.
+        """Mark the clusters whose networks contain these addresses as used. Return True if any is
+        new.
+
+        An address can match several clusters, because they may share a node network.
         """
         found = (self._networks.all_around(Prefix(address)) for address in addresses)
         return self.use_names(name for around in found for names in around for name in names)

@@ -12,13 +12,13 @@ NO_MESH: Final = Numbering(0, 0)
 
 
 class NumberingWord:
-    """The word in cilia_numbering; the map is pinned, and outlives the agent.
+    """The single value of cilia_numbering. The map is pinned, and outlives the agent.
 
     Args:
-        renew_all: Has all flows decided anew.
+        renew_all: Forces the re-evaluation of all flows.
 
     Attributes:
-        written: Numbering in force; at first, that of a former agent.
+        written: The current numbering. Initially it is the previous agent's.
     """
 
     def __init__(self, objects: LoadedObject, renew_all: Callable[[], None]) -> None:
@@ -27,18 +27,18 @@ class NumberingWord:
         self.written = self._read()
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map."""
         self._memory.close()
 
     def write(self, numbering: Numbering) -> None:
-        """Put a numbering in force, for flows that stand too."""
+        """Program a numbering, and apply it to existing flows too."""
         self.written = numbering
         if numbering != self._read():
             self._memory.store_u32(0, int.from_bytes(numbering.pack(), "little"))
             self._renew_all()
 
     async def look(self) -> list[Drift]:
-        """Compare once with what was written, mend, and return what was wrong."""
+        """Repair the value if another program has changed it, and return the drift."""
         found = self._read()
         self.write(self.written)
         return [] if found == self.written else [Drift("numbering", (f"the value was {found}, not {self.written}",))]

@@ -25,7 +25,7 @@ from services.agent.subsystem import Subsystem
 
 
 class MeshSubsystem(Subsystem):
-    """Other clusters, as far as the node reaches them. Without any it shows in no status."""
+    """Connects this node to remote clusters. Without a mesh, it reports no status."""
 
     def __init__(
         self,
@@ -39,10 +39,10 @@ class MeshSubsystem(Subsystem):
         services: ServiceDirectory,
         sinks: list[Sink],
     ) -> None:
-        """Open the map, and keep what a former agent left of other clusters.
+        """Open the map, and keep the previous agent's remote-cluster entries.
 
         Args:
-            sinks: Takers of the node's events.
+            sinks: The consumers of the node's flow events.
         """
 
         async def ends() -> Set[int]:
@@ -50,7 +50,7 @@ class MeshSubsystem(Subsystem):
 
         self._tables = MeshTables(node.clusters, node.remote_nodes, node.tables.nodes)
         tunnels = config.routing is RoutingMode.OVERLAY
-        # Without tunnels nothing tells a node that isn't heard of from the world.
+        # Without tunnels, a node of an unsubscribed cluster is indistinguishable from the world.
         self._hearing = Hearing(config.mesh_nodes if tunnels else math.inf)
         self._word = NumberingWord(kernel.objects, ipcache.revisions.renew_all)
         self.follower = Follower(
@@ -74,18 +74,20 @@ class MeshSubsystem(Subsystem):
         }
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at cilia_numbering."""
+        """Return the drift check of cilia_numbering."""
         return {"numbering": self._word.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
-        """Return how many clusters are heard, and whether those of a former agent are in force."""
+        """Report the number of subscribed clusters, and any entries kept from the previous
+        agent.
+        """
         kept = len(self.follower.pinned)
         if kept or self._hearing.numbering:
             why = f"keeping {kept} remote-cluster entries until the mesh and policy components respond" if kept else ""
             yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self.follower.awaited or int(bool(kept)), 0, why)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many clusters are heard, and the counters of the tables."""
+        """Register the gauge of subscribed clusters, and the counters of the tables."""
         metrics.gauge(
             "mesh_clusters_heard",
             "remote clusters whose nodes the agent subscribes to",
@@ -95,5 +97,5 @@ class MeshSubsystem(Subsystem):
         metrics.count("table", self._tables.remote_nodes.counters, table=REMOTE_NODES.name)
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map."""
         self._word.close()

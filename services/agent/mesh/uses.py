@@ -26,20 +26,20 @@ RETRY_SECONDS: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Users:
-    """Parts of the agent that may have a use for another cluster."""
+    """The parts of the agent that reveal which remote clusters the node uses."""
 
     peers: PeerAddresses
     services: ServiceDirectory
     sinks: list[Sink]
-    """Takers of the node's events."""
+    """The consumers of the node's flow events."""
     ends: Callable[[], Awaitable[Set[int]]]
-    """Gives the addresses that pods have flows with, and the node's own sockets."""
+    """Returns the addresses in pods' flows, and the peers of the node's own sockets."""
 
 
 class Uses:
-    """Listener to policy, services and drops; until the mesh is large it costs them nothing.
+    """Watches policy, Services and drops for uses of remote clusters, once the mesh is large.
 
-    ``run`` goes to the supervisor.
+    The supervisor runs ``run``.
     """
 
     def __init__(self, hearing: Hearing, follower: Follower, users: Users) -> None:
@@ -51,7 +51,7 @@ class Uses:
         follower.listeners.append(self._look_at_size)
 
     async def run(self) -> None:
-        """Let go of the clusters that nothing uses when the mesh has grown, until cancelled."""
+        """Unsubscribe from unused clusters whenever the mesh becomes large, until cancelled."""
         while True:
             await self._grown.wait()
             while self._hearing.has_outgrown:
@@ -89,7 +89,7 @@ class Uses:
             self._follower.follow_hearing()
 
     def _note_events(self, events: Sequence[Event], _flows: Sequence[Flow]) -> None:
-        """Note pods whose node isn't known, and nodes that sent by the tunnel and aren't."""
+        """Subscribe to clusters whose traffic was dropped for an unknown node or tunnel sender."""
         missed = {event.source for event in events if event.reason == DropReason.UNKNOWN_SENDER}
         for event in events:
             if event.reason == DropReason.NO_REMOTE_NODE:
