@@ -23,7 +23,7 @@ LABELS: Final = {
 
 
 def measure_loss(metrics: Metrics, source: str, lost: Callable[[], int]) -> None:
-    """Show how many events were lost at a place, named as in Hubble's ``LostEventSource``."""
+    """Register the lost events of one source, which is named as in Hubble's ``LostEventSource``."""
     text = "events lost because the BPF ring buffer or the agent's queue was full"
     metrics.counters("hubble_lost_events_total", text, lambda: [({"source": source}, lost())])
 
@@ -38,7 +38,7 @@ class PacketCounters:
         self._metrics: dict[int, Metric] = {}
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map."""
         self._map.close()
 
     def packets(self, outcome: int, hook: Hook) -> int:
@@ -46,20 +46,22 @@ class PacketCounters:
         return self._get(outcome, hook).packets
 
     def lost_events(self) -> int:
-        """Return how many reports found no room in the ring."""
+        """Return the number of events lost because the ring buffer was full."""
         return self._unreported(Outcome.LOST_EVENT)
 
     def limited_events(self) -> int:
-        """Return how many reports were above a limit."""
+        """Return the number of events suppressed by a rate limit."""
         return self._unreported(Outcome.LIMITED_EVENT)
 
     def _unreported(self, outcome: Outcome) -> int:
-        """Read a counter a hook, as every batch of flows asks for them."""
+        """Read only one counter per hook, because this runs for every batch of flows."""
         found = (self._map.lookup(_index(outcome, hook)) for hook in HOOKS)
         return sum(metric.packets for metric in found if metric)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show packets and bytes forwarded by hook, drops by reason too, and reports left out."""
+        """Register the counters of forwarded, dropped and audited packets, and of unreported
+        events.
+        """
         packets, size = attrgetter("packets"), attrgetter("bytes_")
         forwarded = partial(self._by_hook, Outcome.FORWARDED)
         metrics.counters("cilium_forward_count_total", "packets that were forwarded", lambda: forwarded(packets))
@@ -79,7 +81,9 @@ class PacketCounters:
         return ((labels, unit(self._get(outcome, hook))) for hook, labels in LABELS.items())
 
     def _dropped(self, unit: Callable[[Metric], int]) -> Series:
-        """Yield the reasons that have occurred, and policy's from 0, so that its first shows."""
+        """Yield the nonzero drop counts. Policy denials start at 0, so that the first shows in a
+        rate.
+        """
         for reason, wording in WORDINGS.items():
             for labels, count in self._by_hook(reason, unit):
                 if count or reason is DropReason.POLICY_DENIED:

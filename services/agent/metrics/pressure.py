@@ -13,7 +13,7 @@ from cilia.datapath.objects import LoadedObject
 from cilia.diagnostics.metrics import Metrics, Series
 
 HOLDING: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE, MapKind.TABLE})
-"""Kinds that fill; an array always has all of its elements."""
+"""Map types that can fill up. An array always has all of its elements."""
 LAYOUTS: Final[tuple[MapLayout[Any, Any], ...]] = tuple(
     layout for layout in vars(maps).values() if isinstance(layout, MapLayout) and layout.kind in HOLDING
 )
@@ -23,10 +23,10 @@ class Pressure:
     """Entries and capacity of each map that can fill."""
 
     def __init__(self, objects: LoadedObject, entries: Mapping[str, Callable[[], int]]) -> None:
-        """Take the capacities from the kernel.
+        """Read the capacities from the kernel.
 
         Args:
-            entries: Map -> its present entries, where a part of the agent knows them.
+            entries: Map name -> function that returns its entry count, if a subsystem tracks it.
         """
         self._objects = objects
         self._entries = {layout.name: entries.get(layout.name, self._counter(layout)) for layout in LAYOUTS}
@@ -34,7 +34,7 @@ class Pressure:
         self.capacities = {name: objects.max_entries(name) for name in self._entries}
 
     def measure(self, metrics: Metrics) -> None:
-        """Show each map's capacity, and which part of it is taken."""
+        """Register each map's capacity and the fraction that is in use."""
         capacities = [({"map_group": name}, capacity) for name, capacity in self.capacities.items()]
         metrics.gauges("cilium_bpf_map_capacity", "maximum number of entries of a BPF map", lambda: capacities)
         metrics.gauges("cilium_bpf_map_pressure", "fraction of a BPF map in use, 0 to 1", self._pressures)

@@ -30,4 +30,4 @@ WORDINGS: Final = {reason: reason.name.replace("_", " ").capitalize() for reason
     DropReason.UNENCRYPTED: "Traffic is unencrypted",
     DropReason.TTL_EXCEEDED: "TTL exceeded",
 }
-"""Values of the label ``reason``: our name as a phrase, unless Cilium has another."""
+"""Values of the label ``reason``: Cilium's wording, or else the reason's name as a phrase."""

@@ -11,7 +11,7 @@ ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 def measure_version(metrics: Metrics) -> None:
-    """Show Cilia's version and commit."""
+    """Export metrics for Cilia's version and commit."""
     machine = os.uname().machine
     labels = {"version": BUILD.version, "revision": BUILD.commit, "arch": ARCHITECTURES.get(machine, machine)}
     metrics.gauges("cilium_version", "always 1; the labels give Cilia's version", lambda: [(labels, 1)])
