@@ -1,4 +1,4 @@
-"""Computes the resolver configuration that a runtime gives to a pod."""
+"""Computes a pod's resolv.conf settings, which the container runtime installs."""
 
 from cilia.dns.resolv_conf import ResolvConf
 from services.agent.config import NamesConfig

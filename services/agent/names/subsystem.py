@@ -73,7 +73,10 @@ class NamesSubsystem(Subsystem):
     def warnings(self) -> Iterable[str]:
         yield from (self._writer.error, self._store_error)
         if self._addresses and not self._pods.complete:
-            yield "the DNS names of containers have not synced; check that identity and NATS' permissions are upgraded"
+            yield (
+                "the DNS names of containers have not synced; "
+                "check that the identity component and the NATS permissions are upgraded"
+            )
 
     def _registered(self, gateways: Addresses) -> None:
         self._addresses = tuple(filter(None, gateways))

@@ -1,4 +1,4 @@
-"""Writes the files of :mod:`cilia.dns.zone`.
+"""Writes the zone files (:mod:`cilia.dns.zone`) from which ``cilia-dns`` answers queries.
 
 The writer starts with the previous agent's entries, so a restart without NATS loses no name.
 """
