@@ -13,10 +13,10 @@ from services.agent.node.blocks import blocks_of
 
 
 class NonMasqueradeCidrs:
-    """Desired prefixes, kept up to date row by row.
+    """The desired non-masquerade prefixes, updated incrementally.
 
     Args:
-        configured: CIDRs of the settings, which stay whatever nodes come and go.
+        configured: CIDRs from the settings, which do not depend on the nodes.
     """
 
     def __init__(self, configured: Iterable[str]) -> None:
@@ -30,7 +30,7 @@ class NonMasqueradeCidrs:
         return self._claims
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         for name in (*removes, *upserts):
             row = upserts.get(name)
             old, new = self._blocks.pop(name, ()), blocks_of(row)
@@ -44,6 +44,6 @@ class NonMasqueradeCidrs:
             self._changed.update(set(old) ^ set(new))
 
     def take_changes(self) -> set[Prefix]:
-        """Return the prefixes that came or went since the last call, and perhaps more."""
+        """Return the prefixes that may have been added or removed since the last call."""
         changed, self._changed = self._changed, set()
         return changed

@@ -30,17 +30,18 @@ log = logging.getLogger(__name__)
 STEP: Final = 256
 OTHER_IDENTIFIER: Final = 0xFFFF
 NODE_ECHO_SECONDS: Final = 60
-"""Time for which an identifier that the node uses is kept for it."""
+"""Idle time for which an ICMP echo identifier stays reserved for the node itself."""
 
 
 def flow_of(key: NatKey) -> Ct4Key | Ct6Key:
-    """Return the flow of what a pod sends."""
+    """Return the conntrack key for the NAT key of a pod's outgoing packets."""
     return key_between((key.local, _flow_port(key)), (key.remote, key.remote_port), key.protocol)
 
 
 def _flow_port(key: NatKey) -> int:
-    """Return the pod's port, or the identifier of its ICMP question; 65535 stands for the one that
-    is the question's type.
+    """Return the pod's port or ICMP identifier, as it appears in the conntrack key.
+
+    An identifier that equals the ICMP request's type is stored as 65535.
     """
     return OTHER_IDENTIFIER if key.protocol in ICMP_ANSWERS and key.local_port == key.remote_port else key.local_port
 
@@ -58,7 +59,7 @@ class NatGcCounters:
 
 
 class NatGc:
-    """Sweeps cilia_nat. ``run`` goes to the supervisor."""
+    """Sweeps cilia_nat. The supervisor runs ``run``."""
 
     def __init__(self, objects: LoadedObject, sweep_seconds: float, clock_ticks: Callable[[], int]) -> None:
         self._map: Map[NatKey, NatEntry] = objects.map(maps.NAT)
@@ -68,20 +69,20 @@ class NatGc:
         self.sweep_seconds = sweep_seconds
         self._clock_ticks = clock_ticks
         self._unused: set[NatKey] = set()
-        """Entries that the latest sweep found without their flow or their other half."""
+        """Entries that had no conntrack entry or no reverse entry in the latest sweep."""
         self.entries = 0
         """Entries found by the latest sweep."""
         self.mappings = 0
-        """Mappings that are charged to an endpoint, found by it; each has a turn."""
+        """Mappings accounted to an endpoint in the latest sweep. Each is in cilia_nat_turns."""
         self.counters = NatGcCounters()
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         for each in (self._map, self._turns, self._flows4, self._flows6):
             each.close()
 
     async def run(self) -> None:
-        """Sweep now and then until cancelled."""
+        """Sweep periodically until cancelled."""
         while True:
             await asyncio.sleep(self.sweep_seconds)
             try:
@@ -90,7 +91,7 @@ class NatGc:
                 log.warning("failed to sweep the NAT table, will retry: %s", error)
 
     async def sweep(self) -> None:
-        """Look at every entry once, in small steps."""
+        """Check every entry once, in small steps, and delete the unused entries."""
         found, charged, unused = 0, 0, set[NatKey]()
         for batch in self._map.batches(STEP):
             (keys, values), staying = doubtful_mappings(self._map, batch, ct4=self._flows4, ct6=self._flows6)
@@ -111,13 +112,15 @@ class NatGc:
 
     @staticmethod
     def _dead_echo(key: NatKey, entry: NatEntry, now: int) -> Iterator[NatKey]:
-        """Yield the key of an echo of the node if it has idled too long."""
+        """Yield the key of the node's own ICMP echo if it has timed out."""
         idle = (now - entry.checked) % TICKS_WRAP
         if NODE_ECHO_SECONDS * TICKS_PER_SECOND < idle <= TICKS_WRAP // 2:
             yield key
 
     def _dead(self, key: NatKey, entry: NatEntry, unused: set[NatKey]) -> Iterator[NatKey]:
-        """Yield what goes with an entry; one that is unused for the first time is noted."""
+        """Yield the keys to delete for an entry. A newly unused entry is only added to
+        ``unused``.
+        """
         other = other_half(key, entry)
         beside = self._map.lookup(other)
         is_whole = beside is not None and (beside.address, beside.port) == (key.local, key.local_port)

@@ -12,10 +12,10 @@ from services.agent.address import Prefix, packed, unpacked
 
 
 class NonMasqueradeMap:
-    """The map cilia_non_masquerade; pinned, so it outlives the agent.
+    """The map cilia_non_masquerade. It is pinned, so it outlives the agent.
 
-    ``read`` is for one thread at a time, which may be another than the writer's: it uses a
-    descriptor of its own.
+    ``read`` has its own descriptor, so it may run in a different thread than ``write``, but only in
+    one thread at a time.
     """
 
     def __init__(self, objects: LoadedObject) -> None:
@@ -23,16 +23,16 @@ class NonMasqueradeMap:
         self._read_map: Map[IpcacheKey, int] = objects.map(maps.NON_MASQUERADE)
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map."""
         self._map.close()
         self._read_map.close()
 
     def read(self) -> dict[Prefix, int]:
-        """Return all prefixes in it."""
+        """Return all prefixes in the map."""
         return {Prefix(unpacked(key.address), key.prefixlen): value for key, value in self._read_map.items()}
 
     def write(self, changes: Mapping[Prefix, int | None]) -> WriteResult[Prefix]:
-        """Remove prefixes (None), then add those for which there is room."""
+        """Remove the prefixes whose value is None, and then add as many others as fit."""
         additions = [each for each, claims in changes.items() if claims is not None]
         self._map.delete_many(_key(each) for each, claims in changes.items() if claims is None)
         try:

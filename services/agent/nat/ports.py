@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 
 class NatPortRange:
-    """Follows the node's setting. ``run`` goes to the supervisor."""
+    """Tracks net.ipv4.ip_local_port_range. The supervisor runs ``run``."""
 
     def __init__(
         self, word: NatPortsWord, look_seconds: float, read: Callable[[], tuple[int, int]] = local_ports
@@ -25,17 +25,17 @@ class NatPortRange:
         self._read = read
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map."""
         self._word.close()
 
     async def run(self) -> None:
-        """Look now and then until cancelled."""
+        """Poll the sysctl until cancelled."""
         while True:
             await asyncio.sleep(self._look_seconds)
             self.look()
 
     def look(self) -> None:
-        """Have the programs take what the node leaves over now."""
+        """Update the masquerading port range from the host's current ephemeral range."""
         try:
             local = self._read()
         except (OSError, ValueError) as error:

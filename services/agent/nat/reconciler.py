@@ -24,14 +24,14 @@ class NonMasqueradeTable(Target[Prefix, int], Protocol):
     """Kernel table of prefixes, such as :class:`~services.agent.nat.maps.NonMasqueradeMap`."""
 
     def read(self) -> dict[Prefix, int]:
-        """Return all prefixes in it."""
+        """Return all prefixes in the table."""
         ...
 
 
 class NonMasqueradeReconciler(Reconciler[Prefix, int]):
-    """Keeps cilia_non_masquerade as desired.
+    """Reconciles cilia_non_masquerade with the desired prefixes.
 
-    ``run`` and ``prune`` go to the supervisor, the table of nodes to ``feed``.
+    The supervisor runs ``run`` and ``prune``. Pass changes of the nodes table to ``feed``.
     """
 
     def __init__(
@@ -55,6 +55,6 @@ class NonMasqueradeReconciler(Reconciler[Prefix, int]):
         self._cidrs = cidrs
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         self._cidrs.feed(upserts, removes)
         self.wake()

@@ -25,7 +25,7 @@ from services.agent.subsystem import Entries, Subsystem
 
 
 class NatSubsystem(Subsystem):
-    """cilia_nat, cilia_nat_ports and cilia_non_masquerade."""
+    """Maintains cilia_nat, cilia_nat_ports and cilia_non_masquerade."""
 
     def __init__(self, config: Config, kernel: Kernel, tables: Tables) -> None:
         clock = CoarseClock(kernel.objects.program("read_clock"))
@@ -53,14 +53,14 @@ class NatSubsystem(Subsystem):
         }
 
     def live(self) -> Iterable[Live[Config]]:
-        """Return the pause between sweeps."""
+        """Return the setting that can change at runtime: the sweep interval."""
         yield Live(("conntrack_sweep_seconds",), self._reconfigure)
 
     async def _reconfigure(self, config: Config) -> None:
         self._gc.sweep_seconds = config.conntrack_sweep_seconds
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at cilia_non_masquerade."""
+        """Return the drift check of cilia_non_masquerade."""
         return {"non-masquerade CIDRs": ration(self._drift.look, lambda: self.reconciler.desired, DECODED_PER_LOOK)}
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -73,7 +73,7 @@ class NatSubsystem(Subsystem):
         return (self.reconciler.last_error,)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show counters and entries of both maps."""
+        """Register the counters and entries of both maps."""
         gc, cidrs = self._gc, self.reconciler
         metrics.count("nat", gc.counters)
         metrics.gauge("nat_entries", "entries in the map cilia_nat at the latest sweep", lambda: gc.entries)
@@ -84,7 +84,7 @@ class NatSubsystem(Subsystem):
         return {maps.NAT.name: lambda: self._gc.entries, maps.NAT_TURNS.name: lambda: self._gc.mappings}
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self._gc.close()
         self._ports.close()
         self._map.close()
