@@ -18,10 +18,10 @@ NODE_CONNECTION_SECONDS: Final = 10.0
 
 
 class ProbePod:
-    """Pod that sends back what comes to its ports.
+    """A test pod that echoes the data sent to its ports.
 
     Args:
-        netns: Descriptor of its network namespace, which is this object's to close.
+        netns: Descriptor of its network namespace. This object closes it.
     """
 
     def __init__(self, netns: int) -> None:
@@ -34,18 +34,18 @@ class ProbePod:
         return Path(f"/proc/{os.getpid()}/fd/{self._netns}")
 
     def open_socket(self, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
-        """Open a non-blocking socket inside; the caller closes it."""
+        """Open a non-blocking socket in the pod's namespace. The caller closes it."""
         return open_socket(self.netns, kind, protocol, to=to)
 
     async def serve(self) -> None:
-        """Answer on the ports of all probes."""
+        """Start the TCP and UDP echo servers."""
         for port in TCP_PORTS:
             self._servers.append(await echo_tcp(listen(self, port)))
         for port in UDP_PORTS:
             self._servers.append(UdpEcho(listen(self, port, socket.SOCK_DGRAM)))
 
     def close(self) -> None:
-        """Stop answering, and let the network namespace go."""
+        """Stop the echo servers, and release the network namespace."""
         for server in self._servers:
             server.close()
         os.close(self._netns)

@@ -29,7 +29,7 @@ from services.agent.probes.probe import NodeEcho, ProbePod
 from services.agent.subsystem import Subsystem
 
 MAX_PROBES: Final = 16
-"""Probes of a node at a time."""
+"""Maximum number of test pods on a node."""
 IDLE_SECONDS: Final = 120.0
 LOOK_SECONDS: Final = 10.0
 MAX_ATTEMPT_SECONDS: Final = 10.0
@@ -39,17 +39,17 @@ TCP_BYTES: Final = 20_000
 
 @dataclass(slots=True)
 class _Open:
-    """A probe, or the place of one that is being made (no pod yet)."""
+    """A test pod's record. ``pod`` is None while it is being created."""
 
     reference: EndpointReference
     used: float
-    """Time of the latest request about it, in seconds of the loop."""
+    """Event loop time of the latest request that used the test pod."""
     pod: ProbePod | None = None
     node_listens: bool = False
 
 
 class ProbeSubsystem(Subsystem):
-    """The node's probes, by ``namespace/name``."""
+    """The node's test pods, by ``namespace/name``."""
 
     def __init__(
         self, kernel: Kernel, endpoints: EndpointSubsystem, make_netns: Callable[[], int] = new_netns, *, echo_port: int
@@ -62,7 +62,7 @@ class ProbeSubsystem(Subsystem):
         self._opened = Wakeup()
 
     def calls(self) -> Calls:
-        """Return the calls about probes."""
+        """Return the handlers that create, use and remove test pods."""
         return {
             "probe-open": (OpenProbe, refusing(self._open)),
             "probe-attempt": (Attempt, refusing(self._attempt)),
@@ -70,11 +70,11 @@ class ProbeSubsystem(Subsystem):
         }
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loop that removes forgotten probes."""
+        """Return the loop that removes abandoned test pods."""
         return {"probes": self._forget}
 
     def close(self) -> None:
-        """Let the network namespaces go, and the links with them."""
+        """Release the network namespaces, which also deletes their links."""
         for probe in self._probes.values():
             if probe.pod is not None:
                 probe.pod.close()
@@ -104,7 +104,7 @@ class ProbeSubsystem(Subsystem):
         return Probe(endpoint.ipv4, endpoint.ipv6, endpoint.identity, echo_port)
 
     async def _make(self, request: OpenProbe, reference: EndpointReference) -> tuple[ProbePod, Pod]:
-        """Make a pod that answers, or nothing."""
+        """Create a test pod with its echo servers. On failure, undo all steps."""
         pod = ProbePod(await self._run_blocking(self._make_netns))
         try:
             wanted = CreateEndpoint(request.namespace, request.name, str(pod.netns), request.labels)
@@ -137,7 +137,7 @@ class ProbeSubsystem(Subsystem):
         return Empty()
 
     async def _forget(self) -> None:
-        """Remove probes that nobody has asked for anything, until cancelled."""
+        """Remove test pods that have been unused for IDLE_SECONDS, until cancelled."""
         while True:
             await self._opened.wait()
             while self._probes:
@@ -153,7 +153,7 @@ class ProbeSubsystem(Subsystem):
                 await self._take_down(probe)
 
     async def _take_down(self, probe: _Open) -> None:
-        """Remove a probe; whoever makes one that isn't complete yet does it then."""
+        """Remove a test pod. If it is still being created, :meth:`_open` removes it afterwards."""
         if probe.pod is None:
             return
         try:
