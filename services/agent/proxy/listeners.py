@@ -1,7 +1,8 @@
-"""Turns a subject's HTTP and TLS rules into Envoy's listeners and the kernel's entries. No I/O.
+"""Turns an identity's HTTP and TLS rules into Envoy listeners and policy map entries. No I/O.
 
-A connection is reset if its listener changes. A listener is therefore named after what selects it:
-subject, direction, port, peer selectors and TLS fields. Its HTTP rules change in place.
+A connection is reset if its listener changes. A listener is therefore named after the fields that
+select it: subject identity, direction, port, peer selectors and TLS fields. Its HTTP rules change
+in place.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -56,7 +57,9 @@ class ListenerTable:
         return set(map(Identity, self._wanted))
 
     def listeners(self, audited: Container[int] = ()) -> tuple[Listener, ...]:
-        """Return all listeners. Subjects with an endpoint in audit mode get a twin of each."""
+        """Return all listeners, plus auditing copies for subjects with an endpoint in audit
+        mode.
+        """
         twins = (
             replace(each, id=each.id | ProxyRule.AUDITED, policy=replace(each.policy, unmatched=Unmatched.AUDIT))
             for each in self._listeners.values()

@@ -1,6 +1,6 @@
-"""Finds which combinations of HTTP and TLS rules an address can have by ``toFQDNs``. No I/O.
+"""Finds the combinations of ``toFQDNs`` rules with HTTP or TLS that can match an address. No I/O.
 
-Each distinct list of patterns has a bit, and each combination of bits needs a listener.
+Each distinct list of name patterns has a bit. Each combination of bits needs an Envoy listener.
 """
 
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from cilia.contracts.layer7 import MAX_NAMED_PEERS, Layer7
 from cilia.dns.automaton import Automaton, TooManyStates, compile_patterns
 
 MAX_COMBINATIONS: Final = 128
-"""Combinations that single names may have."""
+"""Maximum number of combinations that result from individual DNS names."""
 MAX_UNIONS: Final = 32
 """Further combinations, for addresses that several names share. That covers five lists in full."""
 

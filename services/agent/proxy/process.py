@@ -1,4 +1,7 @@
-"""Hands a state to ``cilia-proxy``, starts that process if so configured, and reports on it."""
+"""Writes the desired listeners and secrets for ``cilia-proxy``, and reports its status.
+
+It also starts that process if ``proxy.start_process`` is set.
+"""
 
 import logging
 import subprocess
@@ -104,7 +107,7 @@ class ProxyProcess:
         self.written = state
 
     def _forget_lost_link(self) -> None:
-        """Tell the programs if Envoy's link is gone, so that they reset connections at once."""
+        """Tell the BPF programs if Envoy's link is gone, so that they reset connections at once."""
         with suppress(DatapathError), Map.open_pinned(Path(self._config.pin_directory), maps.HTTP_PROXY) as table:
             if (link := table.lookup(0)) and link.ifindex:
                 try:

@@ -109,7 +109,7 @@ class SecretCache:
         try:
             while self._wanted:
                 if subscription is None and self._bus.connected:
-                    subscription = await self._bus.subscribe(self._bus.subjects.secret_changes(), self._hear)
+                    subscription = await self._bus.subscribe(self._bus.subjects.secret_changes(), self._on_beacon)
                 if await self._fetch() and subscription is not None:
                     self._backoff.reset()
                     await self._wakeup.wait()
@@ -119,7 +119,7 @@ class SecretCache:
             if subscription is not None:
                 await self._bus.unsubscribe(subscription)
 
-    async def _hear(self, message: Msg) -> None:
+    async def _on_beacon(self, message: Msg) -> None:
         if msgspec.json.decode(message.data, type=SecretsBeacon).version != self._version:
             self._wakeup.set()
 

@@ -1,6 +1,6 @@
 """Proxy subsystem: gives Envoy the HTTP and TLS rules before the kernel sends it connections.
 
-A policy waits for Envoy for at most PATIENCE_SECONDS, because it may also revoke other access. The
+A policy waits for Envoy for at most MAX_WAIT_SECONDS, because it may also revoke other access. The
 kernel then switches anyway, new listeners refuse connections, and the node withholds its
 acknowledgement.
 """
@@ -31,7 +31,7 @@ from services.agent.proxy.process import ProxyProcess
 from services.agent.proxy.secrets import SecretCache
 from services.agent.subsystem import Subsystem
 
-PATIENCE_SECONDS: Final = 5.0
+MAX_WAIT_SECONDS: Final = 5.0
 CHECK_SECONDS: Final = 1.0
 STARTING_SECONDS: Final = 0.05
 """Time between checks while a policy waits for Envoy."""
@@ -89,7 +89,7 @@ class ProxySubsystem(Subsystem):
         self._want_secrets()
 
     def announce(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
-        """Take the proxied entries of a subject's next policy."""
+        """Register the proxied entries of a subject's next policy."""
         known = self._subjects.get(subject)
         if known and not entries:
             del self._subjects[subject]
@@ -188,7 +188,7 @@ class ProxySubsystem(Subsystem):
         elif self._failing_since is None:
             self._failing_since = started
         since = self._failing_since
-        self._is_overdue = since is not None and time.monotonic() - since >= PATIENCE_SECONDS
+        self._is_overdue = since is not None and time.monotonic() - since >= MAX_WAIT_SECONDS
         if waiting:
             self._changed()
 
