@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class SocketPods:
-    """Keeps the map as ``pods`` are, whenever they are read."""
+    """Keeps the map in line with ``pods``, which is iterated again for each check."""
 
     def __init__(self, objects: LoadedObject, pods: Iterable[Pod]) -> None:
         self._map, self._pods = objects.map(maps.SOCKET_PODS), pods
@@ -27,7 +27,7 @@ class SocketPods:
         self._write_all()
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map."""
         self._map.close()
 
     def follow(self, _before: Pod | None, pod: Pod) -> None:
@@ -35,7 +35,7 @@ class SocketPods:
         self._write(pod.netns_cookie, _entry_of(pod))
 
     async def look(self) -> list[Drift]:
-        """Write what differs; return what somebody else had changed."""
+        """Repair the map, and return the changes that another program had made."""
         found = dict(self._map.items())
         wrong = [
             f"the entry of network namespace {cookie} had been modified" for cookie in differences(found, self._written)

@@ -17,26 +17,26 @@ from cilia.net.netns import NoNetworkNamespace, inside, own_netns_cookie
 from services.agent.netlink.sock_diag import Connected, SockDiag
 
 CONNECTIONS, UDP_BACKENDS = "socket_connections", "socket_udp_backends"
-"""Maps in which sockets have their backends (bpf/lib/socket/state.h)."""
+"""Maps that store each socket's backend (bpf/lib/socket/state.h)."""
 NODE: Final = "/proc/thread-self/ns/net"
 UNSUPPORTED: Final = frozenset((errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT))
-"""Answers of a kernel without CONFIG_INET_DIAG_DESTROY, a protocol's module, or sock_diag."""
+"""Errors of a kernel without CONFIG_INET_DIAG_DESTROY, a protocol's module, or sock_diag."""
 
 
 def is_unsupported(error: Exception) -> bool:
-    """Tell whether no further attempt can succeed on this kernel."""
+    """Return True if no further attempt can succeed on this kernel."""
     return isinstance(error, OSError) and error.errno in UNSUPPORTED
 
 
 def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, int]) -> int:
-    """Destroy the sockets of node and pods that services connected to backends; return how many.
+    """Destroy host and pod sockets that were balanced to removed backends, and return their number.
 
     Args:
-        pods: Cookie -> path of their network namespaces.
-        gone: Backend -> bits of the namespaces that are worth a search.
+        pods: Network namespace cookie -> path, for each pod.
+        gone: Backend -> bit mask of the namespaces that may have sockets connected to it.
 
     Raises:
-        DatapathError, OSError: The kernel refuses; other namespaces and protocols were searched.
+        DatapathError, OSError: The kernel refused. Other namespaces and protocols were searched.
     """
     destroyed, errors = 0, list[OSError]()
     with (
@@ -61,7 +61,7 @@ def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, in
 
 
 def _is_stale(found: Connected, gone: set[Backend], of_udp: RawMap, present: Map[Backend, int]) -> bool:
-    """Tell whether a socket's backend is still gone: it may have come back during the search."""
+    """Return True if a socket's backend is still gone: it may have come back during the search."""
     stored = found.stored or of_udp.lookup_bytes(U64.pack(found.cookie))
     if not stored:
         return False

@@ -19,7 +19,10 @@ from services.agent.subsystem import Subsystem
 
 
 class SocketSubsystem(Subsystem):
-    """The maps of bpf/maps/socket.h; a change of services is acknowledged once sockets have it."""
+    """Maintains the maps of bpf/maps/socket.h.
+
+    A Service change is acknowledged only after it also applies to sockets.
+    """
 
     def __init__(self, config: Config, kernel: Kernel, balancer: BalancerSubsystem, endpoints: Endpoints) -> None:
         self._kernel, self._balancer, self._endpoints = kernel, balancer, endpoints
@@ -35,21 +38,21 @@ class SocketSubsystem(Subsystem):
             balancer.barriers += [self._wait_hooked, self._termination.wait_done]
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loop that waits for the first service, and those that end sockets."""
+        """Return the loop that waits for the first Service, and those that end sockets."""
         return {"socket hooks": self._hook, "sockets": self._termination.run, "late sockets": self._termination.recheck}
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at cilia_socket_pods."""
+        """Return the drift check of cilia_socket_pods."""
         return {"pods of sockets": self._pods.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
-        """Return how many sockets were destroyed, once there has been a service."""
+        """Return how many sockets were destroyed, once there has been a Service."""
         if self._hooked.is_set():
             each = self._termination
             yield LoopStatus(LoopName.SOCKETS, each.destroyed, each.pending, each.failures, each.last_error)
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self._termination.close()
         self._pods.close()
 

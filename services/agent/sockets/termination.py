@@ -20,15 +20,16 @@ from services.agent.sockets.stale import is_unsupported
 log = logging.getLogger(__name__)
 
 LINGER_SECONDS: Final = 0.5
-"""Time until the second search, for a connect() that had its backend and wasn't done."""
+"""Delay of the second search, which catches connect() calls in progress during the first."""
 RETRY_SECONDS: Final = 0.5
 
 
 class Termination:
-    """Has sockets destroyed; ``run`` and ``recheck`` go to the supervisor.
+    """Schedules the destruction of stale sockets. The supervisor runs ``run`` and ``recheck``.
 
     Args:
-        destroy: Destroys the sockets of backends, given the bits of their namespaces; counts them.
+        destroy: Takes backends with their namespace bit masks, destroys their sockets, and returns
+            the number of sockets.
     """
 
     def __init__(self, objects: LoadedObject, destroy: Callable[[Mapping[Backend, int]], Awaitable[int]]) -> None:
@@ -48,12 +49,12 @@ class Termination:
         return self._noted - self._done
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self._connected.close()
         self._backends.close()
 
     def note(self, gone: Iterable[Backend]) -> None:
-        """Take backends whose flows can't go on."""
+        """Queue backends whose connections must end."""
         self._lingering.update(gone := list(gone))
         if used := self._in_use(gone):
             self._due.update(used)
@@ -61,12 +62,12 @@ class Termination:
         self._changed.notify()
 
     async def wait_done(self) -> None:
-        """Wait until the sockets of the backends that went so far have ended, if any ever can."""
+        """Wait until the queued backends' sockets are destroyed, if the kernel supports that."""
         noted = self._noted
         await self._changed.wait_until(lambda: self._done >= noted)
 
     async def run(self) -> None:
-        """Search at once, until cancelled."""
+        """Destroy the sockets of each backend as soon as it is queued, until cancelled."""
         while True:
             await self._changed.wait_until(lambda: self._done < self._noted)
             noted, due, self._due = self._noted, self._due, set()
@@ -78,7 +79,9 @@ class Termination:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def recheck(self) -> None:
-        """Search once more and forget the backends, until cancelled."""
+        """Search again after a delay, and then delete the cilia_connected entries, until
+        cancelled.
+        """
         while True:
             await self._changed.wait_until(lambda: bool(self._lingering))
             lingering, self._lingering = self._lingering, set()
@@ -89,7 +92,7 @@ class Termination:
                 self._lingering.update(used)
 
     def _in_use(self, backends: Iterable[Backend]) -> dict[Backend, int]:
-        """Return the bits of those that had sockets, and haven't come back."""
+        """Return the namespace bit masks of the backends that had sockets and are still removed."""
         return {
             backend: bits
             for backend in backends
@@ -98,13 +101,16 @@ class Termination:
         }
 
     async def _search(self, gone: Mapping[Backend, int]) -> bool:
-        """Have sockets destroyed; tell whether all is done that this kernel can do."""
+        """Destroy the backends' sockets. Return False if that failed and a retry may help."""
         try:
             destroyed = await self._destroy(gone) if gone else 0
         except (DatapathError, OSError) as error:
             self.failures += 1
-            former, self.last_error = self.last_error, f"failed to close sockets connected to removed backends: {error}"
-            if self.last_error != former:
+            previous, self.last_error = (
+                self.last_error,
+                f"failed to close sockets connected to removed backends: {error}",
+            )
+            if self.last_error != previous:
                 log.error("%s", self.last_error)
             if is_unsupported(error):
                 self._unsupported = self.last_error
