@@ -1,4 +1,4 @@
-"""Operations on links and UDP ports that both drivers need, in the calling thread's namespace."""
+"""Link and UDP port helpers for both WireGuard drivers, in the calling thread's namespace."""
 
 import errno
 import socket
