@@ -1,1 +1,1 @@
-"""The process ``cilia-dns``: the proxy for DNS over TCP, and the server for names of services."""
+"""``cilia-dns``: proxies DNS over TCP for DNS policy, and resolves the names of Services."""

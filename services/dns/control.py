@@ -1,4 +1,4 @@
-"""The supervisor's inputs: signals, changes of its directory, and the agent's status requests."""
+"""Waits for the inputs of the ``cilia-dns`` supervisor: signals, file changes, status requests."""
 
 import fcntl
 import os

@@ -1,4 +1,4 @@
-"""Base class of the roles of ``cilia-dns``.
+"""Base class for the two jobs (roles) of ``cilia-dns``: the TCP proxy and the name resolver.
 
 The supervisor opens a role's sockets and forks a worker that serves them. Clients therefore wait in
 the sockets' queues while a worker is replaced.

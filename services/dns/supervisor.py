@@ -1,4 +1,7 @@
-"""Keeps one worker running for each role whose file exists."""
+"""Main loop of ``cilia-dns``: keeps one worker process running for each enabled role.
+
+The agent enables a role (the TCP proxy or the name resolver) by writing its settings file.
+"""
 
 import logging
 import resource
@@ -17,7 +20,7 @@ from services.dns.worker import BEAT_SECONDS, Worker
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS: Final = 1.0
-"""Pause after a worker has failed. A worker that was killed is replaced at once."""
+"""Delay after a worker has failed. A worker that was killed is replaced at once."""
 FAILURE_SECONDS: Final = 10.0
 """Time for which the status shows a worker's failure."""
 

@@ -1,4 +1,4 @@
-"""A forked process that serves one role, and the watchdog that kills it if it hangs."""
+"""A forked worker process of ``cilia-dns``, and the watchdog that kills it if it hangs."""
 
 import asyncio
 import gc

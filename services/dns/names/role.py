@@ -17,7 +17,7 @@ from services.dns.role import Role
 
 IP_FREEBIND, SO_RCVBUFFORCE = 15, 33
 QUEUE_BYTES: Final = 4 << 20
-"""Room for about 10,000 queries, which wait while no worker runs."""
+"""Receive buffer size for about 10,000 queries, which wait while no worker runs."""
 _KINDS: Final = {socket.SOCK_DGRAM: "UDP", socket.SOCK_STREAM: "TCP"}
 
 _Key = tuple[str, int, socket.SocketKind]

@@ -51,7 +51,7 @@ class _Tasks:
         self._clients: dict[asyncio.Task[None], str] = {}
         self._counts = Counter[str]()
 
-    def has_room(self, client: str) -> bool:
+    def has_capacity(self, client: str) -> bool:
         return len(self._clients) < self._limit and self._counts[client] < self._client_limit
 
     def start(self, client: str, work: Coroutine[Any, Any, None]) -> None:
@@ -114,7 +114,9 @@ class Resolver:
             self._refresh_at = time.monotonic() + REFRESH_SECONDS
 
     def _decide(self, wire: bytes, *, is_tcp: bool) -> bytes | Message:
-        """Return the response, nothing if the bytes are no query, or the query to forward."""
+        """Return the response, or the query to forward, or empty bytes if the input is not a
+        query.
+        """
         if len(wire) < HEADER_BYTES or wire[2] & 0x80:
             return b""
         try:
@@ -158,7 +160,7 @@ class Resolver:
     def _respond(self, listener: socket.socket, wire: bytes, peer: tuple[str, int]) -> None:
         result = self._decide(wire, is_tcp=False)
         if isinstance(result, Message):
-            if self._forwards.has_room(peer[0]):
+            if self._forwards.has_capacity(peer[0]):
                 self._forwards.start(peer[0], self._forward_udp(listener, wire, result, peer))
             else:
                 listener.sendto(_error(result, Rcode.SERVFAIL), peer)
@@ -179,7 +181,7 @@ class Resolver:
             await wait_readable(listener)
             with suppress(OSError):
                 connection, (client, *_) = listener.accept()
-                if self._is_client(client) and self._connections.has_room(client):
+                if self._is_client(client) and self._connections.has_capacity(client):
                     self._connections.start(client, self._serve_connection(connection, client))
                 else:
                     connection.close()

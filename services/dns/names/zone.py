@@ -84,10 +84,10 @@ class Zone:
     def _respond(self, query: Message, found: list[ZoneRecord], max_bytes: int) -> bytes:
         """Return as many records as fit, in random order, because most clients use the first."""
         response = make_response(query, flags=_FLAGS)
-        room, answers = max_bytes - len(build(response)), list[Record]()
+        free_bytes, answers = max_bytes - len(build(response)), list[Record]()
         for _, kind, data in random.sample(found, min(len(found), max_bytes // _RECORD_BYTES)):
-            room -= _RECORD_BYTES + len(data)
-            if room < 0:
+            free_bytes -= _RECORD_BYTES + len(data)
+            if free_bytes < 0:
                 return build(response._replace(flags=response.flags | TRUNCATED, answers=tuple(answers)))
             answers.append(Record(query.question.name, kind, TTL_SECONDS, data))
         targets = {each.data[_SRV_TARGET:] for each in answers if each.type == RecordType.SRV}
@@ -96,7 +96,7 @@ class Zone:
             for each in targets
             for name, kind, data in self._records.get(each, ())
         ]
-        if sum(_RECORD_BYTES + len(each.name) + len(each.data) for each in addresses) > room:
+        if sum(_RECORD_BYTES + len(each.name) + len(each.data) for each in addresses) > free_bytes:
             addresses = []
         return build(response._replace(answers=tuple(answers), additionals=(*addresses, *response.additionals)))
 

@@ -1,4 +1,4 @@
-"""Passes DNS messages to the program ``inspect_dns``, which applies policy and learns addresses."""
+"""Passes DNS messages to the BPF program ``inspect_dns``, to apply policy and learn addresses."""
 
 import fcntl
 import socket
@@ -90,9 +90,9 @@ def count_answers(wire: bytes) -> int:
 
 
 def split_answer(wire: bytes) -> Iterator[bytes]:
-    """Yield messages within :class:`DnsLimit` that together teach the same as a long answer.
+    """Yield messages within :class:`DnsLimit` that carry the addresses of a long answer.
 
-    Each part has the least TTL of the whole answer. It repeats the CNAME chain if that is short, so
+    Each part has the lowest TTL of the answer. It repeats the CNAME chain if that is short, so
     that the event shows it. Otherwise the addresses are given the question's name.
 
     Raises:

@@ -43,7 +43,7 @@ class ProxyLink:
         self._veth.close()
 
     def remove(self) -> None:
-        """Tell the programs that there is no proxy, and delete the link."""
+        """Tell the BPF programs that there is no proxy, and delete the link."""
         if self._pins:
             with suppress(DatapathError), Map.open_pinned(self._pins, maps.DNS_PROXY) as table:
                 table.update(0, DnsProxy(0, bytes(6)))

@@ -68,7 +68,7 @@ class Relay:
                 tasks.create_task(self._relay_answers(self._server))
             with suppress(ConnectionError):  # the server may have sent answers before it closed
                 await send_message(self._server, query)
-            await self._answered.wait_until(lambda: self._session.has_room)
+            await self._answered.wait_until(lambda: self._session.has_capacity)
         if self._server:
             with suppress(OSError):
                 self._server.shutdown(socket.SHUT_WR)

@@ -34,7 +34,7 @@ class ProxyRole(Role):
         self._settings: ProxySettings | None = None
 
     def prepare(self) -> bool:
-        """Listen first, and then have the programs send connections here."""
+        """Listen first, and then have the BPF programs send connections here."""
         try:
             settings = msgspec.json.decode(self.path.read_bytes(), type=ProxySettings)
         except (msgspec.DecodeError, UnicodeError) as error:

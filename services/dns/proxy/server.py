@@ -1,4 +1,4 @@
-"""Accepts the pods' connections, limits their number, and shares the processor among the pods."""
+"""Accepts pods' DNS connections over TCP, limits their number, and shares CPU time among pods."""
 
 import asyncio
 import logging
@@ -80,7 +80,7 @@ class ProxyServer:
         pod = self._pods.setdefault(flow.client, _Pod())
         limit = MAX_POD_CONNECTIONS if len(self._connections) < SHARED_CONNECTIONS else RESERVED_POD_CONNECTIONS
         if pod.connections >= limit:
-            self._warn(f"closed a new connection of {flow.client}, because it already has {pod.connections}")
+            self._warn(f"closed a new DNS connection of {flow.client}, because it already has {pod.connections} open")
             client.close()
             return
         pod.connections += 1

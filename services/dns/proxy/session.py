@@ -1,4 +1,7 @@
-"""Decides what becomes of each message of one proxied connection. It uses no socket."""
+"""Decides whether to forward, reject or drop each DNS message of a proxied TCP connection.
+
+It matches responses to open queries, and uses no socket.
+"""
 
 import struct
 import time
@@ -36,7 +39,7 @@ class Session:
         """Queries for zone transfers, which may get any number of further messages."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if another query may be read."""
         return len(self._open) < MAX_OPEN_QUERIES
 
@@ -85,7 +88,8 @@ class Session:
         query, inspected = open_query.message, wire
         if is_transfer := query.question.type in (RecordType.AXFR, RecordType.IXFR):
             self._transfers.append(query)
-        # A zone transfer teaches nothing, and an error may lack the question. Both get an event.
+        # No addresses are learnt from a zone transfer, and an error may lack the question. Both
+        # still produce a flow event.
         if is_transfer or not (has_question or count_answers(wire)):
             inspected = codec.build(Message(query.id, flags, query.question))
         if _require_flow(self._inspector.learn_answer(inspected, open_query.asked_ns)) == DnsOutcome.ANSWER:
