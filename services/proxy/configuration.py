@@ -1,4 +1,4 @@
-"""The resources and ports of one Envoy. No I/O.
+"""Computes the xDS resources and listener ports of one Envoy process. No I/O.
 
 Envoy keeps the previous version of a resource that it rejects, which may allow too much. Such a
 listener is therefore *closed*: it is removed, and its open connections get routes that deny all.
@@ -21,7 +21,7 @@ from services.proxy.xds.session import ROUTES, Key, Resource
 
 FIRST_PORT: Final = 30_000
 MAX_LISTENERS: Final = 8192
-"""Ports of each slot."""
+"""Number of listener ports reserved for each Envoy process."""
 MAX_PROBLEMS: Final = 20
 _MAX_REASON: Final = 300
 _WORKING_DIRECTORY: Final = Path("/proc/self/cwd")

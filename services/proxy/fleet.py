@@ -1,7 +1,7 @@
 """Starts, replaces and adopts the node's Envoy processes.
 
 One Envoy *serves* new connections. A *candidate* takes over once it has the whole configuration.
-The former one then *drains*: it keeps its connections, and still gets every change of rules.
+The old Envoy then *drains*: it keeps its connections, and still gets every change of rules.
 """
 
 import asyncio

@@ -62,7 +62,7 @@ class Namespace:
         return HttpProxy(ifindex, _read_peer_netns_id(ifindex), _INNER_MAC)
 
     def remove(self, pins: Path | None) -> None:
-        """Tell the programs that there is no proxy, and delete the link."""
+        """Tell the BPF programs that there is no proxy, and delete the link."""
         if pins:
             with suppress(DatapathError), Map.open_pinned(pins, maps.HTTP_PROXY) as table:
                 table.update(0, HttpProxy(0, 0, bytes(6)))

@@ -1,4 +1,4 @@
-"""An Envoy process, which may be the child of an earlier supervisor."""
+"""Starts, inspects and kills an Envoy process, or adopts it from a previous ``cilia-proxy``."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""The loop that makes Envoy and the kernel enforce the state file."""
+"""Main loop of ``cilia-proxy``: applies the agent's state file to Envoy and the kernel."""
 
 import asyncio
 import logging
@@ -123,7 +123,7 @@ class Supervisor:
                     previous.close()
             self._steering.forget_closed()
             if not self._has_program:
-                (pins / LOOKUP_PIN).unlink(missing_ok=True)  # it belongs to a former namespace
+                (pins / LOOKUP_PIN).unlink(missing_ok=True)  # it belongs to a previous namespace
                 self._steering.attach(self._fleet.namespace.descriptor)
                 self._has_program = True
             self._fleet.namespace.ensure(settings)

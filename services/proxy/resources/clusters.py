@@ -1,4 +1,4 @@
-"""Envoy's connections to servers."""
+"""Builds Envoy's clusters, which configure its upstream connections to the original servers."""
 
 import socket
 from typing import Final

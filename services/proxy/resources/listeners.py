@@ -1,4 +1,4 @@
-"""A listener's sockets, and the choice of a filter chain for each connection."""
+"""Builds an Envoy listener: its sockets, and the choice of a filter chain for each connection."""
 
 from itertools import groupby
 from pathlib import Path

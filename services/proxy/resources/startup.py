@@ -1,4 +1,4 @@
-"""The configuration that does not depend on listeners."""
+"""Builds Envoy's bootstrap configuration, and the resources that all listeners share."""
 
 from pathlib import Path
 from typing import Final

@@ -1,4 +1,4 @@
-"""The input and the growing output of one listener's translation."""
+"""Collects resources and problems while a listener's rules are translated for Envoy."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
