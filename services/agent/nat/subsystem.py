@@ -40,7 +40,7 @@ class NatSubsystem(Subsystem):
             self._map.read,
             kernel.readers.run,
             describe=cidr_of,
-            state=lambda _: "there",
+            state=lambda _: "present",
         )
 
     def loops(self) -> dict[str, Loop]:

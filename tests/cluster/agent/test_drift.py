@@ -110,8 +110,8 @@ async def test_the_non_masquerade_cidrs_are_repaired(node: Node) -> None:
             cidrs.delete(office)
             cidrs.update(foreign, 1)
         assert set(heard[0].found) == {
-            "192.0.2.0/24 was missing, not there",
-            "198.51.100.0/24 was there, not missing",
+            "192.0.2.0/24 was missing, not present",
+            "198.51.100.0/24 was present, not missing",
         }
         await wait_until(lambda: (cidrs.lookup(office), cidrs.lookup(foreign)) == (1, None))
 
