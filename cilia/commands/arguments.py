@@ -37,21 +37,21 @@ SYNONYMS: Final = {
 
 
 class BadPair(argparse.ArgumentTypeError):
-    """Error of a text that is no ``key=value``."""
+    """An argument does not have the form ``key=value``."""
 
     def __init__(self, text: str) -> None:
         super().__init__(f"{text!r} is not key=value")
 
 
 class BadNumber(argparse.ArgumentTypeError):
-    """Error of a text that is no number of the wanted kind."""
+    """An argument is not a number in the expected range."""
 
     def __init__(self, text: str, wanted: str) -> None:
         super().__init__(f"{text!r} is not {wanted}")
 
 
 class BadTime(argparse.ArgumentTypeError):
-    """Error of a text that is neither an age nor a point in time."""
+    """An argument is neither an age nor a point in time."""
 
     def __init__(self, text: str) -> None:
         super().__init__(f"{text!r} is neither an age such as 90s, 30m, 24h or 7d, nor a time such as 2026-01-31T12:00")
@@ -73,12 +73,12 @@ def command(
 
 
 def sole_command(nouns: Nouns, name: str, run: Run, examples: str) -> argparse.ArgumentParser:
-    """Add a noun that has no verbs."""
+    """Add a command that has no subcommands."""
     return command(nouns, name, run, NOUNS[name].summary, examples, aliases=() if name in OBJECT_COMMANDS else None)
 
 
 def noun(nouns: Nouns, name: str) -> Nouns:
-    """Add a noun; returns the collection of its verbs."""
+    """Add a command, and return the collection to which its subcommands are added."""
     summary, aliases = NOUNS[name]
     also = f"aliases: {', '.join(aliases)}" if aliases else None
     parser = nouns.add_parser(
@@ -95,8 +95,9 @@ def add_output(parser: argparse.ArgumentParser, result: object, *more: str, defa
     """Add ``-o``.
 
     Args:
-        result: Type of what programs get, for docs/cli.schema.json; of a stream, of each item.
-        more: Forms beside those that all have.
+        result: Type of the JSON output, for docs/cli.schema.json. For a stream, the type of one
+            item.
+        more: Output formats in addition to :data:`FORMS`.
     """
     forms = (*more, *FORMS)
     summary = f"output format: {', '.join(forms)}=TEMPLATE (default {default})"
@@ -106,10 +107,12 @@ def add_output(parser: argparse.ArgumentParser, result: object, *more: str, defa
 
 
 def add_listing(verbs: Nouns, run: Run, item: Any, summary: str, examples: str) -> list[argparse.ArgumentParser]:
-    """Add the verbs ``list`` and ``get``, which differ only for programs (:func:`one_or_all`).
+    """Add the subcommands ``list`` and ``get``.
+
+    They differ only in their machine-readable output; see :func:`one_or_all`.
 
     Args:
-        item: Type of what is listed.
+        item: Type of the listed items.
     """
     parsers = []
     for verb, text, result in (
@@ -127,7 +130,7 @@ def add_listing(verbs: Nouns, run: Run, item: Any, summary: str, examples: str) 
 
 
 def one_or_all(arguments: argparse.Namespace, items: Sequence[object]) -> object:
-    """Return a list; for ``get`` with one name, as in kubectl, its one item."""
+    """Return the list of items, or the single item for ``get`` with one name, as kubectl does."""
     return items[0] if arguments.is_get and len(arguments.names) == len(items) == 1 else items
 
 
@@ -140,7 +143,7 @@ def add_selector(parser: argparse.ArgumentParser) -> None:
 
 
 def add_scope(parser: argparse.ArgumentParser) -> None:
-    """Add ``-n`` and ``-A`` of a list; ``namespace`` is None for all."""
+    """Add ``-n`` and ``-A`` to a listing command. ``namespace`` is None for all namespaces."""
     parser.add_argument("-n", "--namespace", type=parse_namespace, metavar="NAME", help="only this namespace")
     parser.add_argument(
         "-A",
@@ -153,7 +156,9 @@ def add_scope(parser: argparse.ArgumentParser) -> None:
 
 
 def qualify(arguments: argparse.Namespace, name: str) -> str:
-    """Return ``namespace/name`` of a name that may go without its namespace."""
+    """Return a name as ``namespace/name``. The namespace defaults to ``-n``, then to
+    ``default``.
+    """
     return name if "/" in name else f"{arguments.namespace or 'default'}/{name}"
 
 
@@ -163,7 +168,7 @@ def add_node(parser: argparse.ArgumentParser, summary: str) -> None:
 
 
 def add_namespace(parser: argparse.ArgumentParser) -> None:
-    """Add ``-n``, the namespace of what names none."""
+    """Add ``-n``, the namespace for names and objects that specify none."""
     summary = "namespace for names and objects that specify none (default: default)"
     parser.add_argument("-n", "--namespace", type=parse_namespace, default="default", metavar="NAME", help=summary)
 
@@ -253,10 +258,10 @@ def parse_count(text: str) -> int:
 
 
 def parse_number(most: int, text: str) -> int:
-    """Read a whole number from zero to ``most``.
+    """Parse an integer from zero to ``maximum``.
 
     Raises:
-        BadNumber: The text is something else.
+        BadNumber: The text is not such an integer.
     """
     if not (text.isascii() and text.isdecimal()) or int(text) > most:
         raise BadNumber(text, f"a whole number from 0 to {most}")
@@ -264,10 +269,10 @@ def parse_number(most: int, text: str) -> int:
 
 
 def parse_seconds(text: str) -> float:
-    """Read a time in seconds, or with units as in ``2m``, above zero and finite.
+    """Parse a positive, finite duration: a number of seconds, or a value with units such as ``2m``.
 
     Raises:
-        BadNumber: The text is something else.
+        BadNumber: The text is not such a duration.
     """
     try:
         seconds = _seconds_of(text) or float(text)

@@ -50,7 +50,10 @@ exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 unavailable
 
 
 def build_parser(nouns: Collection[str] = NOUNS) -> argparse.ArgumentParser:
-    """Return the parser of the command, with the verbs of some nouns: each costs its imports."""
+    """Return the CLI's parser, with the subcommands and options of only the commands in ``nouns``.
+
+    The other commands are merely listed, because importing their modules would slow the start.
+    """
     parser = Parser(
         prog="cilia", description="Networking, security and observability for containers.", epilog=_EXAMPLES
     )
@@ -66,7 +69,7 @@ def build_parser(nouns: Collection[str] = NOUNS) -> argparse.ArgumentParser:
 
 
 def _end_on_sigterm(number: int, frame: Any) -> NoReturn:
-    """Leave as on an error, so that what was begun is removed."""
+    """Exit by an exception, so that the running command cleans up as it does after an error."""
     sys.exit(128 + number)
 
 

@@ -9,17 +9,22 @@ EVERY: Final = "all"
 
 
 class Clusters(NamedTuple):
-    """Names of clusters, or ``all``; none: the cluster that is asked."""
+    """The value of ``--clusters``: names, or ``all``. If empty, only the local cluster is
+    selected.
+    """
 
     names: tuple[str, ...] = ()
 
     def has(self, remote: str, own: str) -> bool:
-        """Tell whether a row of a remote cluster is wanted; without a name, one of ``own``."""
+        """Return True if a row of the cluster ``remote`` is selected.
+
+        An empty ``remote`` means the local cluster, whose name is ``own``.
+        """
         return EVERY in self.names or (remote or own) in (self.names or (own,))
 
 
 def parse_clusters(text: str) -> Clusters:
-    """Read names with commas between them."""
+    """Parse comma-separated cluster names."""
     for name in text.split(","):
         if not is_label(name):
             raise argparse.ArgumentTypeError(f"{name!r}: a cluster name must be {LABEL_IN_WORDS}")

@@ -28,7 +28,7 @@ from cilia.localcluster.discovery import cluster_names
 
 
 class Context(Struct, frozen=True, forbid_unknown_fields=True):
-    """Table of the file."""
+    """One table of the contexts file."""
 
     nats: str = ""
     tls: str = ""
@@ -37,17 +37,19 @@ class Context(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NoContext(BadInput):
-    """Error of a cluster that nothing says the way to."""
+    """A cluster is neither local nor defined in the contexts file."""
 
     def __init__(self, name: str, file: Path) -> None:
         super().__init__(f"cluster {name!r}", f"not a local cluster, and not defined in {file}")
 
 
 def arguments_for(name: str) -> Namespace:
-    """Return the options that would name a cluster; the environment's are about another.
+    """Return the global options that select a cluster by name.
+
+    They exclude the environment's credentials, which belong to the command's own cluster.
 
     Raises:
-        NoContext, BadInput: Nothing says how it is reached, or the file is wrong.
+        NoContext, BadInput: The cluster is unknown, or the contexts file is invalid.
     """
     file = Path(os.environ.get("CILIA_CONTEXTS") or "~/.config/cilia/contexts.toml").expanduser()
     context = _read_contexts(file).get(name)
@@ -63,7 +65,7 @@ def arguments_for(name: str) -> Namespace:
 
 @asynccontextmanager
 async def open_other(name: str) -> AsyncIterator[Session]:
-    """Connect to a cluster by its name, with the person's credentials there."""
+    """Connect to a cluster by name, with the user's credentials for that cluster."""
     async with open_session(arguments_for(name)) as session:
         yield session
 

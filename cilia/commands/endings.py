@@ -14,11 +14,11 @@ from cilia.errors import Failure, Refused
 from cilia.policy.errors import PolicyError
 
 EXIT_CODES: Final = {ProblemCode.INVALID: 2, ProblemCode.NOT_FOUND: 2, ProblemCode.BUSY: 3, ProblemCode.UNAVAILABLE: 3}
-"""Exit codes of the refusals that are no plain "no"."""
+"""Exit codes for refused requests, by problem code. All other codes give 1."""
 
 
 def run_to_end(arguments: argparse.Namespace) -> int:
-    """Run a command; return its exit code. Only a bug keeps its traceback."""
+    """Run a command, and return its exit code. Only unexpected exceptions print a traceback."""
     logging.basicConfig(level=logging.ERROR, format="%(message)s")
     for text in describe_unknown_variables(os.environ):
         warn(text)
@@ -36,8 +36,8 @@ def run_to_end(arguments: argparse.Namespace) -> int:
     except UnicodeEncodeError as error:
         return _fail(f"{error.object!a} cannot be encoded as {error.encoding}", 2)
     except BrokenPipeError:
-        # The reader, such as head, has enough. What is left in the buffer goes nowhere, or the exit
-        # would complain.
+        # The reader, such as head, has closed the pipe. Discard the buffered output, because Python
+        # would otherwise print an error at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
     except OSError as error:  # a file or process: no room, no permission
@@ -48,7 +48,7 @@ def run_to_end(arguments: argparse.Namespace) -> int:
 
 
 def describe_problem(problem: Problem) -> str:
-    """Return a refusal with the field and the value at fault, unless its message has that."""
+    """Return the message of a refusal, and add the invalid field and value if it lacks them."""
     if problem.value and problem.value not in problem.message.replace(",", "") + problem.message:
         return f"{problem.message} ({problem.field}: {problem.value!r})"
     is_in_object = problem.field.startswith(("spec.", "metadata.", "endpoints["))

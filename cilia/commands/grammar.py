@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 
 
 class Noun(NamedTuple):
-    """Noun of the command line; its module is imported only when it is used."""
+    """A top-level command. Its module is imported only when the command is used."""
 
     summary: str
     aliases: tuple[str, ...] = ()
-    """Plural and short names, of those that can be listed."""
+    """Plural and short names, for commands that list objects."""
 
 
 def _aliases(kind: str, *short: str) -> dict[str, str]:
@@ -31,7 +31,7 @@ KINDS: Final = {
     **_aliases("CiliumCIDRGroup", "ccg"),
     **_aliases("CiliaEnforcement"),
 }
-"""Names that kubectl has for kinds of policies; as nouns they mean ``policy``, of that kind."""
+"""kubectl's names for the policy kinds. As a command, each means ``policy`` limited to its kind."""
 OBJECT_KINDS: Final = {
     **KINDS,
     **_aliases("Service", "svc"),
@@ -52,7 +52,10 @@ OBJECT_COMMANDS: Final = {
     "delete": Noun("delete objects by file or by name"),
     "validate": Noun("check files for errors; needs no cluster"),
 }
-"""Commands for objects of every kind. If a noun follows, they mean that noun's subcommand."""
+"""Commands for objects of every kind.
+
+Before another command's name, they mean its subcommand: ``get node`` is ``node get``.
+"""
 NOUNS: Final = {
     **OBJECT_COMMANDS,
     "status": Noun("show the health of the cluster"),
@@ -102,7 +105,7 @@ VERBS_FIRST: Final = {
     **dict.fromkeys(("drain", "cordon", "uncordon"), "node"),
     "logs": "cluster",
 }
-"""Verbs that may stand before their noun -> the noun that they mean without one."""
+"""Subcommands that may come first, as in kubectl -> the command that is implied if none follows."""
 SYNONYMS: Final = {"--version": "version", "observe": "monitor", "encryption": "encrypt"}
 DRY_RUNS: Final = ("server", "client", "none")
 _WITH_VALUE: Final = ("--cluster", "--nats", "--tls", "-n", "--namespace", "-o", "--output", "-l", "--selector")
@@ -110,14 +113,14 @@ _WITHOUT_VALUE: Final = ("-A", "--all-namespaces")
 
 
 class CommandLine(NamedTuple):
-    """Words in the parser's order, and the kind of objects that the noun named, if it did."""
+    """The arguments in the parser's order, and the object kind that they named, if any."""
 
     words: list[str]
     kind: str = ""
 
 
 def arrange(argv: Sequence[str]) -> CommandLine:
-    """Bring the words of a command line into the order noun, verb, options."""
+    """Reorder the arguments as command, subcommand, options."""
     rest = [
         "--dry-run=server" if word == "--dry-run" and after not in DRY_RUNS else word  # or it took what follows
         for word, after in pairwise((*argv, ""))
@@ -152,7 +155,7 @@ def arrange(argv: Sequence[str]) -> CommandLine:
 
 
 def _length_of_option(word: str) -> int:
-    """Return the words that an option takes which may stand anywhere; 0 for any other."""
+    """Return how many arguments an option occupies if it may appear anywhere; otherwise 0."""
     if word in _WITH_VALUE:
         return 2
     return int(word in _WITHOUT_VALUE or word.partition("=")[0] in _WITH_VALUE or word[:2] in _WITH_VALUE)

@@ -1,4 +1,4 @@
-"""Origins of objects in lists (:mod:`cilia.contracts.origins`)."""
+"""Adds a column to tables that shows whether each object was imported from Kubernetes."""
 
 from collections.abc import Sequence
 
@@ -6,10 +6,10 @@ Row = Sequence[object]
 
 
 def with_origins(columns: Sequence[str], rows: Sequence[tuple[Row, bool]]) -> tuple[Sequence[str], list[Row]]:
-    """Return the columns and rows of a table, with their origins if some are from Kubernetes.
+    """Return a table's columns and rows, with the column ``origin`` if any row is from Kubernetes.
 
     Args:
-        rows: Each with whether it is.
+        rows: Each row, and whether its object was imported from Kubernetes.
     """
     if not any(is_imported for _, is_imported in rows):
         return columns, [row for row, _ in rows]

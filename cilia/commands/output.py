@@ -1,4 +1,4 @@
-"""Output of results in the form that ``-o`` asks for, and notes beside them on stderr."""
+"""Prints results on stdout in the format that ``-o`` selects, and notes and warnings on stderr."""
 
 import sys
 import threading
@@ -15,25 +15,25 @@ from cilia.commands.screen.tables import lay_out
 from cilia.commands.screen.terminal import fold, show, width_of
 
 PATIENCE_SECONDS: Final = 1.0
-"""Time after which a command that waits says what for."""
+"""Time after which a waiting command prints what it is waiting for."""
 NAMED: Final = 3
-"""Names that are listed before the others are counted."""
+"""Number of names that a list shows. Further names are only counted."""
 _is_announced = ContextVar("is_announced", default=False)
 
 
 class Output(NamedTuple):
-    """Form of a result: the value of ``-o``; of ``jsonpath`` with its template."""
+    """The output format that ``-o`` selects. ``template`` is set for ``jsonpath``."""
 
     form: str = "table"
     template: Callable[[Any], str] | None = None
 
     @property
     def is_data(self) -> bool:
-        """Tell whether the result is for a program."""
+        """Whether the format is machine-readable."""
         return self.form in ("json", "yaml", "jsonpath")
 
     def data(self, value: Any) -> None:
-        """Write a result for a program."""
+        """Print a result in the machine-readable format."""
         if self.template is not None:
             print(self.template(as_data(value)), end="")
         elif self.form == "yaml":
@@ -42,7 +42,7 @@ class Output(NamedTuple):
             print(msgspec.json.format(msgspec.json.encode(as_data(value)), indent=2).decode())
 
     def item(self, value: Any) -> None:
-        """Write one value of a stream for a program: a line, or a document of YAML."""
+        """Print one item of a stream in the machine-readable format: a line, or a YAML document."""
         if self.template is not None:
             print(self.template(as_data(value)).removesuffix("\n"), flush=True)
         elif self.form == "yaml":
@@ -53,11 +53,11 @@ class Output(NamedTuple):
     def table(
         self, columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty: str, extra: Sequence[str] = ()
     ) -> None:
-        """Write rows, each of which begins with its name, under their columns.
+        """Print a table. The first cell of each row is its name, which ``-o name`` prints.
 
         Args:
-            empty: Note in place of no rows.
-            extra: Columns that a terminal shows as far as it has room, the most wanted first.
+            empty: Note to print if there are no rows.
+            extra: Columns to show only if the terminal is wide enough, most important first.
         """
         if not rows:
             note(empty)
@@ -70,17 +70,17 @@ class Output(NamedTuple):
 
 
 def say(text: str = "") -> None:
-    """Print a result for people."""
+    """Print human-readable output on stdout."""
     show(fold(text, width_of(sys.stdout)), sys.stdout)
 
 
 def note(text: str) -> None:
-    """Print a remark on stderr, beside the result."""
+    """Print a note on stderr."""
     show(fold(text, width_of(sys.stderr)), sys.stderr)
 
 
 def warn(text: str) -> None:
-    """Print that something isn't as the user will believe."""
+    """Print a warning on stderr."""
     note(f"warning: {text}")
 
 
@@ -91,7 +91,9 @@ def disable_slow_notes() -> None:
 
 @contextmanager
 def note_if_slow(text: str) -> Iterator[None]:
-    """Print a remark if the block takes longer than a second, unless one around it does that."""
+    """Print a note if the block takes longer than a second. Only the outermost such block
+    prints.
+    """
     if _is_announced.get():
         yield
         return
@@ -105,12 +107,12 @@ def note_if_slow(text: str) -> Iterator[None]:
 
 
 def join_addresses(*addresses: str) -> str:
-    """Return the addresses that are there, IPv4 and IPv6, as one cell."""
+    """Join the non-empty addresses with commas."""
     return ",".join(filter(None, addresses))
 
 
 def name_some(names: Iterable[str]) -> str:
-    """Return names, of many only the first."""
+    """Return the first few names, and the number of the others."""
     listed = [*names]
     return ", ".join(listed[:NAMED]) + (f" and {len(listed) - NAMED} more" if len(listed) > NAMED else "")
 
@@ -122,12 +124,12 @@ def count(number: int, thing: str) -> str:
 
 
 def format_time(unix_ns: int) -> str:
-    """Return a time as local date and time; ``-`` for none."""
+    """Format a time as local date and time, or as ``-`` if it is 0."""
     return datetime.fromtimestamp(unix_ns / 1e9).strftime("%Y-%m-%d %H:%M:%S") if unix_ns else "-"
 
 
 def format_age(seconds: float) -> str:
-    """Return a time as kubectl would: ``90s``, ``23m``, ``2h5m``, ``3d``."""
+    """Format a duration as kubectl does: ``90s``, ``23m``, ``2h5m``, ``3d``."""
     minutes = int(max(seconds, 0)) // 60
     hours = minutes // 60
     if minutes < 2:
@@ -145,7 +147,7 @@ def format_bytes(size: int) -> str:
 
 
 def format_volume(size: float) -> str:
-    """Return bytes of traffic to three digits: ``74 B``, ``1.25 MB``."""
+    """Format a byte count with three significant digits: ``74 B``, ``1.25 MB``."""
     units = ["B", "kB", "MB", "GB", "TB"]
     while size >= 999.5 and units[1:]:
         size, units = size / 1000, units[1:]

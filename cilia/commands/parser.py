@@ -20,10 +20,10 @@ _NO_CHOICE: Final = re.compile(r"argument (COMMAND|VERB): invalid choice: '(.*)'
 
 
 class Formatter(argparse.RawDescriptionHelpFormatter):
-    """Help whose usage has only what is required, and whose examples are folded as commands."""
+    """Shows only required arguments in the usage line, and wraps examples as shell commands."""
 
     def add_usage(self, usage: str | None, actions: Iterable[argparse.Action], groups: Any, prefix: Any = None) -> None:
-        """Add the line of usage."""
+        """Add the usage line."""
         super().add_usage(usage, [each for each in actions if each.required or not each.option_strings], [], prefix)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
@@ -31,7 +31,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
 
 
 class Parser(argparse.ArgumentParser):
-    """Parser of the command, of a noun or of a verb; each takes the global options."""
+    """Parser for the CLI, a command or a subcommand. Each level accepts the global options."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options, allow_abbrev=False, formatter_class=Formatter)
@@ -41,7 +41,9 @@ class Parser(argparse.ArgumentParser):
             group.add_argument(option, metavar=value, default=argparse.SUPPRESS, help=summary)
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Read words; a verb takes options between its names, and refuses what it doesn't know."""
+        """Parse arguments. A subcommand allows options between names, and rejects unknown
+        arguments.
+        """
         if self._is_parsing or self.get_default("run") is None:
             return super().parse_known_args(args, namespace)
         self._is_parsing = True  # argparse comes back here, twice
@@ -60,7 +62,7 @@ class Parser(argparse.ArgumentParser):
         return parsed, unknown
 
     def error(self, message: str) -> NoReturn:
-        """End with what is wrong, and where help is."""
+        """Print the error and a pointer to ``--help``, and exit with code 2."""
         if wrong := _NO_CHOICE.fullmatch(message):
             known = re.findall(r"[\w-]+", wrong[3]) if wrong[1] == "VERB" else [*MEANINGS, *VERBS_FIRST, *SYNONYMS]
             message = f"unknown command {wrong[2]!r}{suggest(wrong[2], known)}"

@@ -15,10 +15,10 @@ ANSWER_SECONDS: Final = 5.0
 
 
 async def call_mesh(session: Session, call: str, message: Message, reply: type[R]) -> R:
-    """Make a call; all are idempotent.
+    """Send a request to the mesh component. Retries are safe, because all its calls are idempotent.
 
     Raises:
-        Refused, Unavailable: Either names the cluster.
+        Refused, Unavailable: The request failed. The message names the cluster.
     """
     who, reason = f"the mesh component of {session.cluster}", ""
     for attempt in range(ATTEMPTS):
@@ -37,10 +37,11 @@ async def call_mesh(session: Session, call: str, message: Message, reply: type[R
 
 
 async def survey(session: Session) -> MeshReport:
-    """Return what a cluster says of itself and of its remotes.
+    """Return a cluster's report about itself and its remote clusters.
 
     Raises:
-        Failure: It says that it is another, whose place and credentials it would get.
+        Failure: The cluster reports another name. It could otherwise obtain the connection and the
+            credentials of the cluster with that name.
     """
     report = await call_mesh(session, "survey", Empty(), MeshReport)
     if report.membership.name != session.cluster:
@@ -49,10 +50,10 @@ async def survey(session: Session) -> MeshReport:
 
 
 def remotes_of(report: MeshReport) -> dict[str, RemoteReport]:
-    """Return a cluster's remotes by name."""
+    """Return the reports about the remote clusters, by name."""
     return {each.remote.membership.name: each for each in report.remotes}
 
 
 def staying(report: MeshReport) -> list[str]:
-    """Return the names of a cluster's remotes, but for those that were disconnected."""
+    """Return the names of the remote clusters, except those that are being disconnected."""
     return [name for name, each in remotes_of(report).items() if not each.remote.leave_seconds]

@@ -11,10 +11,10 @@ NAME = "namespace/name, or a name in the -n namespace"
 
 
 async def find_services(session: Session, names: Sequence[str]) -> dict[str, Service]:
-    """Return services by ``namespace/name``; only their shards are read.
+    """Return Services by ``namespace/name``. Only the table shards that contain them are read.
 
     Raises:
-        Unknown: One isn't there.
+        Unknown: A Service does not exist.
     """
     known = await session.read(SERVICES, shards={*map(shard_of, names)}) if names else {}
     for name in names:
@@ -24,12 +24,12 @@ async def find_services(session: Session, names: Sequence[str]) -> dict[str, Ser
 
 
 def with_port(address: str, port: object) -> str:
-    """Return ``address:port``, an address of IPv6 in brackets."""
+    """Return ``address:port``, with an IPv6 address in brackets."""
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
 def as_address(text: str) -> str:
-    """Return an address as its canonical text; an empty text for anything else."""
+    """Return the canonical form of an IP address, or an empty string if the text is not one."""
     try:
         return str(ip_address(text))
     except ValueError:

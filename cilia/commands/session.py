@@ -43,27 +43,27 @@ R = TypeVar("R")
 CONNECT_SECONDS = 3.0
 READ_SECONDS = 5.0
 SILENCE_SECONDS = 0.5
-"""Time after an answer of a replica in which the next one's comes."""
+"""Time to wait for the next replica's response when the number of replicas is unknown."""
 GLANCE_SECONDS = 2.0
-"""Time for an answer that a command can do without."""
+"""Timeout for optional lookups, without which the caller can continue."""
 LAST_SECONDS = 0.02
-"""Time for further answers of replicas once all have come that were expected."""
+"""Time to wait for further responses after all expected replicas have responded."""
 CHANGE_SECONDS = 60.0
-"""Time for a change of policies: some thousand take seconds to read, more on a busy machine."""
+"""Timeout for a policy change. Parsing thousands of policies takes seconds, or more under load."""
 MAX_READ_PERIODS: Final = 24
 MAX_SUGGESTED: Final = 5000
-"""Number of endpoints up to which all are read, to suggest a name for a misspelt one."""
+"""Maximum number of endpoints that are read to suggest a correction for a misspelt name."""
 _PENDING: Final = 64
-"""Messages that may wait to be printed; the bus keeps the next ones, and drops them at last."""
+"""Size of the queue of :meth:`Session.listen`. The NATS client buffers more, and then drops."""
 
 
 async def note_listening() -> None:
-    """Print that what happens from now on is shown."""
+    """Print that the live stream has started."""
     note("listening; press Ctrl-C to stop")
 
 
 async def if_known(what: str, asking: Awaitable[R]) -> R | None:
-    """Return an answer that a command can do without; if none comes soon, None and a warning."""
+    """Await an optional lookup. If it fails or is slow, print a warning and return None."""
     try:
         async with asyncio.timeout(GLANCE_SECONDS):
             return await asking
@@ -73,11 +73,12 @@ async def if_known(what: str, asking: Awaitable[R]) -> R | None:
 
 
 def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
-    """Return the endpoint of a name: ``namespace/name``, ``name`` (in default) or ``node/id``;
-    a remote cluster's has that cluster in front.
+    """Return the endpoint called ``namespace/name``, ``node/id``, or ``name`` in ``default``.
+
+    The name of a remote endpoint starts with ``cluster/``.
 
     Raises:
-        Unknown, BadInput: There is none, or more than one.
+        Unknown, BadInput: No endpoint matches, or several do.
     """
     scope, _, own = name.rpartition("/")
     wanted = f"{scope or 'default'}/{own}"
@@ -90,7 +91,12 @@ def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
 
 
 class Session:
-    """A connection to a cluster, for one command; ``person`` runs it, by ``credentials``."""
+    """A connection to a cluster's components and agents.
+
+    Attributes:
+        person: The user's name, which is recorded as the author of changes.
+        credentials: The directory with the user's TLS credentials, if any.
+    """
 
     def __init__(self, bus: Bus, cluster: str, person: str = ANONYMOUS, credentials: Path | None = None) -> None:
         self.bus = bus
@@ -100,25 +106,25 @@ class Session:
         self._endpoint_count = 0
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
-        """Ask any replica of a service."""
+        """Send a request to any replica of the component ``service``."""
         with note_if_slow(f"waiting for the {service} component"):
             return await self.bus.request(self.bus.subjects.request(service, call), message, reply, timeout=timeout)
 
     async def change(self, call: str, message: Message) -> PoliciesChanged:
-        """Ask the policy service to ``apply``, ``sync``, ``delete`` or ``rollback`` policies."""
+        """Send a policy change, such as ``apply``, ``sync``, ``delete`` or ``rollback``."""
         return await self.request("policy", call, message, PoliciesChanged, timeout=CHANGE_SECONDS)
 
     async def ask_node(self, node: NodeName, call: str, message: Message, reply: type[R], timeout: float = 15.0) -> R:
-        """Ask a node's agent."""
+        """Send a request to a node's agent."""
         with note_if_slow(f"waiting for {node}"):
             return await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
 
     async def ask_named_node(self, name: str, call: str, message: Message, reply: type[R]) -> R:
-        """Ask the agent of a node that a person has named.
+        """Send a request to the agent of a node whose name comes from the user and may be wrong.
 
         Raises:
             Unknown: There is no such node.
-            Refused, Unavailable: Its agent says no, or nothing.
+            Refused, Unavailable: The agent refuses the request, or does not respond.
         """
         if not is_label(name):
             raise Unknown("node", name)
@@ -129,10 +135,10 @@ class Session:
             raise
 
     async def require_nodes(self, names: Iterable[str]) -> None:
-        """Refuse names that no node has, if ipam tells which there are.
+        """Check that the nodes exist. The check is skipped if ipam does not respond.
 
         Raises:
-            Unknown: Names the first.
+            Unknown: A node does not exist.
         """
         with suppress(Unavailable):
             known = await self.read(NODES, GLANCE_SECONDS)
@@ -143,7 +149,7 @@ class Session:
     async def ask_nodes(
         self, nodes: Iterable[NodeName], call: str, message: Message, reply: type[R], timeout: float
     ) -> dict[NodeName, R | Failure]:
-        """Ask agents side by side; return the answer of each, or why there is none."""
+        """Send a request to several agents concurrently, and return each response or failure."""
         with note_if_slow("waiting for the agents"):
             return await Fanout(self.bus, call, message, reply).ask(nodes, timeout)
 
@@ -157,15 +163,15 @@ class Session:
         are_all: Callable[[Sequence[R]], bool] | None = None,
         timeout: float = READ_SECONDS,
     ) -> list[R]:
-        """Ask every replica of a service for itself.
+        """Send a request to all replicas of a component, and return their responses.
 
         Args:
-            are_all: Tells whether no answer is missing; without it, the last is followed by
-                silence.
+            are_all: Returns True if no response is missing. Without it, the call ends when no
+                further response has arrived for :data:`SILENCE_SECONDS`.
 
         Raises:
-            Refused: One refuses.
-            Unavailable: None answers.
+            Refused: A replica refuses the request.
+            Unavailable: No replica responds.
         """
         answers: asyncio.Queue[bytes] = asyncio.Queue()
 
@@ -195,7 +201,7 @@ class Session:
         return found
 
     async def listen(self, subject: str, kind: type[R]) -> AsyncIterator[R]:
-        """Yield the messages on a subject as they are published, until the caller has enough."""
+        """Yield the messages on a NATS subject as they are published."""
         arrived: asyncio.Queue[R] = asyncio.Queue(_PENDING)
         read = msgspec.json.Decoder(kind).decode
 
@@ -213,7 +219,7 @@ class Session:
                 yield await arrived.get()
 
     async def watch_bus(self, outcome: str = "events during the outage were not shown") -> None:
-        """Tell people when the bus goes and returns, until cancelled."""
+        """Report each loss and recovery of the NATS connection, until cancelled."""
         self.bus.on_reconnect(lambda: note(f"reconnected to the bus; {outcome}"))
         was_connected = True
         while True:
@@ -225,10 +231,12 @@ class Session:
     async def observe(
         self, wanted: ObserveFlows, listening: Callable[[], Awaitable[None]] = note_listening
     ) -> AsyncIterator[FlowBatch]:
-        """Yield batches of the flows that are wanted, at their nodes and as they happen, until the
-        caller has enough.
+        """Yield batches of live flows that match the filters, which the nodes apply.
 
-        The more nodes send some, the fewer each may send.
+        The more nodes send flows, the lower the rate of each node.
+
+        Args:
+            listening: Awaited once the stream has started, instead of notifying the reporter.
         """
         async with observe(self.bus, wanted) as backlog, meanwhile(self.watch_bus()):
             await self.bus.flush()
@@ -240,10 +248,10 @@ class Session:
     async def read(
         self, table: Table[K, V], timeout: float = READ_SECONDS, *, shards: Collection[str] = ()
     ) -> dict[K, V]:
-        """Return a table, or some of its shards, as it is now.
+        """Return a snapshot of a table, or of some of its shards.
 
         Raises:
-            Unavailable: Its owner doesn't answer.
+            Unavailable: The component that publishes the table does not respond.
         """
         subscriber = TableSubscriber(self.bus, table, shards or ALL, clock=asyncio.get_running_loop().time)
         running = asyncio.create_task(subscriber.run(), name=f"read {table.name}")
@@ -258,22 +266,23 @@ class Session:
         return {key: row for shard in subscriber.shards for key, row in subscriber.rows(shard).items()}
 
     async def nodes(self) -> list[Node]:
-        """Return all nodes, by name."""
+        """Return all nodes, sorted by name."""
         return sorted((await self.read(NODES)).values(), key=lambda node: node.name)
 
     async def stale_nodes(self) -> dict[NodeName, Staleness]:
-        """Return the nodes whose agents are silent."""
+        """Return the nodes whose agents have stopped sending heartbeats."""
         return await self.read(STALE_NODES)
 
     async def endpoints(
         self, *, of_mesh: bool = False, node: str | None = None, namespace: str | None = None, prefix: str = ""
     ) -> list[Endpoint]:
-        """Return this cluster's endpoints, by namespace and name. Without a node or a namespace,
-        this reads the whole table.
+        """Return the cluster's endpoints, sorted by namespace and name.
+
+        Without a node or a namespace, this reads the whole table.
 
         Args:
-            of_mesh: Those of remote clusters follow; their nodes are no agents that can be asked.
-            prefix: Beginning of the name of the pod or of its owner, within ``namespace``.
+            of_mesh: Append the endpoints of remote clusters, whose agents cannot be queried.
+            prefix: Prefix of the name of the pod or of its owner, within ``namespace``.
         """
         if node is not None and not all(map(is_label, node.split("/"))):
             return []
@@ -312,13 +321,13 @@ class Session:
             return None
 
     async def endpoints_at(self, addresses: Collection[str]) -> list[Endpoint]:
-        """Return the endpoints of any cluster that have one of some addresses."""
+        """Return the local and remote endpoints that have any of the addresses."""
         if located := await self._locate(LocatePods(tuple(addresses))):
             return list(located.endpoints)
         return [row for row in await self.endpoints(of_mesh=True) if row.ipv4 in addresses or row.ipv6 in addresses]
 
     async def suggestible_endpoints(self, *, of_mesh: bool = False) -> list[Endpoint]:
-        """Return the endpoints to suggest after a search found none; none in a large cluster."""
+        """Return the candidates for a spelling suggestion; an empty list in a large cluster."""
         return await self.endpoints(of_mesh=of_mesh) if self._endpoint_count <= MAX_SUGGESTED else []
 
     async def endpoint(self, name: str, *, of_mesh: bool = False) -> Endpoint:
@@ -352,7 +361,7 @@ async def _wait_for_snapshot(subscriber: TableSubscriber[K, V], timeout: float) 
 
 
 def from_environment(arguments: argparse.Namespace, variable: str) -> str | None:
-    """Return a variable, unless the arguments are those of another cluster (:mod:`.contexts`)."""
+    """Return an environment variable, or None for a cluster that :mod:`.contexts` selected."""
     return None if getattr(arguments, "is_other", False) else os.environ.get(variable)
 
 
@@ -365,8 +374,10 @@ def _with_tls_files(arguments: argparse.Namespace, config: BusConfig) -> BusConf
 
 @asynccontextmanager
 async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
-    """Connect to the cluster that the arguments mean: ``--nats URL`` anywhere, ``--cluster k8s``
-    the one of kubectl, or a local one by name.
+    """Connect to the cluster that the global options select.
+
+    That is the cluster at ``--nats URL``, kubectl's cluster with ``--cluster k8s``, or else a local
+    one.
     """
     credentials = arguments.tls or from_environment(arguments, "CILIA_TLS")
     async with AsyncExitStack() as stack:
@@ -394,7 +405,7 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
 def with_session(
     command: Callable[[argparse.Namespace, Session], Awaitable[int | None]],
 ) -> Callable[[argparse.Namespace], int]:
-    """Make a command of a coroutine function that needs a session."""
+    """Wrap a coroutine function as a command that opens a session and passes it in."""
 
     async def run(arguments: argparse.Namespace) -> int:
         async with open_session(arguments) as session:

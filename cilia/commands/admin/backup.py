@@ -21,14 +21,14 @@ from cilia.net.netns import inside
 
 
 class NotWritten(Failure):
-    """Error of a backup that has no place."""
+    """The backup file cannot be written."""
 
     def __init__(self, path: Path, error: OSError) -> None:
         super().__init__(f"{path}: {error.strerror}; nothing was written")
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "backup",
@@ -47,7 +47,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 def back_up(arguments: argparse.Namespace) -> None:
-    """Write a snapshot."""
+    """Save a snapshot of etcd to a new file."""
     path = arguments.file or Path(time.strftime("cilia-%Y%m%dT%H%M%S.db"))
     save = _save_through_kubectl if is_kubernetes(arguments) and not arguments.etcd else _save_directly
     try:

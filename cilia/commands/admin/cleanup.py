@@ -1,4 +1,4 @@
-"""``cilia cleanup``: removal of all that an agent left on this node."""
+"""``cilia cleanup``: removes the programs, devices and state that the agent left on this node."""
 
 import argparse
 import os
@@ -17,11 +17,13 @@ from cilia.localcluster.discovery import require_root
 
 CONFIG: Final = Path("/etc/cilia/agent.toml")
 _TEARDOWN: Final = "services.agent.teardown"
-"""The agent's own program, which knows what it makes; the library imports no service."""
+"""The agent's teardown module. It runs as a subprocess, because the CLI must not import a
+component.
+"""
 
 
 class NotConfirmed(Failure):
-    """Error of a removal that nobody has agreed to."""
+    """The user did not confirm the removal."""
 
     exit_code = 2
 
@@ -30,7 +32,7 @@ class NotConfirmed(Failure):
 
 
 class NoConfig(Failure):
-    """Error of a file of settings that isn't there."""
+    """The agent's configuration file does not exist."""
 
     exit_code = 2
 
@@ -41,7 +43,7 @@ class NoConfig(Failure):
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "cleanup",
@@ -53,7 +55,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 def clean(arguments: argparse.Namespace) -> int:
-    """Have the agent's program remove it all; it refuses while an agent runs."""
+    """Run the agent's teardown program, which refuses to work while an agent is running."""
     require_root("cleanup")
     if not arguments.config.is_file():
         raise NoConfig(arguments.config)

@@ -11,7 +11,7 @@ from cilia.commands.grammar import MEANINGS, NOUNS, OBJECT_KINDS, VERBS_FIRST
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     examples = (
         "  cilia completion bash > /etc/bash_completion.d/cilia\n"
         "  cilia completion zsh > /usr/local/share/zsh/site-functions/_cilia\n"
@@ -22,7 +22,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 def show(arguments: argparse.Namespace) -> None:
-    """Print a shell's script."""
+    """Print the completion script for a shell."""
     parser = build_parser()
     _describe_values(parser)
     _add_verbs_first(_commands_of(parser))
@@ -34,7 +34,10 @@ def _commands_of(parser: argparse.ArgumentParser) -> Any:
 
 
 def _add_verbs_first(nouns: Nouns) -> None:
-    """Add kubectl's order of words, which the parser itself never sees."""
+    """Add completions for kubectl's word order (``get endpoints``).
+
+    The parser lacks these forms, because the CLI reorders them before it parses.
+    """
     verbs = {alias: inner.choices for alias, noun in MEANINGS.items() if (inner := _commands_of(nouns.choices[noun]))}
     for verb, implied in VERBS_FIRST.items():
         if implied:
@@ -52,7 +55,7 @@ def _add_verbs_first(nouns: Nouns) -> None:
 
 
 def _describe_values(parser: argparse.ArgumentParser) -> None:
-    """Tell shtab which values are files, and which forms ``-o`` has."""
+    """Mark the arguments that shtab completes as file names, and list the formats of ``-o``."""
     for action in parser._actions:
         if isinstance(action.choices, dict):
             for inner in action.choices.values():

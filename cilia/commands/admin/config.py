@@ -18,7 +18,7 @@ ANSWER_SECONDS = 15.0
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "config")
     view = command(
         verbs,
@@ -60,7 +60,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 UNKNOWN = "(no such setting)"
-"""Value that processes of another version have of a setting that they don't know."""
+"""Placeholder for a setting that a process does not have, because it runs another version."""
 
 
 class Row(Struct, frozen=True):
@@ -71,7 +71,7 @@ class Row(Struct, frozen=True):
 
 
 def merge(answers: Iterable[Settings]) -> list[list[Row]]:
-    """Return the values of each setting; one that all processes have alike has one."""
+    """Return, for each setting, one row per distinct value among the processes."""
     shown = {each.process: {setting.name: setting for setting in each.settings} for each in answers}
     names = dict.fromkeys(name for settings in shown.values() for name in settings)
     merged = []
@@ -85,12 +85,16 @@ def merge(answers: Iterable[Settings]) -> list[list[Row]]:
 
 
 def differing(answers: Iterable[Settings]) -> list[list[Row]]:
-    """Return the settings in which processes differ, though they aren't each one's own."""
+    """Return the settings that differ between processes, except per-process settings such as the
+    node name.
+    """
     return [rows for rows in merge(answers) if len(rows) > 1 and not any(row.setting.is_own for row in rows)]
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> int:
-    """Print settings; of several processes, those that aren't each one's own."""
+    """Print the settings. With several processes, omit per-process settings such as the node
+    name.
+    """
     answers, code = await _ask(arguments, session, "settings-get", Empty())
     if arguments.output.is_data:
         arguments.output.data(answers)
@@ -131,7 +135,7 @@ async def show_differences(arguments: argparse.Namespace, session: Session) -> i
 
 
 async def change_settings(arguments: argparse.Namespace, session: Session) -> int:
-    """Change settings; says where, and what keeps them."""
+    """Change settings at run time, and print where they changed and how to make them permanent."""
     changes = dict(arguments.changes)
     answers, code = await _ask(arguments, session, "settings-set", ChangeSettings(changes))
     if answers:
@@ -147,7 +151,10 @@ async def change_settings(arguments: argparse.Namespace, session: Session) -> in
 async def _ask(
     arguments: argparse.Namespace, session: Session, call: str, message: Message
 ) -> tuple[list[Settings], int]:
-    """Ask the processes that are meant; what one refuses is said, and gives exit code 1."""
+    """Send a request to the selected processes, and return their responses and the exit code.
+
+    When all agents are selected, each agent's failure is printed and the exit code is 1.
+    """
     if arguments.service:
         return await session.ask_replicas(arguments.service, call, message, Settings), 0
     node = getattr(arguments, "node", None)

@@ -1,4 +1,8 @@
-"""``cilia install``: installs the Helm chart, with the addresses needed before pod networking."""
+"""``cilia install``: installs Cilia's Helm chart in a Kubernetes cluster.
+
+It looks up the addresses of the API servers and control-plane nodes for the chart, because Cilia
+must reach them before the pod network works.
+"""
 
 import argparse
 import json
@@ -19,14 +23,14 @@ from cilia.errors import Failure
 
 
 class AlreadyInstalled(Failure):
-    """Error of a cluster that has our release."""
+    """The cluster already has Cilia's Helm release."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(f"Cilia is already installed in namespace {namespace}; use 'cilia upgrade' to change it")
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     examples = (
         "  cilia install --wait\n  cilia install --control-plane node1,node2 --set ipam.mode=kubernetes\n"
         "  cilia install --set encryption.enabled=true\n"

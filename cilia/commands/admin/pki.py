@@ -1,4 +1,4 @@
-"""``cilia pki``: the credentials of a cluster, kept in a directory."""
+"""``cilia pki``: issues, rotates and revokes the TLS certificates in a cluster's PKI directory."""
 
 import argparse
 import asyncio
@@ -33,7 +33,7 @@ _DUE: Final = {
 
 
 class CertificateView(Struct, frozen=True):
-    """Certificate in a list; ``state`` says what is to be done, if anything."""
+    """A row of ``cilia pki status``. ``state`` is the action that is due, or empty."""
 
     name: str
     expires_ns: int
@@ -41,7 +41,7 @@ class CertificateView(Struct, frozen=True):
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "pki")
     init = _command(
         verbs,
@@ -122,7 +122,9 @@ def _open(arguments: argparse.Namespace) -> PkiDirectory:
 
 
 def find_directory(arguments: argparse.Namespace, cluster: str) -> PkiDirectory:
-    """Return the directory of a cluster's credentials that a command line means."""
+    """Return the PKI directory: ``--directory``, ``$CILIA_PKI``, the local cluster's, or
+    ``./pki``.
+    """
     of_local_cluster = credentials_directory(cluster)
     named = arguments.directory or from_environment(arguments, "CILIA_PKI")
     return PkiDirectory(Path(named or (of_local_cluster if of_local_cluster.exists() else "pki")), cluster)
@@ -137,7 +139,7 @@ def _now() -> datetime:
 
 
 def run_init(arguments: argparse.Namespace) -> None:
-    """Make what is missing."""
+    """Create the certificate authority and the certificates that do not exist yet."""
     wanted = read_principals(arguments.principals)
     directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
@@ -155,7 +157,10 @@ def run_issue(arguments: argparse.Namespace) -> None:
 
 
 def run_rotate(arguments: argparse.Namespace) -> None:
-    """Renew certificates, or take a step of a new authority if nobody lacks the one before."""
+    """Renew all certificates, or take one step in replacing the certificate authority.
+
+    ``switch`` and ``retire`` are refused while a process still uses an outdated certificate.
+    """
     if is_kubernetes(arguments) and not arguments.directory:
         rotate_authority(programs_for(cluster_named(arguments)), arguments.authority)
         return
@@ -195,8 +200,9 @@ def run_revoke(arguments: argparse.Namespace) -> None:
 
 
 def run_status(arguments: argparse.Namespace) -> int:
-    """Print who has a certificate, and what is to be done; exit code 1 if one ends within a month,
-    or somebody goes by a former one.
+    """Print all certificates and the actions that are due.
+
+    The exit code is 1 if a certificate expires within 30 days, or a process uses an outdated one.
     """
     directory, now = _open(arguments), _now()
     ends = {f"authority ({phase})": end for phase, end in directory.authorities().items()}
@@ -216,7 +222,7 @@ def run_status(arguments: argparse.Namespace) -> int:
 
 
 def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
-    """Return what is to be done for each who goes by a former certificate."""
+    """Return advice for each principal that still uses an outdated certificate."""
     found = {str(Role.NATS): BEHIND} if nats_has_newest(directory, nats) is False else {}
     found |= {
         str(each): f"does not have the newest authority: {_renewal(str(each))}" for each in directory.peers_behind()
@@ -236,7 +242,7 @@ def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
 
 
 def _life(name: str, left: timedelta) -> str:
-    """Return what is to be done about a certificate."""
+    """Return the action that is due for a certificate with this remaining lifetime, if any."""
     if left < SOON:
         return f"{'expired' if left < timedelta() else f'expires in {left.days} days'}; {_renewal(name)}"
     return _DUE.get(name, "")
@@ -249,7 +255,7 @@ def _renewal(name: str) -> str:
 
 
 def run_authorize(arguments: argparse.Namespace) -> None:
-    """Tell etcd its users."""
+    """Create etcd's users and permissions, and enable its authentication."""
     directory = _open(arguments)
     credentials = directory.of(Principal(Role.KEEPER))
     asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))

@@ -36,11 +36,13 @@ BEHIND: Final = "nats-server has not loaded the newest certificates: copy them t
 
 @contextmanager
 def brought_into_force(directory: PkiDirectory, nats: str | None) -> Iterator[None]:
-    """Have NATS and etcd go by what the block changes, and wait until NATS does, or say that this
-    isn't known.
+    """After the block has changed credentials, wait until NATS has loaded them.
+
+    The servers of a local cluster are reloaded here. A note is printed if NATS is unreachable, or
+    still uses the old certificate after the wait.
 
     Args:
-        nats: URLs of the bus; None: that of the local cluster that the directory is of, if any.
+        nats: NATS URLs. If None, the local cluster that the directory belongs to is used, if any.
     """
     before = _read_at_start(directory)
     yield
@@ -55,9 +57,10 @@ def brought_into_force(directory: PkiDirectory, nats: str | None) -> Iterator[No
 
 
 def nats_has_newest(directory: PkiDirectory, nats: str | None) -> bool | None:
-    """Return whether nats-server has read its newest certificate, and so who may do what.
+    """Return whether nats-server has loaded its newest certificate, and thus the newest
+    permissions.
 
-    None: it isn't reached; when it starts it reads all.
+    Return None if it is unreachable. A stopped server loads everything when it starts.
     """
     newest = (directory.of(Principal(Role.NATS)) / CERTIFICATE).read_text().split()
     if nats is None and _is_of_local_cluster(directory):
@@ -72,12 +75,12 @@ def nats_has_newest(directory: PkiDirectory, nats: str | None) -> bool | None:
 
 
 async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[Principal, bool | None]:
-    """Return whether each agent and service goes by the certificate that the directory has.
+    """Return whether each agent and component uses the certificate that is in the directory.
 
-    None: it didn't answer.
+    The value is None for a process that did not respond.
 
     Raises:
-        Unavailable: NATS isn't reached.
+        Unavailable: NATS is unreachable.
     """
     if nats is None:
         if not _is_of_local_cluster(directory):
@@ -110,7 +113,7 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
 
 
 def _shown_by(url: str) -> list[str]:
-    """Return the lines of a server's certificate; none if it isn't reached."""
+    """Return the lines of a server's PEM certificate, or an empty list if it is unreachable."""
     server = urlsplit(url)
     try:
         address = (server.hostname or "", server.port or NATS_PORT)
@@ -124,6 +127,9 @@ def _is_of_local_cluster(directory: PkiDirectory) -> bool:
 
 
 def _read_at_start(directory: PkiDirectory) -> list[bytes]:
-    """Return whom etcd trusts, and whom no more: it ends no connection but by a restart."""
+    """Return etcd's trusted authorities and its revocation list.
+
+    If they change, etcd must restart, because only a restart closes its existing connections.
+    """
     files = (directory.of(Principal(Role.ETCD)) / name for name in (AUTHORITIES, REVOKED))
     return [file.read_bytes() for file in files if file.exists()]

@@ -26,21 +26,21 @@ from cilia.errors import BadInput, Failure
 from cilia.kvstore.snapshot import BadSnapshot, check_snapshot, check_snapshot_format
 
 PROGRAMS: Final = ("etcdutl", "etcdctl")
-"""Programs that can do it, the one of etcd 3.5 and later first."""
+"""Programs that can restore a snapshot, in order of preference. etcdutl comes with etcd 3.5."""
 TIMEOUT_SECONDS: Final = 600.0
 MEMBER: Final = "member"
-"""All that etcd has in its data directory."""
+"""The only entry that etcd creates in its data directory."""
 
 
 class NoRestore(Failure):
-    """Error of a restore that can't be; the data directory is as it was."""
+    """The restore failed, and the data directory is unchanged."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"{reason}; nothing was changed")
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "restore",
@@ -113,7 +113,7 @@ def _restore_installation(arguments: argparse.Namespace) -> None:
 
 
 def _restore_directory(arguments: argparse.Namespace) -> None:
-    """Replace the data directory; the former one is kept beside it."""
+    """Replace the data directory, and keep the old data under a new name."""
     data: Path = arguments.data_dir.resolve()  # another disk, perhaps
     peers = arguments.peers or f"{arguments.name}=http://localhost:2380"
     own = dict(peer.partition("=")[::2] for peer in peers.split(",")).get(arguments.name)
@@ -149,10 +149,10 @@ def _run(command: Sequence[str]) -> None:
 
 
 def _require_stopped(data: Path) -> None:
-    """Make sure that no etcd has the data open: it would go on with it, under another name.
+    """Check that no etcd has the data open. A running etcd would keep using the renamed files.
 
     Raises:
-        NoRestore: One has.
+        NoRestore: etcd is running, or the data cannot be opened.
     """
     try:
         with (data / MEMBER / "snap" / "db").open("rb") as database:
@@ -166,8 +166,9 @@ def _require_stopped(data: Path) -> None:
 
 
 def _replace(data: Path, fresh: Path) -> Path | None:
-    """Put a directory in the place of another, of the same owner, or else of the owner of
-    what is around; return where that is now.
+    """Replace the directory ``data`` by ``fresh``, and return the new path of the old directory.
+
+    The new files get the owner of the old directory, or of its parent if there was none.
     """
     owner = (data if data.exists() else data.parent).stat()
     for path in (fresh, *fresh.rglob("*")):

@@ -23,7 +23,7 @@ ATTEMPTS: Final = 5
 
 
 class NodesNotClean(Failure):
-    """Error of nodes that haven't removed what the agent made."""
+    """The cleanup did not finish on all nodes in time."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(
@@ -33,7 +33,7 @@ class NodesNotClean(Failure):
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(nouns, "uninstall", uninstall, "  cilia uninstall\n  cilia uninstall --yes --force\n")
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     parser.add_argument("--force", action="store_true", help="continue even if a node is not cleaned up in time")
@@ -41,7 +41,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 def uninstall(arguments: argparse.Namespace) -> None:
-    """Remove it all."""
+    """Clean up the nodes, and delete the Helm release and Cilia's Secrets."""
     programs = programs_for(cluster_named(arguments))
     values = installed_values(programs)
     if not arguments.yes:
@@ -68,7 +68,7 @@ def _clean_nodes(programs: Programs, values: Values, arguments: argparse.Namespa
 
 
 def _release_nodes(programs: Programs) -> None:
-    """Remove our taints and conditions; where others have changed a node meanwhile, look again."""
+    """Remove Cilia's taints and conditions from the Nodes. Retry after a concurrent change."""
     for _ in range(ATTEMPTS):
         failure = None
         for node in programs.get(Items[Node], "nodes").items:

@@ -1,4 +1,4 @@
-"""``cilia upgrade``: this version's chart, with the values that the release was given."""
+"""``cilia upgrade``: upgrades the Helm release to this version's chart, and keeps its values."""
 
 import argparse
 
@@ -10,7 +10,7 @@ from cilia.commands.kubernetes.release import NotInstalled, add_options, install
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     examples = "  cilia upgrade --wait\n  cilia upgrade --set services.hubble.enabled=true\n"
     parser = sole_command(nouns, "upgrade", upgrade, f"{examples}  cilia upgrade --control-plane node1,node2,node4\n")
     parser.add_argument(
@@ -22,7 +22,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 def upgrade(arguments: argparse.Namespace) -> None:
-    """Upgrade the release; what nobody has set gets the new chart's default."""
+    """Upgrade the release. Values that the user has not set get the new chart's defaults."""
     programs = programs_for(cluster_named(arguments))
     values = installed_values(programs)
     if values is None:

@@ -28,21 +28,21 @@ from cilia.errors import Failure, Refused, Unavailable
 T = TypeVar("T")
 
 NAMESPACE: Final = "cilia-test-"
-"""Beginning of the names of the tests' namespaces."""
+"""Prefix of the namespaces that the test creates."""
 PODS: Final = (Role.CLIENT, Role.STRANGER, Role.SERVER)
 AT_ONCE: Final = 32
-"""Attempts of one node at a time: an agent has others to answer too."""
+"""Maximum number of concurrent attempts per node, so that its agent can serve other requests."""
 PASS_SECONDS, DENIAL_SECONDS, REPORT_SECONDS = 2.0, 0.5, 1.0
-"""Patience with an answer that should come, with one that shouldn't, and with a node's report."""
+"""Timeouts for a reply on an allowed path, for a reply on a denied path, and for a drop report."""
 TRIES: Final = 3
-"""Attempts where neither an answer nor a report came: a packet can get lost."""
+"""Number of attempts if neither a reply nor a drop report arrives, because packets can get lost."""
 REALISATION_SECONDS: Final = 15.0
 REPORTS: Final = 10_000
 _NOT_TRIED: Final = Attempted(False)
 
 
 class NotInForce(Failure):
-    """Error of a cluster that takes no policy into force, so that nothing can be said about it."""
+    """The nodes did not enforce a test policy in time, so the test cannot continue."""
 
     exit_code = 3
 
@@ -53,19 +53,19 @@ class NotInForce(Failure):
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Result of a way in a step; ``problem`` is empty if it is as it should be."""
+    """The result of one path in one step. ``problem`` is empty if the path behaved as expected."""
 
     step: str
     way: Way
     passes: bool
-    """It should pass."""
+    """Whether the path is expected to pass."""
     problem: str = ""
     explained: Explained | None = None
     outcome: Attempted = _NOT_TRIED
 
 
 class Check:
-    """A test under way."""
+    """A running connectivity test."""
 
     def __init__(
         self,
@@ -83,10 +83,10 @@ class Check:
         self._reached: set[Way] = set()
 
     async def run(self, steps: Sequence[Step] = STEPS) -> AsyncIterator[tuple[Step, list[Result]]]:
-        """Yield each step with what came of it.
+        """Run the steps, and yield each step with its results.
 
         Raises:
-            NotInForce: A policy doesn't come into force.
+            NotInForce: The nodes did not enforce a step's policy in time.
         """
         for step in steps:
             await self._enforce(step)
@@ -129,7 +129,9 @@ class Check:
             return Attempted(False, f"its node failed to run the probe ({error})")
 
     async def _explain(self, way: Way) -> Explained | None:
-        """Ask what policy says, while the pods are there."""
+        """Request the policy explanation of a path, which is possible only while the test pods
+        exist.
+        """
         request = ExplainFlow(PeerSelector(source_name(way)), PeerSelector(destination_name(way)), way.service)
         try:
             return await self._session.request("policy", "explain", request, Explained)
@@ -138,29 +140,29 @@ class Check:
 
 
 def source_name(way: Way) -> str:
-    """Return a way's source as ``cilia policy explain`` takes it."""
+    """Return a path's source in the form that ``cilia policy explain`` accepts."""
     same_family = (own for own in way.source.addresses if (":" in own) == (":" in way.address))
     return way.source.pod or next(same_family)
 
 
 def destination_name(way: Way) -> str:
-    """Return a way's destination likewise."""
+    """Return a path's destination in the form that ``cilia policy explain`` accepts."""
     return way.destination.pod or way.address
 
 
 class Drops:
-    """Reports of the nodes that packets were dropped."""
+    """Collects the drop events that the nodes report during the test."""
 
     def __init__(self) -> None:
         self._flows: deque[Flow] = deque(maxlen=REPORTS)
         self._news = Broadcast()
 
     def clear(self) -> None:
-        """Forget what was."""
+        """Discard the collected events."""
         self._flows.clear()
 
     async def find(self, way: Way, outcome: Attempted) -> Flow | None:
-        """Return the report about an attempt; None if there is none in time."""
+        """Return the drop event of an attempt, or None if none arrives in time."""
         try:
             async with asyncio.timeout(REPORT_SECONDS):
                 await self._news.wait_until(lambda: find_drop(way, outcome, self._flows) is not None)
@@ -169,7 +171,7 @@ class Drops:
         return find_drop(way, outcome, self._flows)
 
     async def collect(self, session: Session, namespace: str, listening: asyncio.Event) -> None:
-        """Hear of drops of a namespace's packets, until cancelled."""
+        """Receive the drop events of a namespace's pods, until cancelled."""
         ours = FlowFilter(either=PeerFilter(pods=(f"{namespace}/*",)), verdicts=(FlowVerdict.DROPPED,))
 
         async def tell() -> None:
@@ -184,14 +186,14 @@ class Drops:
 async def open_check(
     session: Session, nodes: Sequence[Node], world: Sequence[Party] = (), *, keep: bool = False
 ) -> AsyncIterator[Check]:
-    """Have probes on the nodes for the block; they and their policies are gone after it.
+    """Create test pods on the nodes, and remove them and their policies after the block.
 
     Args:
         world: Servers outside the cluster.
         keep: Leave pods, policies and Services. Agents remove unused pods after two minutes.
 
     Raises:
-        Refused, Unavailable: A node can't have them.
+        Refused, Unavailable: A node failed to create its test pods.
     """
     namespace = f"{NAMESPACE}{secrets.token_hex(3)}"
     try:
@@ -213,7 +215,9 @@ async def open_check(
 
 
 async def _finish(work: Awaitable[T]) -> T:
-    """Do work that would leave something behind if it were cut short: one interruption waits."""
+    """Await work that would leave objects behind if interrupted. A first cancellation waits for
+    it.
+    """
     working = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(working)
@@ -248,7 +252,7 @@ def _host(node: Node, tcp_port: int) -> Party:
 
 
 async def clean_up(session: Session, namespace: str, nodes: Sequence[NodeName]) -> None:
-    """Remove probes, policies and Services of a namespace; say what can't be."""
+    """Remove the test pods, policies and Services of a namespace, and print any failures."""
     for node in nodes:
         with _noting(f"failed to remove the test pods on {node}, which expire in two minutes"):
             await session.ask_node(node, "probe-close", CloseProbes(namespace), Empty)
@@ -268,7 +272,7 @@ async def delete_policies(session: Session, namespaces: set[str]) -> None:
 
 
 async def remove_remains(session: Session) -> None:
-    """Remove policies and Services of tests that were killed: their pods are gone."""
+    """Remove the policies and Services of killed tests, which are recognised by having no pods."""
 
     async def abandoned(namespaces: set[str]) -> set[str]:
         return {

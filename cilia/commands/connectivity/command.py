@@ -22,7 +22,7 @@ from cilia.contracts.tables import Node
 from cilia.errors import Failure
 
 SHOWN: Final = 10
-"""Failures of a step that are described; one broken link fails dozens of ways."""
+"""Maximum number of failures printed per step. One broken link fails dozens of paths."""
 
 
 Tried = TypedDict(
@@ -40,11 +40,11 @@ Tried = TypedDict(
         "via": str,
     },
 )
-"""Way that was tried, as programs read it."""
+"""A tested path in the machine-readable output."""
 
 
 class NoNodes(Failure):
-    """Error of a test that has no node to run on."""
+    """A selected node is not alive, or the cluster has no live node."""
 
     def __init__(self, wanted: Sequence[str], heard: Sequence[str]) -> None:
         what = f"node {', '.join(wanted)} is unknown or stale" if wanted else "no live node found"
@@ -62,7 +62,7 @@ def parse_world(text: str) -> Party:
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "connectivity")
     parser = command(
         verbs,
@@ -95,7 +95,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def test(arguments: argparse.Namespace, session: Session) -> int:
-    """Run the test; a signal ends it, and what it has made goes in any case."""
+    """Run the test. Its pods and policies are also removed if a signal stops it."""
     this = asyncio.current_task()
     assert this is not None
     terminated = asyncio.Event()
@@ -158,7 +158,7 @@ async def _choose(arguments: argparse.Namespace, session: Session) -> list[Node]
 
 
 def describe_step(step: Step, results: Sequence[Result]) -> Iterator[str]:
-    """Yield a step as lines for people: how many ways did as they should, and each failure."""
+    """Yield the output lines of a step: a summary, and its first failures."""
     failed = [result for result in results if result.problem]
     passing = sum(result.passes for result in results)
     state = f"{len(failed)} FAILED" if failed else "ok"
@@ -182,7 +182,7 @@ def describe_encryption(results: Sequence[Result]) -> Iterator[str]:
 
 
 def describe_failure(result: Result) -> Iterator[str]:
-    """Yield a failure as lines for people: the way, what was seen, and what policy says."""
+    """Yield the output lines of a failure: the path, the problem, and the policy explanation."""
     yield f"  {result.way}"
     yield f"    {result.problem}"
     yield f"    {explain_command(result)}"
@@ -191,13 +191,13 @@ def describe_failure(result: Result) -> Iterator[str]:
 
 
 def explain_command(result: Result) -> str:
-    """Return the command that explains the policy of a way."""
+    """Return the ``cilia policy explain`` command for a result's path."""
     way = result.way
     return f"cilia policy explain --from {source_name(way)} --to {destination_name(way)} --port {way.service}"
 
 
 def as_row(result: Result) -> Tried:
-    """Return a result as programs read it."""
+    """Convert a result for the machine-readable output."""
     way = result.way
     return {
         "step": result.step,

@@ -35,11 +35,11 @@ def is_flow_of(way: Way, outcome: Attempted, flow: Flow) -> bool:
 
 
 def find_problem(*, passes: bool, passed_before: bool, outcome: Attempted, drop: Flow | None) -> str:
-    """Return what is wrong with an attempt's outcome; an empty text if it is as it should be.
+    """Return the problem with an attempt's outcome, or an empty string if it is as expected.
 
     Args:
-        passes: It should be reached.
-        passed_before: It was, in the step before.
+        passes: The destination is expected to be reachable.
+        passed_before: The destination was reachable in the previous step.
     """
     seen = f"the data plane dropped it: {describe_drop(drop)}" if drop else "no node reports a drop"
     if passes:

@@ -55,11 +55,11 @@ spec:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A policy that is in force, and what is to pass under it."""
+    """A step of the test: a policy, and a predicate for the paths that it should allow."""
 
     name: str
     policy: str
-    """Documents without a namespace; empty: there is none."""
+    """YAML documents without a namespace; empty for the step without policy."""
     passes: Callable[[Way], bool]
 
 

@@ -10,11 +10,11 @@ from cilia.contracts.probes import TCP_PORTS, UDP_PORTS, ProbeProtocol
 
 
 class Role(StrEnum):
-    """Roles of the parties; a pod has its own as a label."""
+    """The role of a path's source or destination. A test pod has its role as a label."""
 
     CLIENT = "client"
     STRANGER = "stranger"
-    """Pod that no policy names at first."""
+    """A client pod that the first policy does not allow."""
     SERVER = "server"
     NODE = "node"
     WORLD = "world"
@@ -25,7 +25,7 @@ NOWHERE: Final = NodeName("")
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """One end of a way."""
+    """The source or destination of a path."""
 
     role: Role
     addresses: tuple[str, ...]
@@ -47,7 +47,7 @@ class Party:
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """A way that packets can take: from whom, to which address of whom, by what."""
+    """A path to test: a source, one address of a destination, a protocol and a port."""
 
     source: Party
     destination: Party
@@ -85,16 +85,16 @@ SERVICES = (
     *((ProbeProtocol.UDP, port) for port in UDP_PORTS),
     (ProbeProtocol.ICMP, 0),
 )
-"""Everything that a probe answers."""
+"""The protocols and ports on which a test pod responds."""
 WEB = SERVICES[0]
 
 
 def find_ways(parties: Sequence[Party]) -> Iterator[Way]:
-    """Yield the matrix: on one node and across, by each family that both ends have.
+    """Yield all paths to test, within and between nodes, in each IP family that both ends have.
 
-    Clients try all ports of all servers; strangers and nodes try one. Clients ping the nodes, and
-    exchange data over TCP with the other nodes. Clients and nodes both try the world, so that a
-    failure shows whether the fault is in the pod network.
+    Clients try all ports of all servers; ``stranger`` pods and nodes try one port. Clients ping the
+    nodes, and exchange data over TCP with the other nodes. Clients and nodes both try the external
+    servers, so that a failure shows whether the fault is in the pod network.
     """
     for source in parties:
         for destination in parties:

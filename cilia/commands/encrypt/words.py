@@ -1,4 +1,4 @@
-"""Describes encryption plans and steps in plain words. No I/O."""
+"""Formats the state and the steps of a change of encryption for display. No I/O."""
 
 from typing import Final
 

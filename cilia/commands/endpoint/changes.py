@@ -27,12 +27,12 @@ from cilia.contracts.tables import Endpoint
 from cilia.errors import BadInput, Failure
 
 PATIENCE_SECONDS: Final = 86_400.0
-"""Longest wait of ``join`` for the bus: a service does it, which may start first."""
+"""Time for which ``join`` waits for NATS. It runs as a daemon, which may start before NATS."""
 _LABEL: Final = re.compile(r"[\w./-]+=[\w.-]*", re.ASCII)
 
 
 class LivesElsewhere(Failure):
-    """Error of a name that an endpoint of another node has."""
+    """An endpoint with this name already exists on another node."""
 
     def __init__(self, other: Endpoint) -> None:
         name = f"{other.namespace}/{other.name}"
@@ -40,7 +40,7 @@ class LivesElsewhere(Failure):
 
 
 def parse_labels(text: str) -> list[tuple[str, str]]:
-    """Read ``key=value,...``, of such characters as a policy can select."""
+    """Parse ``key=value,...``. Only characters that a policy selector can match are allowed."""
     pairs = [parse_pair(each) for each in text.split(",")]
     for each in text.split(","):
         if not _LABEL.fullmatch(each):
@@ -51,12 +51,12 @@ def parse_labels(text: str) -> list[tuple[str, str]]:
 
 
 def parse_patch(text: str) -> list[tuple[str, str | None]]:
-    """Read ``key=value,...``, where ``key-`` removes one."""
+    """Parse ``key=value,...``, where ``key-`` removes a label."""
     return [(each[:-1], None) if re.fullmatch(r"[^=]+-", each) else parse_labels(each)[0] for each in text.split(",")]
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     _add_create(verbs)
     summary = f"connect all running and future containers that have the label {NODE}"
     join = command(verbs, "join", with_session(join_containers), summary, "  cilia endpoint join\n")
@@ -167,14 +167,14 @@ async def relabel_endpoint(arguments: argparse.Namespace, session: Session) -> N
 
 
 async def audit_endpoint(arguments: argparse.Namespace, session: Session) -> None:
-    """Begin or end an endpoint's audit."""
+    """Turn an endpoint's audit mode on or off."""
     node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
     request = AuditEndpoint(reference, arguments.state == "on")
     print_endpoint(arguments.output, await session.ask_node(node, "endpoint-audit", request, LocalEndpoint))
 
 
 async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> None:
-    """Disconnect endpoints; if a name is wrong, none."""
+    """Disconnect endpoints. If any name is unknown, no endpoint is disconnected."""
     found: Sequence[Endpoint]
     if arguments.selector.terms:
         found = await select_endpoints(arguments, session)

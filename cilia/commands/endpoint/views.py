@@ -29,22 +29,24 @@ REMOTE: Final = "remote"
 """State of a remote cluster's pod."""
 NAME: Final = "namespace/name, a name in the -n namespace, or node/id"
 AT_ONCE: Final = 1000
-"""Identities of one request."""
+"""Maximum number of identities in one request."""
 
 
 class EndpointView(Endpoint, frozen=True):
-    """Endpoint in a list."""
+    """A row of ``cilia endpoint list``."""
 
     state: str = UNKNOWN
     labels: tuple[str, ...] = ()
     enforcement: str = UNKNOWN
-    """Directions in which it is denied by default: both, ingress, egress or none."""
+    """Directions in which the endpoint denies traffic by default: both, ingress, egress or none."""
     audit: bool | None = None
-    """Its denials are let through, by its own audit, its policies' or the cluster's."""
+    """Whether denied traffic passes because the endpoint, its policies or the cluster are
+    audited.
+    """
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     examples = "  cilia endpoint list -n shop -l app=web\n  cilia get ep -o jsonpath='{.items[*].ipv4}'\n"
     listing = command(
         verbs, "list", with_session(show), "list endpoints with their labels and policy enforcement", examples
@@ -87,11 +89,11 @@ def _pairs(labels: dict[str, str]) -> str:
 async def select_endpoints(
     arguments: argparse.Namespace, session: Session, clusters: Clusters | None = None
 ) -> list[EndpointView]:
-    """Return the endpoints that a command line means; only their nodes are asked.
+    """Return the endpoints that the command line selects. Only their nodes are queried.
 
     Args:
-        clusters: Those that are listed if no endpoint is named; None: not even a name means a
-            remote cluster's.
+        clusters: The clusters to list if no endpoint is named. If None, remote endpoints are
+            excluded even when they are named.
     """
     of_mesh = clusters is not None
     rows = [await session.endpoint(qualify(arguments, name), of_mesh=of_mesh) for name in arguments.names]
@@ -150,7 +152,9 @@ def _view(
 
 
 async def show_one(arguments: argparse.Namespace, session: Session) -> None:
-    """Print one endpoint as its node knows it, or else the list: no remote cluster's is asked."""
+    """Print one local endpoint as its agent reports it. Print a table for several or remote
+    ones.
+    """
     if len(arguments.names) != 1 or arguments.output.form == "wide" or arguments.names[0].count("/") > 1:
         await show(arguments, session)
         return
@@ -159,7 +163,7 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
 
 
 def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
-    """Print an endpoint, a field a line."""
+    """Print an endpoint, with one field per line."""
     name = f"{endpoint.namespace}/{endpoint.name}"
     own, of_namespace = split_workload(endpoint.labels)
     fields = {

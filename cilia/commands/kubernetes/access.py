@@ -19,10 +19,10 @@ class _Secret(Struct, frozen=True):
 
 @contextmanager
 def open_access(cluster: str) -> Iterator[tuple[str, tuple[str, ...], Path]]:
-    """Give the cluster's own name, its bus, and a directory of credentials for the block.
+    """Yield the cluster's name, its NATS URLs, and a temporary directory with the credentials.
 
     Raises:
-        Unavailable: The Secret can't be read, or isn't there yet.
+        Unavailable: The Secret cannot be read, or does not exist yet.
     """
     try:
         files = programs_for(cluster).get(_Secret, "secret", ADMIN_SECRET).data

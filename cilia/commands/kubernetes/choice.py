@@ -1,4 +1,4 @@
-"""Choice of an installation in Kubernetes: ``--cluster k8s``, or ``k8s:CONTEXT``."""
+"""Decides whether a command targets Kubernetes, by ``--cluster k8s`` or ``k8s:CONTEXT``."""
 
 import argparse
 import os
@@ -23,14 +23,15 @@ def cluster_options(arguments: argparse.Namespace) -> list[str]:
 
 
 def is_kubernetes(arguments: argparse.Namespace) -> bool:
-    """Tell whether a command is about an installation in Kubernetes."""
+    """Return True if the command targets an installation in Kubernetes."""
     return cluster_named(arguments).partition(":")[0] == KUBERNETES
 
 
 def is_only_kubernetes(arguments: argparse.Namespace) -> bool:
-    """Tell whether no cluster is named, none runs on this machine, and kubectl knows one.
+    """Return True if no cluster is named, none runs on this machine, and a kubeconfig exists.
 
-    Only what changes nothing may go by this: whose local cluster has ended meant no other.
+    Only read-only commands may then fall back to Kubernetes. A user whose local cluster has stopped
+    does not intend to change another cluster.
     """
     files = (os.environ.get("KUBECONFIG") or os.path.expanduser("~/.kube/config")).split(os.pathsep)
     return not (arguments.nats or cluster_named(arguments) or cluster_names()) and any(map(os.path.isfile, files))

@@ -1,4 +1,4 @@
-"""The option ``--control-plane`` of an existing installation, and the etcd members that result."""
+"""Parses ``--control-plane`` for an existing installation, and checks that etcd keeps quorum."""
 
 from collections.abc import Mapping, Sequence
 

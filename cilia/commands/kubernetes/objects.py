@@ -92,11 +92,13 @@ class ServiceCidr(_Part, frozen=True):
 
 
 def choose_control_plane(nodes: Sequence[Node], named: Sequence[str]) -> list[dict[str, str]]:
-    """Return the chart's ``controlPlane``: the named nodes, or up to three of Kubernetes' own
-    control plane, or of all where that is hidden.
+    """Return the chart's value ``controlPlane``.
+
+    It lists the named nodes, or else up to three Kubernetes control-plane nodes. If the cluster
+    shows no such nodes, up to three of all nodes are used.
 
     Raises:
-        Unknown, BadInput: A node isn't there, or has no address.
+        Unknown, BadInput: A node does not exist, or has no IPv4 address.
     """
     by_name = {node.metadata.name: node for node in nodes}
     own = [name for name, node in by_name.items() if CONTROL_PLANE in node.metadata.labels]
@@ -108,7 +110,7 @@ def choose_control_plane(nodes: Sequence[Node], named: Sequence[str]) -> list[di
 
 
 def _address(node: Node) -> str:
-    """Return the address that pods of the node are told as its ``hostIP``."""
+    """Return the address that the node's pods see as ``hostIP``."""
     found = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
     if not found or ":" in found:
         raise BadInput(f"node {node.metadata.name}", f"its first InternalIP is {found!r}; Cilia needs an IPv4 address")
@@ -116,8 +118,9 @@ def _address(node: Node) -> str:
 
 
 def api_servers(service: Service, slices: Sequence[EndpointSlice]) -> list[str]:
-    """Return the URLs behind the Service ``kubernetes``, and last its own: that one works only
-    while Cilia does, but also when the servers have been replaced one by one.
+    """Return the URLs of the API servers, followed by that of the Service ``kubernetes``.
+
+    The Service's URL works only while Cilia does, but stays valid when the servers are replaced.
     """
     found = {
         _url(address, port)
@@ -134,17 +137,17 @@ def _url(address: str, port: _Port) -> str:
 
 
 def without_taint(node: Node) -> list[dict[str, str]]:
-    """Return the JSON patch that removes our taints."""
+    """Return the JSON patch that removes Cilia's taints."""
     return _removal("/spec/taints", "key", TAINT, [taint.key for taint in node.spec.taints])
 
 
 def without_condition(node: Node) -> list[dict[str, str]]:
-    """Return the JSON patch that removes the condition by which we said that the network works."""
+    """Return the JSON patch that removes the ``NetworkUnavailable`` condition, which Cilia set."""
     return _removal("/status/conditions", "type", CONDITION, [each.type for each in node.status.conditions])
 
 
 def _removal(path: str, field: str, ours: str, found: Sequence[str]) -> list[dict[str, str]]:
-    """Remove entries by their places, last first; the patch fails if another has moved there."""
+    """Return a patch that removes entries by index, last first. It fails if an entry has moved."""
     places = [f"{path}/{index}" for index, value in enumerate(found) if value == ours]
     return [
         step

@@ -1,4 +1,4 @@
-"""``kubectl`` and ``helm``, for one context and our namespace."""
+"""Runs ``kubectl`` and ``helm`` for one kubeconfig context and Cilia's namespace."""
 
 import os
 import subprocess
@@ -17,7 +17,7 @@ NAMESPACE: Final = "cilia-system"
 
 
 class ProgramFailed(Failure):
-    """Error of a program that is missing, or has failed: in its own words."""
+    """kubectl or helm is missing or has failed. ``words`` is its error output."""
 
     def __init__(self, program: str, words: str) -> None:
         super().__init__(f"{program}: {words}")
@@ -37,22 +37,22 @@ class Deadline:
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """The two programs; each call raises :class:`ProgramFailed`, or returns what was printed."""
+    """Runs kubectl and helm. Each call returns the output, or raises :class:`ProgramFailed`."""
 
     context: str
-    """Context of the kubeconfig; empty: its current one."""
+    """The kubeconfig context; empty for the current context."""
     namespace: str
 
     def kubectl(self, *words: str, text: str = "") -> str:
-        """Run kubectl, with a text as its input."""
+        """Run kubectl with ``text`` as its standard input."""
         return self._run("kubectl", words, input=text, stdout=subprocess.PIPE)
 
     def helm(self, *words: str, text: str = "") -> str:
-        """Run helm, likewise."""
+        """Run helm with ``text`` as its standard input."""
         return self._run("helm", words, input=text, stdout=subprocess.PIPE)
 
     def get(self, shape: type[T], *words: str) -> T:
-        """Return what ``kubectl get`` finds."""
+        """Run ``kubectl get``, and decode its output as ``shape``."""
         return msgspec.json.decode(self.kubectl("get", *words, "--output=json"), type=shape)
 
     def transfer(self, *words: str, stdin: IO[bytes] | None = None, stdout: IO[bytes] | None = None) -> None:
@@ -77,10 +77,10 @@ class Programs:
 
 
 def programs_for(cluster: str) -> Programs:
-    """Return the programs for ``k8s``, ``k8s:CONTEXT`` or no name.
+    """Return the programs for the cluster ``k8s``, ``k8s:CONTEXT``, or an empty name.
 
     Raises:
-        BadInput: The name is another.
+        BadInput: The name has another form.
     """
     kind, _, context = cluster.partition(":")
     if kind not in ("", KUBERNETES):

@@ -17,26 +17,26 @@ RELEASE: Final = "cilia"
 POLICY_KIND: Final = "crd/ciliumclusterwidenetworkpolicies.cilium.io"
 POLICY: Final = "ciliumclusterwidenetworkpolicies.cilium.io/cilia-control-plane"
 NAMED: Final = "--for=jsonpath={.status.acceptedNames.kind}=CiliumClusterwideNetworkPolicy"
-"""State from which a definition has conditions: before, kubectl fails when it looks for one."""
+"""Waits until the CRD has conditions. Before that, ``kubectl wait --for=condition`` fails."""
 
 Values = Mapping[str, Any]
 
 
 class NotInstalled(Failure):
-    """Error of a cluster without our release."""
+    """The cluster does not have Cilia's Helm release."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(f"Cilia is not installed in namespace {namespace}; run 'cilia install'")
 
 
 def chart() -> str:
-    """Return the chart's directory: a wheel has it within, a checkout beside the package."""
+    """Return the chart's directory: inside the package in a wheel, under deploy/ in a checkout."""
     package = Path(cilia.__file__).parent
     return str(package / "chart" if (package / "chart").exists() else package.parent / "deploy/helm/cilia")
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options of both commands."""
+    """Add the options that ``install`` and ``upgrade`` share."""
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a Helm value; repeatable")
     parser.add_argument(
         "-f", "--values", action="append", default=[], metavar="FILE", help="file of Helm values; repeatable"
@@ -69,7 +69,7 @@ def find_api_servers(programs: Programs) -> list[str]:
 
 
 def find_service_networks(programs: Programs) -> list[str]:
-    """Return the networks of cluster IPs; none where Kubernetes is too old to tell."""
+    """Return the ClusterIP networks, or an empty list if Kubernetes has no ServiceCIDR resource."""
     try:
         return sorted(
             {cidr for each in programs.get(Items[ServiceCidr], "servicecidrs").items for cidr in each.spec.cidrs}
@@ -86,7 +86,7 @@ def put_release(programs: Programs, values: Values, *options: str) -> str:
 
 
 def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) -> None:
-    """Put the release in place, and return once the control plane runs and is guarded."""
+    """Install or upgrade the release, and wait until the control plane runs and has its policy."""
     options = [*(f"--values={file}" for file in arguments.values), *(f"--set={pair}" for pair in arguments.set)]
     if arguments.dry_run != "none":
         print(put_release(programs, values, *options, f"--dry-run={arguments.dry_run}", "--hide-notes"), end="")

@@ -1,4 +1,4 @@
-"""``cilia cluster``: clusters on this machine."""
+"""``cilia cluster``: starts, inspects and stops clusters in network namespaces on this machine."""
 
 import argparse
 from collections.abc import Collection, Sequence
@@ -17,7 +17,7 @@ PROCESS = "process name, such as agent/node1 or node1, service/policy-1 or polic
 
 
 class ProcessView(Struct, frozen=True):
-    """Process of a local cluster; ``state`` is ``healthy``, or what is wrong."""
+    """A process of a local cluster. ``state`` is ``healthy``, or describes the problem."""
 
     cluster: str
     process: str
@@ -26,7 +26,7 @@ class ProcessView(Struct, frozen=True):
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "cluster")
     examples = ("--nodes 3", "--name two --replicas 2", "--name east --mesh local")
     start = command(
@@ -169,7 +169,7 @@ def status(arguments: argparse.Namespace) -> int:
 
 
 def restart(arguments: argparse.Namespace) -> None:
-    """End processes and start them, one after the other; then wait until they are healthy."""
+    """Restart processes one at a time, and wait until they are healthy."""
     from cilia.localcluster.cluster import LocalCluster
 
     require_root()
@@ -180,7 +180,7 @@ def restart(arguments: argparse.Namespace) -> None:
 
 
 def show_logs(arguments: argparse.Namespace) -> None:
-    """Print logs; lines of several processes begin with their names."""
+    """Print logs. With several processes, each line starts with the name of its process."""
     from cilia.localcluster.layout import Layout
     from cilia.localcluster.logs import read_logs
     from cilia.localcluster.state import load_state
@@ -194,10 +194,10 @@ def show_logs(arguments: argparse.Namespace) -> None:
 
 
 def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]:
-    """Return the processes that some words mean, in the order in which they start.
+    """Return the processes that the given names select, in their start order.
 
     Raises:
-        BadInput: A word means none.
+        BadInput: A name matches no process.
     """
     from cilia.localcluster.single_process import CONTROL_PLANE, MERGED
 
@@ -216,7 +216,7 @@ def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]
 
 
 def look_at_machine(name: str | None) -> tuple[Sequence[NodeName], Sequence[str]]:
-    """Return the nodes of a local cluster, and those of its processes that have ended."""
+    """Return the nodes of a local cluster, and the names of its processes that have exited."""
     from cilia.localcluster.procfs import is_running
     from cilia.localcluster.state import load_state
 
@@ -226,7 +226,7 @@ def look_at_machine(name: str | None) -> tuple[Sequence[NodeName], Sequence[str]
 
 
 def down(arguments: argparse.Namespace) -> None:
-    """End clusters."""
+    """Stop clusters, and delete their state."""
     from cilia.localcluster.cluster import LocalCluster, remove
     from cilia.localcluster.layout import Layout
     from cilia.localcluster.mesh import leave
@@ -251,7 +251,7 @@ def down(arguments: argparse.Namespace) -> None:
 
 
 def take_credentials(name: str, *, restart_etcd: bool) -> None:
-    """Have the servers of a cluster read their credentials again."""
+    """Make the NATS and etcd servers of a local cluster reload their credentials."""
     from cilia.localcluster.cluster import LocalCluster
 
     require_root()

@@ -34,14 +34,16 @@ OWNER: Final = "cilia.owner"
 PODMAN_HASH: Final = "io.podman.compose.config-hash"
 COMPOSE: Final = "com.docker.compose."
 LABEL: Final = "cilia.label."
-"""Prefix of the labels that become the endpoint's."""
+"""Prefix of the container labels that become endpoint labels."""
 READ_BYTES: Final = 65_536
 REPEAT_SECONDS: Final = 5.0
-"""Longest pause until all are connected once more: a node may have been away."""
+"""Maximum interval at which all containers are connected again, because a node may have been
+down.
+"""
 
 
 async def join_containers(arguments: argparse.Namespace, session: Session) -> None:
-    """Connect the labelled containers, now and as they start; tell what became of each, once."""
+    """Connect running and newly started containers that have the label. Print each outcome once."""
     told: dict[str, str] = {}
     ours = {session.cluster} if arguments.only_named else {session.cluster, None}
     async with watch_starts(NODE) as starts:
@@ -58,7 +60,7 @@ async def join_containers(arguments: argparse.Namespace, session: Session) -> No
 
 
 async def _join(session: Session, container_id: str, ours: Collection[str | None]) -> str:
-    """Connect a container if it names a cluster of ``ours``; return what became of it."""
+    """Connect a container if its cluster label is in ``clusters``, and describe the outcome."""
     name = container_id[:12]
     try:
         container = await find_container(container_id)
@@ -126,5 +128,5 @@ def refuse_inherited(name: str, labels: Mapping[str, str], image_labels: Mapping
 
 
 def endpoint_name(container: str) -> str:
-    """Return the name of a container's endpoint: pods have neither capitals nor underscores."""
+    """Convert a container name to an endpoint name, which has no capitals and no underscores."""
     return container.lower().replace("_", "-")

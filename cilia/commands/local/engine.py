@@ -1,4 +1,4 @@
-"""Containers of this machine, as their engine describes them: Docker, or podman by the same API."""
+"""Reads this machine's containers from the Docker Engine API, which Podman also serves."""
 
 import json
 import os
@@ -20,7 +20,7 @@ DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
 
 class NotConnectable(Failure):
-    """Error of a container that can't become an endpoint."""
+    """A container cannot be connected as an endpoint."""
 
     def __init__(self, name: str, reason: str) -> None:
         super().__init__(f"container {name!r}: {reason}")
@@ -38,7 +38,7 @@ class _Membership(Struct):
 
 class _Settings(Struct, rename="pascal"):
     sandbox_key: str = ""
-    """Path of the network namespace; podman doesn't tell any of a container without a network."""
+    """Path of the network namespace. Podman omits it for a container without a network."""
     networks: dict[str, _Membership] | None = None
 
 
@@ -54,7 +54,7 @@ class _RestartPolicy(Struct, rename="pascal", frozen=True):
 class _HostConfig(Struct, rename="pascal"):
     network_mode: str
     port_bindings: dict[str, list[_Binding] | None] | None = None
-    """By the container's port, such as ``80/tcp``."""
+    """Published ports, keyed by the container's port, such as ``80/tcp``."""
     publish_all_ports: bool = False
     dns: list[str] | None = None
     restart_policy: _RestartPolicy = _RestartPolicy()
@@ -69,7 +69,7 @@ class _Image(Struct, rename="pascal"):
 
 
 class Container(Struct, rename="pascal"):
-    """A container, as much of it as makes an endpoint."""
+    """The fields of a container that are needed to create its endpoint."""
 
     name: str
     image: str
@@ -84,10 +84,10 @@ class Container(Struct, rename="pascal"):
         return [name for each in (self.network_settings.networks or {}).values() for name in each.dns_names or ()]
 
     def netns(self) -> str:
-        """Return the path of its network namespace.
+        """Return the path of the container's network namespace.
 
         Raises:
-            NotConnectable: It has none, or one with a network of the engine's.
+            NotConnectable: The container is not running, or its network mode is not ``none``.
         """
         if self.host_config.network_mode != "none":
             raise NotConnectable(self.name, f"its network is {self.host_config.network_mode!r}, and must be 'none'")
@@ -97,11 +97,11 @@ class Container(Struct, rename="pascal"):
 
 
 async def find_container(name: str) -> Container:
-    """Return a container by its name or id.
+    """Return a container by name or ID.
 
     Raises:
-        NotConnectable: There is none.
-        Unavailable: The engine doesn't answer.
+        NotConnectable: There is no such container.
+        Unavailable: The engine does not respond.
     """
     async with call_engine(f"/containers/{quote(name, safe='')}/json") as (status, answer):
         body = await answer.read()
@@ -141,7 +141,9 @@ async def watch_starts(label: str) -> AsyncIterator[StreamReader]:
 
 @asynccontextmanager
 async def call_engine(path: str, method: str = "GET", **filters: list[str]) -> AsyncIterator[tuple[str, StreamReader]]:
-    """Yield the status and the body of an answer, which ends with the connection (HTTP/1.0)."""
+    """Send an HTTP/1.0 request, and yield the status and the body, which ends with the
+    connection.
+    """
     address = os.environ.get("DOCKER_HOST", DOCKER_HOST)
     if not address.startswith("unix://"):
         raise Unavailable(

@@ -5,7 +5,7 @@ from cilia.commands.mesh import check, connect, disconnect, invitations, status
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "mesh")
     for module in (status, check, connect, invitations, disconnect):
         module.add_verbs(verbs)

@@ -32,7 +32,7 @@ class _Answer(NamedTuple):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     examples = "  cilia mesh check\n  cilia mesh check north\n\nexit code: 1 if anything is not OK\n"
     parser = command(verbs, "check", with_session(check), "diagnose mesh problems and suggest fixes", examples)
     parser.add_argument(

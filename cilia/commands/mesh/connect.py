@@ -1,4 +1,7 @@
-"""``cilia mesh connect`` and ``rotate``: a connection is two rows, one in each cluster."""
+"""``cilia mesh connect`` and ``rotate``: connect two clusters, and renew their certificates.
+
+Each of the two clusters stores its own direction of the connection.
+"""
 
 import argparse
 import asyncio
@@ -36,7 +39,7 @@ TIMERS: Final = {
 
 
 class _Way(NamedTuple):
-    """One way of a connection: a cluster, what it has said, and its invitation."""
+    """One direction of a connection: the importing cluster, its mesh report, and its invitation."""
 
     session: Session
     report: MeshReport
@@ -44,7 +47,7 @@ class _Way(NamedTuple):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     examples = (
         "  cilia mesh connect west --wait\n  cilia mesh connect west --drain-after 30s\n"
         "  cilia mesh connect --from west.json --dry-run\n"
@@ -80,7 +83,7 @@ def _parse_timer(text: str) -> float:
 
 
 async def connect(arguments: argparse.Namespace, session: Session) -> None:
-    """Connect both ways, or one by an invitation."""
+    """Connect in both directions, or in one direction with an invitation file."""
     if not (arguments.other or arguments.file):
         raise BadInput(f"mesh {arguments.verb}", "specify the other cluster, or an invitation file with --from")
     if arguments.file:
@@ -105,7 +108,12 @@ async def connect(arguments: argparse.Namespace, session: Session) -> None:
 async def _establish(
     arguments: argparse.Namespace, ways: list[_Way], hosts: list[tuple[argparse.Namespace, Session]] | None = None
 ) -> None:
-    """Try all ways, then make them; ``hosts`` issue the credentials of each, unless it has some."""
+    """Check all directions with a dry run, and then store them.
+
+    Args:
+        hosts: The cluster that issues each direction's credentials; None if the invitations contain
+            them.
+    """
     requests = [_request(arguments, way) for way in ways]
     if not arguments.keeps_claims:
         await _warn_about_encryption(ways)
@@ -143,7 +151,10 @@ async def _warn_about_encryption(ways: list[_Way]) -> None:
 
 
 def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
-    """Return the request of a way, with timers as before unless they are named; say its claims."""
+    """Return the request for one direction, and print the remote cluster's ID and networks.
+
+    The timers keep their stored values unless an option sets them.
+    """
     claims = way.invitation.membership
     former = remotes_of(way.report).get(claims.name)
     if arguments.keeps_claims:  # it runs unattended, and a cluster that was taken over claims more
@@ -159,7 +170,7 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
 
 
 async def _await_ready(way: _Way, since: float, timeout_seconds: float) -> None:
-    """Wait until a cluster has heard from the other after a time, and so by its new credentials."""
+    """Wait until a cluster has received data after ``since``, and thus with its new credentials."""
     clock, name = asyncio.get_running_loop().time, way.invitation.membership.name
     with note_if_slow(f"waiting for {way.session.cluster} to sync with {name}"):
         while True:

@@ -34,10 +34,12 @@ def add_directory(parser: argparse.ArgumentParser) -> None:
 
 @contextmanager
 def hand_over(arguments: argparse.Namespace, session: Session, name: str) -> Iterator[PeerCredentials | None]:
-    """Give the block credentials by which a cluster reads the session's; None if that has no TLS.
+    """Yield the credentials with which cluster ``name`` reads the session's cluster.
+
+    Yield None if the session's cluster does not use TLS.
 
     Raises:
-        BadInput, NoAuthority: The cluster's authority isn't at hand.
+        BadInput, NoAuthority: The cluster's certificate authority is not available.
     """
     (principal,), now = read_principals([f"{Role.PEER}.{name}"]), datetime.now(UTC)
     if session.credentials is None:
@@ -53,7 +55,7 @@ def hand_over(arguments: argparse.Namespace, session: Session, name: str) -> Ite
 
 
 def revoke(arguments: argparse.Namespace, session: Session, name: str) -> None:
-    """Revoke all that a cluster was given, or say that this is still to be done."""
+    """Revoke all certificates issued to a remote cluster, or warn that the user must do so."""
     if session.credentials is None or is_kubernetes(arguments):  # neither has a list
         return
     principal = Principal(Role.PEER, name)

@@ -15,7 +15,7 @@ from cilia.errors import Failure
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     examples = "  cilia mesh disconnect west\n  cilia mesh disconnect west --now\n"
     summary = "remove a connection and revoke its certificates, in both clusters if the other is reachable"
     parser = command(verbs, "disconnect", with_session(disconnect), summary, examples)
@@ -29,7 +29,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
-    """End both ways."""
+    """Remove both directions of a connection."""
     if ":" in arguments.other:  # a context of kubectl: only the cluster knows its name
         async with open_other(arguments.other) as other:
             name = other.cluster
@@ -48,7 +48,7 @@ async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
 
 
 async def _leave(arguments: argparse.Namespace, session: Session, name: str, grace_seconds: float) -> bool:
-    """End one way; tell whether there was one."""
+    """Remove one direction of a connection. Return True if it existed."""
     remotes = remotes_of(await survey(session))
     if name in remotes:
         await call_mesh(session, "disconnect", Disconnect(name, grace_seconds), Empty)

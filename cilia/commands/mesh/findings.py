@@ -18,7 +18,7 @@ IDLE: Final = (Cause.NO_SERVICE, Cause.NO_BACKENDS, Cause.NOT_RECEIVED)
 
 
 def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
-    """Yield what only a comparison shows: conflicts, and connections that are old or missing."""
+    """Yield the problems between clusters: conflicts, and outdated or missing connections."""
     members = {name: {name, *staying(report)} for name, report in reports.items()}
     sound = {name for name, report in reports.items() if not flaw(report.membership)}
     everybody = set[str]().union(*members.values())

@@ -24,18 +24,18 @@ from cilia.files.encoding import BadEncoding, decode_text
 
 
 class Invitation(Struct, frozen=True):
-    """All that the cluster ``guest`` needs to follow the one that wrote it."""
+    """Everything that the cluster ``guest`` needs to import from the inviting cluster."""
 
     guest: str
     membership: Membership
     endpoints: tuple[str, ...]
     credentials: PeerCredentials | None
     encrypts: bool | None = None
-    """Whether the writer had encryption enabled; None if unknown."""
+    """Whether the inviting cluster had encryption enabled; None if unknown."""
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     summary = "print an invitation for another cluster's admin; it contains a private key"
     parser = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
     parser.add_argument("other", metavar="CLUSTER", help="the name of the other cluster")
@@ -55,7 +55,7 @@ async def invite(arguments: argparse.Namespace, session: Session) -> None:
 
 
 async def fit_report(session: Session) -> MeshReport:
-    """Return the report of a cluster, unless it can't begin to be part of a mesh."""
+    """Return a cluster's mesh report. Fail if it has no remote cluster and may not join a mesh."""
     report = await survey(session)
     if report.unfit and not report.remotes:  # or one conflict would stop the renewal of all certificates
         raise Failure(f"{session.cluster} can't be part of a mesh: {report.unfit}")
@@ -74,7 +74,9 @@ def read_invitation(file: str) -> Invitation:
 
 
 def check_invitation(invitation: Invitation, report: MeshReport, expected: str | None) -> None:
-    """Refuse an invitation that is for another, or would take another's place unnoticed."""
+    """Refuse an invitation that is for or from the wrong cluster, or silently replaces a
+    connection.
+    """
     host, ours = invitation.membership.name, report.membership.name
     if invitation.guest != ours:
         raise BadInput("invitation", f"it is for {invitation.guest!r}, and this cluster is {ours}")

@@ -1,4 +1,4 @@
-"""``cilia mesh status``: this cluster and its remotes, as it sees them."""
+"""``cilia mesh status``: shows the local cluster, and its view of each remote cluster."""
 
 import argparse
 
@@ -26,14 +26,14 @@ COLUMNS = (
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     summary = "show the clusters of the mesh and their sync state"
     parser = command(verbs, "status", with_session(show), summary, "  cilia mesh status\n", aliases=("list", "get"))
     add_output(parser, MeshReport, "name")
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the clusters, ours first with what it exports, and then why some aren't well."""
+    """Print the local cluster with its export counts, the remote clusters, and their problems."""
     report = await survey(session)
     if arguments.output.is_data:
         arguments.output.data(report)
@@ -52,7 +52,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 
 def state_of(remote: RemoteReport) -> str:
-    """Return a remote's state in a word or two."""
+    """Return a remote cluster's cell in the column ``state``."""
     if remote.remote.leave_seconds:
         return "leaving"
     return f"{remote.standing.reach},draining" if remote.standing.is_draining else remote.standing.reach

@@ -1,10 +1,10 @@
-"""Formats a cluster's mesh claims, and changes to them, for display. No I/O."""
+"""Formats a mesh cluster's ID, networks and routing mode, and changes to them. No I/O."""
 
 from cilia.contracts.mesh import Membership
 
 
 def claims_of(membership: Membership) -> dict[str, str]:
-    """Return the name of each claim -> its value."""
+    """Return the properties that a cluster declares to the mesh, by name."""
     return {
         "id": f"{membership.numbering.cluster_id} of {membership.numbering.cluster_id_bits} bits",
         "pods": ",".join(membership.pod_networks) or "none",
@@ -15,12 +15,12 @@ def claims_of(membership: Membership) -> dict[str, str]:
 
 
 def describe_claims(membership: Membership) -> str:
-    """Return all claims as a line."""
+    """Return a cluster's declared properties as one line."""
     return "; ".join(f"{name} {value}" for name, value in claims_of(membership).items())
 
 
 def describe_difference(before: Membership, after: Membership) -> str:
-    """Return the claims that have changed; empty: none has."""
+    """Describe the properties that have changed; return an empty string if none has."""
     former = claims_of(before)
     changed = [(name, value) for name, value in claims_of(after).items() if value != former[name]]
     return "; ".join(f"{name} {value} instead of {former[name]}" for name, value in changed)

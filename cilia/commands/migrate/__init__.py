@@ -1,4 +1,4 @@
-"""``cilia migrate``: the move from Cilium to Cilia."""
+"""``cilia migrate``: checks and cleans up a Cilium installation, so that Cilia can replace it."""
 
 from cilia.commands.arguments import Nouns, noun
 from cilia.commands.migrate import check, cleanup

@@ -1,4 +1,4 @@
-"""``cilia identity``: label sets and their numbers."""
+"""``cilia identity``: lists the numeric security identities and their labels."""
 
 import argparse
 
@@ -16,7 +16,7 @@ _IN_NAMESPACE = f"k8s:{NAMESPACE}="
 
 
 class IdentityView(Struct, frozen=True):
-    """Identity in a list."""
+    """A row of ``cilia identity list``."""
 
     identity: Identity
     labels: tuple[str, ...]
@@ -24,12 +24,12 @@ class IdentityView(Struct, frozen=True):
 
     @property
     def namespace(self) -> str:
-        """Namespace of its pods; empty if it stands for others."""
+        """The namespace of the identity's pods; empty if it is not an identity of pods."""
         return next((each.removeprefix(_IN_NAMESPACE) for each in self.labels if each.startswith(_IN_NAMESPACE)), "")
 
     @property
     def cluster(self) -> str:
-        """Remote cluster that it is of; empty: it is ours."""
+        """The remote cluster that the identity belongs to; empty for the local cluster."""
         return cluster_in(self.labels)
 
     @property
@@ -40,7 +40,7 @@ class IdentityView(Struct, frozen=True):
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     examples = "  cilia identity list -n shop -l app=web\n  cilia identity get 4711\n"
     for parser in add_listing(noun(nouns, "identity"), with_session(show), IdentityView, "identities", examples):
         add_scope(parser)
@@ -48,7 +48,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def read_identities(session: Session) -> dict[str, IdentityView]:
-    """Return all identities by their numbers as text, the reserved ones first."""
+    """Return all identities, keyed by their ID as a string. Reserved identities come first."""
     labels: dict[Identity, tuple[str, ...]] = {Identity(each.value): (each.label,) for each in Reserved}
     labels |= {number: row.labels for number, row in (await session.read(IDENTITIES)).items()}
     return {str(number): IdentityView(number, labels[number], is_reserved(number)) for number in sorted(labels)}
@@ -64,7 +64,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 
 def print_identities(arguments: argparse.Namespace, views: list[IdentityView]) -> None:
-    """Print those of some identities that ``-n`` and ``-l`` mean."""
+    """Print the identities that match ``-n`` and ``-l``."""
     views = [
         each
         for each in views

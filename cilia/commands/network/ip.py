@@ -1,4 +1,4 @@
-"""``cilia ip``: addresses and their owners."""
+"""``cilia ip``: shows which pod, node, pool or remote cluster an IP address belongs to."""
 
 import argparse
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,15 +25,16 @@ class AddressView(Struct, frozen=True):
     address: str
     owner: str
     kind: str
-    """``endpoint``, ``node``, ``gateway``, ``unassigned``, ``remote`` (of a remote cluster's pods,
-    of which none is known to have it) or ``world``.
+    """``endpoint``, ``node``, ``gateway``, ``unassigned``, ``remote`` or ``world``.
+
+    ``remote`` means that the address is in a remote cluster's pod network, but no known pod has it.
     """
     identity: int = 0
     node: str = ""
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     examples = "  cilia ip list -n shop\n  cilia ip get 10.244.0.7\n"
     for parser in add_listing(noun(nouns, "ip"), with_session(show), AddressView, "list IP addresses in use", examples):
         add_scope(parser)
@@ -41,7 +42,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print whose some addresses are, or all those of nodes and endpoints."""
+    """Print the owners of the given addresses, or list the addresses of all nodes and endpoints."""
     addresses = [*map(_parse, arguments.names)]
     nodes = await session.nodes()
     remotes = await _read_remotes(session) if addresses or arguments.clusters.names else []
@@ -63,7 +64,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 
 async def _read_remotes(session: Session) -> list[Cluster]:
-    """Return the remote clusters; a cluster without the service mesh isn't kept waiting."""
+    """Return the remote clusters. Return early if no mesh component is running."""
     try:
         await session.request("mesh", "status", Empty(), ReplicaStatus, timeout=GLANCE_SECONDS)
     except Unavailable:

@@ -1,4 +1,4 @@
-"""``cilia ipam``: the pools of pods' addresses."""
+"""``cilia ipam``: shows the usage of the pod address pools, and checks for double allocations."""
 
 import argparse
 from collections.abc import Iterable
@@ -16,7 +16,7 @@ from cilia.contracts.tables import POOLS, Endpoint
 
 
 class PoolView(Struct, frozen=True):
-    """Pool in a list, with the number of its addresses that pods have."""
+    """A row of ``cilia ipam show``. ``addresses`` is the number of addresses that pods use."""
 
     usage: PoolUsage
     addresses: int
@@ -30,7 +30,7 @@ class ContradictionView(Struct, frozen=True):
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "ipam")
     summary = "show the usage of each pool, and when it will be full"
     listing = command(verbs, "show", with_session(show), summary, "  cilia ipam show\n", aliases=("list", "get"))
@@ -46,7 +46,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the pools with their use."""
+    """Print the pools and their usage."""
     usages = (await session.request("ipam", "usage", Empty(), PoolUsages)).pools
     pods = count_addresses(usages, await session.endpoints())
     if arguments.output.is_data:
@@ -80,7 +80,7 @@ def count_addresses(usages: Iterable[PoolUsage], endpoints: Iterable[Endpoint]) 
 
 
 def describe_outlook(usage: PoolUsage) -> str:
-    """Return when nodes will have all blocks of a pool, at the pace of the last day."""
+    """Describe when all blocks of a pool will be granted, at the rate of the last day."""
     if usage.granted >= usage.blocks:
         return "now"
     return f"in {format_age(usage.full_in_seconds)}" if usage.full_in_seconds else "-"

@@ -16,11 +16,11 @@ from cilia.contracts.services import SERVICES
 from cilia.contracts.tables import POLICIES, policy_cookie, policy_name
 
 ESSENTIAL = 5
-"""First fields of an entry, which are shown however narrow the terminal is."""
+"""Number of leading fields of an entry that are shown even on a narrow terminal."""
 
 
 class MapEntry(Struct, frozen=True):
-    """Entry of a map as the kernel has it, and all of its fields as people read them."""
+    """A map entry: its raw key and value, and all fields in readable form."""
 
     key: Fields
     value: Fields
@@ -28,7 +28,7 @@ class MapEntry(Struct, frozen=True):
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "map")
     summary = "list the BPF maps of a node and their usage"
     listing = command(verbs, "list", with_session(show), summary, "  cilia map list --node node1\n")

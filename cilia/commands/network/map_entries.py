@@ -49,14 +49,14 @@ _FLAGS: Final[Mapping[str, type[IntEnum]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Legend:
-    """Names of identities and services by number, and of policies by cookie."""
+    """Names of identities and Services by ID, and of policies by cookie."""
 
     identities: Mapping[int, str]
     policies: Mapping[int, str]
     services: Mapping[int, str]
 
     def decode(self, name: str, key: Fields, value: Fields) -> Fields:
-        """Return the fields of an entry of a map, the key's first."""
+        """Return the readable fields of a map entry, with the fields of the key first."""
         fields = _key(name, key)
         fields = fields | {f"value.{field}" if field in fields else field: each for field, each in value.items()}
         if name == "cilia_maglev":
@@ -98,7 +98,7 @@ def describe_protocol(number: int) -> str:
 
 
 def describe_peer(number: int) -> str:
-    """Name the peer of an entry: an identity, those that share entries, all other pods, or any."""
+    """Name the peer of a policy entry: an identity, a set of identities, all other pods, or any."""
     if number == BY_NAME:
         return "by name"
     if number == SHARED_SET:
@@ -122,7 +122,7 @@ def _key(name: str, key: Fields) -> Fields:
 
 
 def _first_places(page: str) -> str:
-    """Return the beginning of a page of a Maglev table, which comes in hexadecimal."""
+    """Return the first slots of a page of a Maglev table. The page is given in hexadecimal."""
     return " ".join(map(str, memoryview(bytes.fromhex(page)).cast("H")[:SHOWN_PLACES])) + " ..."
 
 

@@ -1,4 +1,4 @@
-"""``cilia node``: the nodes of the cluster."""
+"""``cilia node``: lists, drains and deletes the nodes of the cluster."""
 
 import argparse
 import time
@@ -16,13 +16,13 @@ from cilia.contracts.tables import Node, Staleness
 
 
 class NodeView(Node, frozen=True):
-    """Node in a list."""
+    """A row of ``cilia node list``."""
 
     stale_since_ns: int = 0
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "node")
     for parser in add_listing(verbs, with_session(show), NodeView, "nodes", "  cilia node list -l zone=a\n"):
         add_selector(parser)
@@ -55,7 +55,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the table of nodes, and which of them are silent."""
+    """Print the table of nodes, with the state of their heartbeats."""
     nodes, stale = await session.nodes(), await session.stale_nodes()
     if arguments.names:
         await session.require_nodes(arguments.names)
@@ -81,7 +81,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 
 def describe(staleness: Staleness | None, now_ns: int) -> str:
-    """Return whether a node is heard, or for how long it has not been."""
+    """Return ``ok``, or for how long the node has been stale."""
     return "ok" if staleness is None else f"stale for {format_age((now_ns - staleness.since_ns) / 1e9)}"
 
 
@@ -93,7 +93,7 @@ async def remove(arguments: argparse.Namespace, session: Session) -> None:
 
 
 async def drain(arguments: argparse.Namespace, session: Session) -> None:
-    """Have a node take no new pods, or take them again."""
+    """Stop a node from accepting new pods, or let it accept them again."""
     name, draining = NodeName(arguments.name), arguments.draining
     await session.request("ipam", "drain", DrainNode(name, draining), Revised)
     if not draining:

@@ -21,7 +21,9 @@ from cilia.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
 from cilia.localcluster.discovery import require_root
 
 _CHECKS: Final = "services.agent.preflight"
-"""The agent's program for the checks; the library does not import services."""
+"""The agent's module for the checks. It runs as a subprocess, because the CLI must not import a
+component.
+"""
 SUPPORTED_ETCD: Final = ("3.4.", "3.5.", "3.6.")
 
 
@@ -34,7 +36,7 @@ def parse_network(text: str) -> str:
 
 
 def add_verb(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     parser = command(
         verbs,
         "check",

@@ -1,4 +1,4 @@
-"""``cilia apply``: stores the objects of files."""
+"""``cilia apply``: creates or updates the policies, Services and pools that files define."""
 
 import argparse
 from functools import partial

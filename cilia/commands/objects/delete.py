@@ -1,4 +1,4 @@
-"""``cilia delete``: deletes the objects of files, or objects by name."""
+"""``cilia delete``: deletes policies, Services and pools, by name or as listed in files."""
 
 import argparse
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Finds stored objects of any kind."""
+"""Looks up stored policies, Services and pools for ``cilia get`` and ``cilia delete``."""
 
 import argparse
 from collections.abc import AsyncIterator, Mapping, Sequence, Set

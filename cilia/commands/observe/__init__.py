@@ -1,1 +1,1 @@
-"""Hubble-style flow filters and output formats, shared by ``monitor`` and ``flows``."""
+"""Commands that show flows and events: ``monitor``, ``flows``, ``events``, ``at`` and ``ui``."""

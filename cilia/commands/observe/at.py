@@ -25,11 +25,11 @@ from cilia.errors import BadInput, Unavailable, Unknown
 T = TypeVar("T")
 
 ANSWER_SECONDS: Final = 60.0
-"""Patience with hubble, which reads a whole state for a verdict."""
+"""Timeout for hubble, which loads the cluster's entire past state to compute a verdict."""
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun, whose verbs follow a time."""
+    """Add the command. Its subcommands follow the time argument."""
     summary = NOUNS["at"].summary
     parser = nouns.add_parser("at", help=summary, description=f"{summary.capitalize()}.")
     parser.add_argument("time", type=_parse_time, metavar="TIME", help="an age such as 2h, 2026-01-31T12:00, or now")
@@ -66,7 +66,7 @@ def _parse_time(text: str) -> int:
 
 
 async def show_policies(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the table of policies, or the documents of those that are named."""
+    """Print the table of policies, or the named policies as YAML."""
     listed = await _list(session, "policies-at", arguments.time, Page[PastPolicy])
     known = {policy_object_key(each.kind, each.namespace, each.name): each for each in listed}
     keys = [_find_policy(arguments, known, name) for name in arguments.names] or [

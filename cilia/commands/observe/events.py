@@ -14,7 +14,7 @@ from cilia.relay.query import FlowQuery
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     examples = "  cilia events --since 10m\n  cilia events --node node1 --last 5 -f -o json\n"
     parser = sole_command(nouns, "events", with_session(show), examples)
     parser.add_argument(
@@ -29,7 +29,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the events of the past, the oldest first; then those that come, if they are wanted."""
+    """Print past events, oldest first. With ``--follow``, continue with new events."""
     wanted = ObserveFlows(nodes=tuple(arguments.node))
     query = FlowQuery(wanted, arguments.last, not arguments.last, arguments.since, follow=arguments.follow)
     agents = await find_agents(session, query)

@@ -50,19 +50,24 @@ REASONS: Final = {
     for ours, number in REASON_NUMBERS.items()
     for name in (ours, DROP_REASONS.get(number, ours))
 }
-"""Reason by our name or by Hubble's -> ours."""
+"""Drop reason in Cilia's or Hubble's spelling -> Cilia's spelling."""
 ENTITIES: Final = ("world", "host", "remote-node", "kube-apiserver", "unassigned")
 RECORDS_SECONDS: Final = 1.0
 NAMED: Final = ("pod", "workload", "endpoint")
-"""Subjects whose values may be ``cluster/namespace/name``."""
+"""Filters whose values may be ``cluster/namespace/name``."""
 THIS_CLUSTER: Final = "."
 OURS: Final = f"!k8s:{CLUSTER}"
-"""Selector of the ends that are of no remote cluster."""
+"""Label selector for peers that do not belong to a remote cluster."""
 SIDES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
 
 
 class Term(NamedTuple):
-    """One option with its value; ``side`` is a field of :class:`FlowFilter`, or empty."""
+    """One filter option and its value.
+
+    Attributes:
+        subject: The option's name without ``--``, ``--from-`` or ``--to-``, such as ``pod``.
+        side: ``source``, ``destination`` or ``either``; empty if the option is not about a peer.
+    """
 
     subject: str
     side: str
@@ -71,7 +76,7 @@ class Term(NamedTuple):
 
     @property
     def option(self) -> str:
-        """The option as it is written."""
+        """The option's name on the command line."""
         return SIDES.get(self.side, "--") + self.subject
 
 
@@ -92,7 +97,10 @@ def _protocol(text: str) -> int:
 
 
 def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
-    """Return the ends of which a term wants one; a name without a namespace is in one of these."""
+    """Return the peer filters of a term, which are ORed.
+
+    A name without a namespace matches in each of ``namespaces``.
+    """
     text = term.text
     if term.subject in NAMED and text.count("/") == 2:
         cluster, _, own = text.partition("/")
@@ -137,22 +145,25 @@ def _of_cluster(name: str) -> tuple[str]:
 
 
 def at_home(term: Term, cluster: str) -> Term:
-    """Return a term with :data:`THIS_CLUSTER` for that cluster's name, which its flows lack."""
+    """Replace the local cluster's name in a term by :data:`THIS_CLUSTER`.
+
+    This is needed because flows name only remote clusters.
+    """
     first, slash, rest = term.text.partition("/")
     names_cluster = term.subject == "cluster" or (term.subject in NAMED and "/" in rest)
     return term._replace(text=THIS_CLUSTER + slash + rest) if names_cluster and first == cluster else term
 
 
 def at_side(side: str, peer: PeerFilter, protocols: tuple[int, ...] = ()) -> FlowFilter:
-    """Return the filter of flows that have an end on a side."""
+    """Return the filter for flows whose source, destination or either end matches ``peer``."""
     return replace(FlowFilter(protocols=protocols), **{side: peer})
 
 
 def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[FlowFilter]:
-    """Return the filters of which a term wants one to match.
+    """Return the flow filters of a term, which are ORed.
 
     Raises:
-        ValueError, argparse.ArgumentTypeError: Its value makes no sense.
+        ValueError, argparse.ArgumentTypeError: The term's value is invalid.
     """
     values = term.text.split(",")
     match term.subject:
@@ -190,7 +201,7 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
 
 
 class _AddTerm(argparse.Action):
-    """Action of an option that filters; ``const`` is its term."""
+    """Validates a filter option and appends it to ``terms``. ``const`` is the term's template."""
 
     def __call__(self, parser: Any, namespace: argparse.Namespace, value: Any, option_string: Any = None) -> None:
         term = self.const._replace(text=value or self.const.text, is_negated=namespace.negates)
@@ -202,7 +213,7 @@ class _AddTerm(argparse.Action):
 
 
 def add_filters(parser: argparse.ArgumentParser) -> None:
-    """Add the options that choose flows, and those that say of when."""
+    """Add the flow filters, and the options for the time range and the number of flows."""
     parser.add_argument("--last", type=parse_count, metavar="N", help="show only the last N flows")
     add_since(parser)
     parser.add_argument("--until", type=parse_since, default=0, metavar="AGE", help="only flows up to this age or time")
@@ -213,7 +224,7 @@ def add_filters(parser: argparse.ArgumentParser) -> None:
 
 
 def add_terms(parser: argparse.ArgumentParser) -> None:
-    """Add the options that choose flows."""
+    """Add the options that filter flows."""
     group = parser.add_argument_group(
         "filters", "A flow must match all filters. A repeated filter matches any of its values."
     )
@@ -274,12 +285,12 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
 
 
 def values_of(terms: Iterable[Term], subject: str) -> list[str]:
-    """Return the values that are wanted of a subject, such as ``node``."""
+    """Return the values of all terms with a subject, such as ``node``, that are not negated."""
     return [term.text for term in terms if term.subject == subject and not term.is_negated]
 
 
 def namespaces_of(terms: Iterable[Term]) -> list[str]:
-    """Return the namespaces in which names are meant that have none."""
+    """Return the namespaces in which to match names that have no namespace."""
     return values_of(terms, "namespace") or ["default"]
 
 
@@ -288,13 +299,13 @@ def wanted_flows(
     cluster: str = "",
     read: Callable[[Term, Sequence[str]], list[FlowFilter]] = read_term,
 ) -> ObserveFlows:
-    """Return what a command line asks for.
+    """Return the flow subscription for the parsed filter options.
 
     Args:
-        cluster: Name of the cluster that is asked.
+        cluster: Name of the local cluster.
 
     Raises:
-        BadInput: It ends with ``--not``, or its times leave nothing.
+        BadInput: No filter follows ``--not``, or ``--until`` conflicts with another option.
     """
     if arguments.negates:
         raise BadInput("--not", "must be followed by a filter")

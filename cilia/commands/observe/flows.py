@@ -1,4 +1,4 @@
-"""``cilia flows``: the distinct flows that the recorder has."""
+"""``cilia flows``: lists the distinct flows that the recorder component has counted."""
 
 import argparse
 import asyncio
@@ -41,14 +41,14 @@ NOT_RECORDED: Final = (
     "--http-header",
 )
 BY_POD: Final = ("pod", "ip", "endpoint")
-"""Subjects that may mean single pods, of which the record has the workloads."""
+"""Filters that can name single pods. The recorder stores only the pods' workloads."""
 POLL_SECONDS: Final = 1.0
 LATE_NS: Final = 120 * 10**9
-"""Time by which a node's report may follow what it tells of."""
+"""Maximum delay between a flow and its node's report to the recorder."""
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "flows",
@@ -100,10 +100,10 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
 
 
 async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[RecordedFlow], bool]:
-    """Return what tells whether a recorded flow is wanted.
+    """Return a predicate that applies the command line's filters to a recorded flow.
 
     Raises:
-        BadInput: A filter is about what the record doesn't have.
+        BadInput: A filter needs a field that the recorder does not store.
     """
     for term in arguments.terms:
         if term.option in NOT_RECORDED or term.subject == "service":

@@ -20,7 +20,7 @@ from cilia.relay.relay import Relay
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "monitor",
@@ -39,7 +39,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> int:
-    """Print flows of the past, and those that come until told to stop."""
+    """Print past flows, live flows or both, as the options request."""
     query, printer = read_query(arguments, session.cluster), FlowPrinter(arguments, session)
     agents = await find_agents(session, query)
     if query.follow:
@@ -52,10 +52,10 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
 
 
 def read_query(arguments: argparse.Namespace, cluster: str = "") -> FlowQuery:
-    """Return what a command line asks for.
+    """Return the flow query for the command line.
 
     Raises:
-        BadInput: Its options contradict each other.
+        BadInput: The options contradict each other.
     """
     for one, other in (("first", "last"), ("first", "follow"), ("all", "first"), ("all", "last")):
         if getattr(arguments, one) and getattr(arguments, other):

@@ -34,7 +34,7 @@ async def read_candidates(session: Session, peers: Sequence[PeerFilter]) -> list
 
 
 def find_pods(endpoints: Iterable[Endpoint], peers: Iterable[PeerFilter]) -> Iterator[End]:
-    """Yield the pods that one of some filters means by name or address, with their clusters."""
+    """Yield the pods that any of the filters matches by name or address, with their clusters."""
     selections = [PeerSelection(peer) for peer in peers if peer.pods or peer.workloads or peer.prefixes]
     for pod in endpoints:
         labels = (cluster_label(cluster),) if (cluster := cluster_of(pod.node)) else ()
@@ -55,10 +55,12 @@ def workloads_of(pods: Iterable[End]) -> list[PeerFilter]:
 
 
 async def require_pods(session: Session, terms: Sequence[Term]) -> None:
-    """Refuse names that no pod has; a namespace, or a name with ``*``, may get pods later.
+    """Check that each pod named in a filter exists.
+
+    A namespace or a name with ``*`` only gives a warning, because matching pods may start later.
 
     Raises:
-        Unknown: Names the first.
+        Unknown: No pod has one of the names.
     """
     wanted = [term for term in terms if term.side and not term.is_negated]
     named = {term: read_peers(at_home(term, session.cluster), namespaces_of(terms)) for term in wanted}

@@ -19,21 +19,23 @@ from cilia.errors import Unavailable
 from cilia.flows.selection import ends_of
 
 COLUMNS: Final = {"TIME": 12, "NODE": 10, "SOURCE": 30, "DESTINATION": 30, "PACKET": 18, "VERDICT": 0}
-"""Columns and their widths, which can't wait for the rows; the last has the rest."""
+"""Columns and their widths, which are fixed because rows are streamed. The last column takes the
+remaining width.
+"""
 NARROW_COLUMNS: Final = {"TIME": 12, "SOURCE": 21, "DESTINATION": 21, "VERDICT": 0}
 NARROW: Final = 140
 """Width below which a terminal gets fewer columns."""
 MIN_REST: Final = 12
 REMEMBERED: Final = 64
-"""Commands of ``explain`` that are not printed again."""
+"""Number of recent ``cilia policy explain`` hints that are remembered, to avoid repeating them."""
 
 
 class Enough(Exception):
-    """End of a stream of which ``--count`` flows are printed."""
+    """Stops the stream after ``--count`` flows have been printed."""
 
 
 class FlowPrinter:
-    """Printer for one command; ``printed`` counts."""
+    """Prints the flows of one command, and counts them in ``printed``."""
 
     def __init__(self, arguments: argparse.Namespace, session: Session) -> None:
         self._arguments = arguments
@@ -42,10 +44,10 @@ class FlowPrinter:
         self.printed = 0
 
     async def run(self, printing: Awaitable[object]) -> int:
-        """Have flows printed until there are enough, or the time is up. Returns the exit code.
+        """Await ``printing`` until ``--count`` or ``--timeout`` is reached. Return the exit code.
 
         Raises:
-            Unavailable: The bus is away at the end, so that silence says nothing.
+            Unavailable: NATS is disconnected at the timeout, so flows may have been missed.
         """
         try:
             async with asyncio.timeout(self._arguments.timeout):
@@ -59,10 +61,10 @@ class FlowPrinter:
         return 0
 
     def print(self, flow: Flow, data: object = None) -> None:
-        """Print a flow; programs get ``data`` in its place, if there is any.
+        """Print a flow. If ``data`` is given, it replaces the flow in machine-readable output.
 
         Raises:
-            Enough: It was the last.
+            Enough: ``--count`` flows have been printed.
         """
         output = self._arguments.output
         if output.form == "jsonpb":

@@ -27,7 +27,7 @@ TAKE_OVER_SECONDS: Final = 10.0
 
 
 def as_event(flow: RecordedFlow) -> Flow:
-    """Return a recorded flow as the last event that it counts, to be chosen and shown like one."""
+    """Convert a recorded flow to its latest event, so that the same filters and formats apply."""
     source, destination, is_denied = flow.source, flow.destination, flow.verdict is PolicyVerdict.DENIED
     return Flow(
         time_ns=flow.last_ns,
@@ -67,12 +67,14 @@ def _owner(peer: RecordedPeer) -> str:
 
 
 def _labels(peer: RecordedPeer) -> tuple[str, ...]:
-    """Return the labels of an end; in events the world is one, whatever the family."""
+    """Return a peer's labels. Events use ``reserved:world`` for both IP families, so it is
+    added.
+    """
     return ("reserved:world", *peer.labels) if peer.address else peer.labels
 
 
 async def fetch_flows(session: Session, query: ListFlows, *, quietly: bool = False) -> list[RecordedFlow]:
-    """Return all recorded flows that match a query; a note says how many the record misses."""
+    """Return all recorded flows that match a query. Print how many the recorder has evicted."""
     found: list[RecordedFlow] = []
     query = structs.replace(query, limit=PAGE)
     while True:
@@ -115,7 +117,7 @@ async def _read_candidates(session: Session, peers: Iterable[tuple[str, ...]]) -
 
 
 async def _ask(session: Session, query: ListFlows) -> FlowPage:
-    """Ask for a page, and again while a replica takes over from another that died."""
+    """Request a page of flows. Retry for as long as a failover of the recorder may take."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + TAKE_OVER_SECONDS
     with note_if_slow("waiting for the recorder"):

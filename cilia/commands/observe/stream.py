@@ -1,4 +1,4 @@
-"""Prints a relay's stream of flows or agent events, and its notices."""
+"""Prints the merged flows or agent events of all nodes, with warnings about missing data."""
 
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
@@ -19,10 +19,12 @@ T = TypeVar("T")
 
 
 async def find_agents(session: Session, query: FlowQuery) -> ClusterAgents:
-    """Return the agents that a query is about, as far as it must know: it may follow without ipam.
+    """Return the agents that a query addresses.
+
+    The node list is read only for past flows, so that following live flows works without ipam.
 
     Raises:
-        Unknown: It names a node that there isn't.
+        Unknown: The query names a node that does not exist.
     """
     if named := query.wanted.nodes:
         await session.require_nodes(named)
@@ -41,10 +43,10 @@ async def print_stream(
     noun: str,
     show: Callable[[T], None],
 ) -> int:
-    """Print a stream of ``flows`` or ``events``; return how many they were.
+    """Print a stream of flows or events, and return their number.
 
     Raises:
-        Unavailable: It has ended with nothing, and no node has answered.
+        Unavailable: The stream was empty, and no node responded.
     """
     is_live, missing, count = False, set[NodeName](), 0
     watching = session.watch_bus("fetching any missed flows") if noun == "flows" else session.watch_bus()

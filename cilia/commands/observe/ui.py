@@ -20,7 +20,7 @@ PORT: Final = 12000
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(nouns, "ui", run, "  cilia ui\n  cilia ui --port 8080\n  cilia --cluster k8s ui\n")
     parser.add_argument(
         "--port", type=int, default=PORT, help="local port to listen on; 0 picks a free port (default %(default)s)"
@@ -62,7 +62,7 @@ async def _serve(listening: socket.socket) -> None:
 
 
 async def _forward(from_browser: asyncio.StreamReader, to_browser: asyncio.StreamWriter) -> None:
-    # asyncio prints a traceback for each connection whose task ends by the cancellation of ^C
+    # Without this, asyncio prints a traceback for each connection that Ctrl-C cancels.
     with closing(to_browser), suppress(OSError, asyncio.CancelledError):
         from_hubble, to_hubble = await asyncio.open_connection(LOOPBACK, PORT)
         await asyncio.gather(_copy(from_browser, to_hubble), _copy(from_hubble, to_browser))

@@ -33,7 +33,7 @@ def format_clock(flow: Flow | KernelDrop) -> str:
 
 
 def describe_flow(flow: Flow) -> str:
-    """Return a flow as one line. Who began it stands first, so a reply's arrow points back."""
+    """Return a flow as one line. The client comes first, so the arrow of a reply points left."""
     first, second = (describe_end(flow, end) for end in by_role(flow))
     if flow.frontend:
         second += f" via {describe_service(flow)}"
@@ -43,7 +43,7 @@ def describe_flow(flow: Flow) -> str:
 
 
 def describe_end(flow: Flow, end: End) -> str:
-    """Return an end with its port; what an address is stands behind it."""
+    """Return a source or destination with its port. An address is followed by its entity."""
     name, entity = name_end(end), entity_of(end.labels)
     if end.names:
         name, entity = ",".join(end.names), end.address
@@ -53,13 +53,13 @@ def describe_end(flow: Flow, end: End) -> str:
 
 
 def describe_service(flow: Flow) -> str:
-    """Return the service by which a flow was begun, with its frontend; empty if by none."""
+    """Return the Service and frontend that the client called; empty if it called no Service."""
     frontend = with_port(flow.frontend, flow.frontend_port)
     return f"{flow.service} ({frontend})" if flow.service else frontend
 
 
 def name_end(end: End) -> str:
-    """Return an end as ``cilia policy explain`` takes it."""
+    """Return a source or destination in the form that ``cilia policy explain`` accepts."""
     return in_cluster(end.cluster, end.pod) or end.address or entity_of(end.labels) or str(end.identity or "unknown")
 
 
@@ -71,7 +71,7 @@ def with_port(name: str, port: int) -> str:
 
 
 def by_role(flow: Flow) -> tuple[End, End]:
-    """Return the end that began a flow, and the other."""
+    """Return the client and the server of a flow."""
     source, destination = ends_of(flow)
     return (destination, source) if flow.is_reply else (source, destination)
 
@@ -122,7 +122,7 @@ def _describe_audit(flow: Flow) -> str:
 
 
 def describe_verdict(flow: Flow) -> str:
-    """Return what became of a packet, at whose side, and why; of a record, its account."""
+    """Return a packet's verdict, side and cause; for a connection record, return its counters."""
     if flow.totals is not None:
         return _describe_totals(flow.totals)
     if flow.verdict is FlowVerdict.AUDIT and not (flow.http and flow.policy):
@@ -140,7 +140,7 @@ def _describe_totals(totals: Totals) -> str:
 
 
 def describe_cause(flow: Flow) -> str:
-    """Return the policies that are behind a verdict; nothing for an HTTP response."""
+    """Describe the cause of a verdict, with the policies involved; empty for an HTTP response."""
     if flow.http and flow.is_reply:
         return ""
     if flow.verdict is FlowVerdict.AUDIT and flow.http and flow.policy:
@@ -160,7 +160,7 @@ def describe_cause(flow: Flow) -> str:
 
 
 def explain_arguments(flow: Flow) -> list[str]:
-    """Return the options by which ``explain`` is asked about a denial; none for other flows."""
+    """Return the options of ``cilia policy explain`` for a policy denial; empty for other flows."""
     if flow.icmp_error or not (flow.reason in (BY_DEFAULT, BY_RULE) or flow.verdict is FlowVerdict.AUDIT):
         return []
     initiator, responder = by_role(flow)
@@ -179,7 +179,7 @@ def request_of(flow: Flow) -> dict[str, str]:
 
 
 def name_port(flow: Flow) -> str:
-    """Return the port that a flow was begun to, as ``cilia policy explain`` takes it."""
+    """Return the server's port in the form that ``cilia policy explain`` accepts."""
     port = flow.source_port if flow.is_reply else flow.destination_port
     if flow.is_reply and flow.protocol in ("icmp", "icmpv6"):
         port = ICMP_ANSWERS.get(protocol_number(flow.protocol), {}).get(flow.destination_port, port)

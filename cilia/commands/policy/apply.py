@@ -1,4 +1,4 @@
-"""``cilia policy apply``, ``validate`` and ``delete``: policies of files, stored and removed."""
+"""``cilia policy apply``, ``validate`` and ``delete``: store, check and remove policies."""
 
 import argparse
 import asyncio
@@ -46,7 +46,7 @@ from cilia.policy.language.warnings import policy_warnings
 
 
 class ValidObject(Struct, frozen=True):
-    """Policy or service as it would be stored."""
+    """A valid policy or Service, as it would be stored."""
 
     key: str
     document: str
@@ -54,7 +54,7 @@ class ValidObject(Struct, frozen=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     apply = command(
         verbs,
         "apply",
@@ -106,7 +106,7 @@ def _add_change_options(parser: argparse.ArgumentParser, result: object) -> None
 
 
 def validate(arguments: argparse.Namespace) -> int:
-    """Print the policies of files, if all are right."""
+    """Validate the policy files, and list their policies if all are valid."""
     policies = read_given(arguments, allow_unenforced=arguments.allow_unenforced).values()
     return print_valid(arguments, check_policies(policies))
 
@@ -135,7 +135,7 @@ def print_valid(arguments: argparse.Namespace, objects: Sequence[ValidObject]) -
 
 
 def apply_policies(arguments: argparse.Namespace) -> int:
-    """Store policies; they are read before the cluster is asked."""
+    """Validate the policy files before connecting to the cluster, and then store the policies."""
     if arguments.dry_run == "client":
         return validate(arguments)
     return store_policies(arguments, read_given(arguments, allow_unenforced=arguments.allow_unenforced).values())
@@ -171,7 +171,8 @@ def run_traced(
     """Run a change in a session, and trace it if ``--otlp`` is given."""
 
     async def traced(arguments: argparse.Namespace, session: Session) -> int:
-        # only now: the exporter's thread must be in the network namespace of a local cluster
+        # Start the exporter after connecting, so that its thread is in the local cluster's network
+        # namespace.
         with open_telemetry(TelemetryConfig(otlp_endpoint=arguments.otlp), "cli"), span(name):
             return await change(arguments, session)
 

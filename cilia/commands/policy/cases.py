@@ -1,4 +1,4 @@
-"""``cilia policy test``: policies as code, asserted in CI without a cluster."""
+"""``cilia policy test``: checks policies against expected verdicts, without a cluster."""
 
 import argparse
 
@@ -25,7 +25,7 @@ class CasesReport(Struct, frozen=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     parser = command(
         verbs,
         "test",

@@ -28,7 +28,7 @@ from cilia.policy.stored.recovery import decode_document
 SHOWN_NODES = 5
 SHOWN_IDLE = 10
 PROGRESS_SECONDS = 1.0
-"""Interval at which ``--wait`` names the nodes that are missing."""
+"""Interval at which ``--wait`` prints the nodes that it is waiting for."""
 
 
 class ChangeReport(PoliciesChanged, frozen=True):
@@ -37,7 +37,9 @@ class ChangeReport(PoliciesChanged, frozen=True):
     dry_run: bool = False
     warnings: tuple[str, ...] = ()
     realisation: Realised | None = None
-    """Outcome of ``--wait``. The following fields repeat it in its old place."""
+    """Outcome of ``--wait``. The following fields repeat it for scripts written for older
+    releases.
+    """
     complete: bool | None = None
     nodes: tuple[NodeRealised, ...] = ()
     stragglers: tuple[NodeName, ...] = ()
@@ -50,7 +52,7 @@ class ChangeReport(PoliciesChanged, frozen=True):
 
 
 def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport) -> None:
-    """Add the options of every verb that changes policies or services."""
+    """Add the options of every subcommand that changes policies or Services."""
     parser.add_argument(
         "-m", "--message", default="", metavar="TEXT", help="reason for the change, stored in the history"
     )
@@ -59,14 +61,14 @@ def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport) -
 
 
 def add_wait(parser: argparse.ArgumentParser, result: object) -> None:
-    """Add the options that say when and how a change is reported."""
+    """Add ``--wait``, ``--timeout`` and ``-o``."""
     parser.add_argument("--wait", action="store_true", help="wait until the change is in effect on every affected node")
     add_seconds(parser, "--timeout", 10.0, "timeout for --wait (default %(default)s)")
     add_output(parser, result, "name")
 
 
 def is_dry(arguments: argparse.Namespace) -> bool:
-    """Tell whether a change shall only be shown."""
+    """Return True if ``--dry-run`` is given."""
     return bool(arguments.dry_run != "none")
 
 
@@ -78,10 +80,10 @@ async def store(
     cause: str,
     based_on: Mapping[str, PolicyObject | None] = MappingProxyType({}),
 ) -> int:
-    """Store policies, and report that. Returns the exit code.
+    """Store policies, report the change, and return the exit code.
 
     Args:
-        based_on: Stored policies that the documents are edits of; None where there was none.
+        based_on: The stored policies that the documents were edited from; None for a new policy.
     """
     request = request_to_store(arguments, session, documents=documents, cause=cause)
     request = replace(request, based_on={key: row.applied_ns if row else 0 for key, row in based_on.items()})
@@ -91,7 +93,7 @@ async def store(
 def request_to_store(
     arguments: argparse.Namespace, session: Session, *, documents: Iterable[str], cause: str
 ) -> ApplyPolicies:
-    """Return the request that stores policies as a command line says."""
+    """Return the request that stores the policies with the command line's options."""
     return ApplyPolicies(
         join_documents(documents),
         cause,
@@ -104,13 +106,13 @@ def request_to_store(
 
 
 async def report_change(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> int:
-    """Print the changes of policies; wait if that is wanted. Returns the exit code."""
+    """Print a policy change, wait for it with ``--wait``, and return the exit code."""
     report = await follow_change(arguments, session, changed)
     return await conclude(arguments, session, report, report.realisation)
 
 
 async def follow_change(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ChangeReport:
-    """Print a policy change for people, wait for it with ``--wait``, and return its report."""
+    """Print a policy change as text, wait for it with ``--wait``, and return its report."""
     output, dry, realised = arguments.output, is_dry(arguments), None
     if not output.is_data:
         print_changes(arguments, changed, describe_forecast(changed.forecast))
@@ -123,7 +125,9 @@ async def follow_change(arguments: argparse.Namespace, session: Session, changed
 
 
 async def conclude(arguments: argparse.Namespace, session: Session, report: object, realised: Realised | None) -> int:
-    """Print a report for programs, or a realisation for people. Returns the exit code."""
+    """Print the machine-readable report, or else the outcome of ``--wait``. Return the exit
+    code.
+    """
     if arguments.output.is_data:
         arguments.output.data(report)
     elif realised is not None:
@@ -134,7 +138,7 @@ async def conclude(arguments: argparse.Namespace, session: Session, report: obje
 def print_changes(
     arguments: argparse.Namespace, changed: PoliciesChanged | ServicesChanged, forecast: Iterable[str]
 ) -> None:
-    """Print what became of each object, a forecast of the maps, and the revision."""
+    """Print each object's action and diff, the forecast of map usage, and the revision."""
     for change in changed.changes:
         lines = (f"{change.action:10}{display_key(change.key)}\n", *diff(change.key, change.before, change.after))
         print(f"{change.key}\n" if arguments.output.form == "name" else "".join(lines), end="", flush=True)
@@ -147,12 +151,12 @@ def print_changes(
 
 
 def describe_unenforced(key: str, paths: Iterable[str]) -> list[str]:
-    """Return what becomes of each field of a policy that is not enforced yet."""
+    """Return a warning for each field of a policy that is not enforced yet."""
     return [f"{policy_name(key)}: {path} is not enforced yet: {describe_enforced_part(path)}" for path in paths]
 
 
 async def find_warnings(session: Session, changed: PoliciesChanged, *, dry: bool) -> tuple[str, ...]:
-    """Return all in which a change does less than its author may believe."""
+    """Return warnings about the parts of a change that have less effect than expected."""
     return (*_warnings(changed.changes), *await _without_effect(session, changed, dry=dry))
 
 
@@ -168,7 +172,7 @@ def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
 
 
 async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bool) -> list[str]:
-    """Return why policies that were stored do nothing, if the service tells that soon."""
+    """Return the reasons why the policies have no effect; none if the component responds late."""
     kept = {each.key: each.after for each in changed.changes if each.action is not ChangeAction.DELETED}
     request = InspectPolicies((), proposed=kept) if dry else InspectPolicies(tuple(kept), changed.revision)
     idle = (
@@ -196,17 +200,18 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
 
 
 async def note_realisation(session: Session, realised: Realised) -> None:
-    """Print on which nodes a revision is in force."""
+    """Print the state of a revision's rollout to the nodes."""
     note(describe_realisation(realised, {} if realised.complete else await _stale_nodes(session)))
 
 
 async def await_realised(
     session: Session, revision: Revision, timeout_seconds: float, *, owner: str = "policy", whose: str = ""
 ) -> Realised:
-    """Wait until a revision is in force, or for so long; say meanwhile which nodes are missing.
+    """Wait until the nodes have acknowledged a revision, or until the timeout. Print the
+    stragglers.
 
     Args:
-        whose: Text before their names.
+        name_prefix: Text to print before each straggler's name.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_seconds
@@ -229,10 +234,10 @@ async def _stale_nodes(session: Session) -> dict[NodeName, Staleness]:
 
 
 def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness] = MappingProxyType({})) -> str:
-    """Return the state of a revision's realisation as one line for people.
+    """Return the state of a revision's rollout as one line.
 
     Args:
-        stale: Nodes whose agents are silent.
+        stale: Nodes whose agents send no heartbeats.
     """
 
     def described(node: NodeName) -> str:
@@ -256,7 +261,7 @@ def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness]
 
 
 def describe_forecast(nodes: Sequence[NodeForecast]) -> Iterator[str]:
-    """Yield a line for each of the nodes whose policy maps a change fills most."""
+    """Yield a line for each of the nodes whose policy maps are fullest after a change."""
     for node in nodes[:SHOWN_NODES]:
         share = 100 * node.peak / node.capacity
         names = f"; {count(node.name_patterns, 'name pattern')} in {count(node.name_states, 'state')}"
@@ -279,5 +284,5 @@ def diff(key: str, before: str, after: str) -> Iterator[str]:
 
 
 def as_yaml(document: str) -> str:
-    """Return a policy's document as YAML; nothing for none."""
+    """Convert a JSON document to YAML. An empty document gives an empty string."""
     return dump_yaml(decode_document(document)) if document else ""

@@ -39,11 +39,11 @@ from cilia.errors import BadInput, Failure, Refused
 R = TypeVar("R")
 ALL: Final = "all"
 LOOKED_AT: Final = 200
-"""Newest revisions among which a change is looked for whose answer was lost."""
+"""Number of recent revisions to search for a change whose response was lost."""
 
 
 class Trial(NamedTuple):
-    """Effect that a change would have in a cluster, and its request; None: nothing is to do."""
+    """The result of a dry run, and the request that makes the change; None if nothing changes."""
 
     planned: PoliciesChanged
     request: ApplyPolicies | DeletePolicies | None
@@ -85,7 +85,9 @@ async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Sess
 
 
 async def _open(arguments: argparse.Namespace, stack: AsyncExitStack) -> list[Session]:
-    """Connect to one after the other: each local one is in a network namespace of its own."""
+    """Connect to the clusters one at a time, because each local one has its own network
+    namespace.
+    """
     sessions, names = [], arguments.clusters
     if names == [ALL]:
         sessions.append(await stack.enter_async_context(open_session(arguments)))
@@ -113,7 +115,7 @@ async def _outcome(asking: Awaitable[R]) -> R | Failure:
 
 
 def _failures(sessions: Sequence[Session], outcomes: Sequence[object]) -> list[Failure]:
-    """Return the failures among outcomes, and say whose they are."""
+    """Return the failures among the outcomes, and print each with its cluster."""
     found = {each.cluster: one for each, one in zip(sessions, outcomes, strict=True) if isinstance(one, Failure)}
     for cluster, failure in found.items():
         note(f"{cluster}: {describe_problem(failure.problem) if isinstance(failure, Refused) else failure}")
@@ -141,7 +143,7 @@ async def _make(sessions: Sequence[Session], trials: Sequence[Trial]) -> list[Po
 
 
 async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) -> None:
-    """Take a change back, also one whose answer was lost; say how the cluster is left."""
+    """Revert a change, even if its response was lost, and print the cluster's resulting state."""
     if isinstance(made, PoliciesChanged):
         is_changed = any(each.action is not ChangeAction.UNCHANGED for each in made.changes)
         revision = made.revision if is_changed else None
@@ -166,7 +168,7 @@ async def _find_revision(session: Session, mark: str) -> Revision | None:
 
 
 async def _follow(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ClusterChange:
-    """Wait until a change is in force, if that is wanted; nodes get their cluster's name."""
+    """Wait for a change with ``--wait``, and return its report. Stragglers get a cluster prefix."""
     dry, realised, whose = is_dry(arguments), None, f"{session.cluster}/"
     warnings = await find_warnings(session, changed, dry=dry)
     if arguments.wait and not dry:

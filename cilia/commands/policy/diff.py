@@ -1,4 +1,8 @@
-"""``cilia policy diff`` and ``unused``: effect of a change on recorded flows, and idle rules."""
+"""``cilia policy diff`` and ``unused``: evaluate policies against the recorded flows.
+
+``diff`` shows the verdicts that a change would alter, and ``unused`` the rules that no flow
+matched.
+"""
 
 import argparse
 from collections.abc import Iterable
@@ -29,7 +33,7 @@ class FailOn(StrEnum):
     NEVER = "never"
 
     def is_met(self, found: PolicyDiff) -> bool:
-        """Tell whether a difference has such a change."""
+        """Return True if the diff contains a verdict change of this kind."""
         match self:
             case FailOn.DENIED:
                 return bool(found.newly_denied)
@@ -44,7 +48,7 @@ class FailOn(StrEnum):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     diff = command(
         verbs,
         "diff",
@@ -87,7 +91,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
-    """Judge the recorded flows before and after."""
+    """Evaluate the recorded flows before and after the change, and print the differences."""
     if not arguments.files and not arguments.delete:
         raise BadInput("policy diff", "specify new policies with -f, or policies to remove with --delete")
     if recorded.policies is None and arguments.delete:
@@ -109,7 +113,7 @@ def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
 
 
 def print_diff(output: Output, found: PolicyDiff) -> None:
-    """Print a difference for people."""
+    """Print the changed verdicts as a table, with a summary."""
     columns = ("verdict", "source", "destination", "port", "count", "first seen", "last seen", "because of")
     rows = [("newly denied", *_cells(change)) for change in found.newly_denied]
     rows += [("newly allowed", *_cells(change)) for change in found.newly_allowed]
@@ -150,7 +154,7 @@ def _first(texts: Iterable[str]) -> str:
 
 
 def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:
-    """Print the rules with their last hits; exit code 1 with ``--fail`` if one has none."""
+    """Print each rule with its last hit. With ``--fail``, return 1 if a rule is unused."""
     if recorded.policies is None:
         raise BadInput("--flows", "specify the current policies with --policies")
     uses = use_rules(recorded.judge(recorded.in_force.values()), recorded.observed)

@@ -24,7 +24,7 @@ EDITORS = ("KUBE_EDITOR", "VISUAL", "EDITOR")
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     summary = "edit a policy in $EDITOR; fails if the policy is changed in the meantime"
     parser = command(verbs, "edit", edit, summary, "  cilia policy edit shop/web --wait -m 'port 8080, too'\n")
     parser.add_argument("name", metavar="NAME", help=NAME)
@@ -34,7 +34,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 def edit(arguments: argparse.Namespace) -> int:
-    """Have a policy edited, and store it."""
+    """Open a policy in the user's editor, and store the result."""
     key, row = asyncio.run(_fetch(arguments))
     with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="cilia-edit-", suffix=".yaml", delete=False) as file:
         file.write(as_yaml(row.document))

@@ -1,4 +1,4 @@
-"""``cilia policy explain``: explanation of a flow's verdict, and a policy that would allow it."""
+"""``cilia policy explain``: explains a flow's verdict, and suggests a policy that allows it."""
 
 import argparse
 import re
@@ -23,11 +23,11 @@ from cilia.policy.observed.flows import with_names
 
 END = "a pod or workload as [cluster/]namespace/name, a node, an address, an entity such as world, or an identity"
 _WITH_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[^:]+)):(?P<port>\d+(?:/\w+)?)")
-"""End of a flow as ``cilia monitor`` prints it."""
+"""A source or destination with its port, as ``cilia monitor`` prints it."""
 
 
 class NoSuggestion(Failure):
-    """Error of a flow that no further policy would allow, or that needs none."""
+    """No policy is suggested, because the flow is already allowed or no policy can allow it."""
 
     def __init__(self, explained: Explained) -> None:
         reason = (
@@ -37,7 +37,7 @@ class NoSuggestion(Failure):
 
 
 class RequestIgnored(Failure):
-    """Error of a component that has evaluated only the connection of a request."""
+    """An older component evaluated only the connection, and ignored the HTTP request."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -46,7 +46,7 @@ class RequestIgnored(Failure):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     parser = command(
         verbs,
         "explain",
@@ -77,7 +77,7 @@ def add_report(parser: argparse.ArgumentParser) -> None:
 
 
 def add_flow(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of which :func:`flow_request` makes a flow."""
+    """Add the arguments from which :func:`flow_request` builds a flow."""
     parser.add_argument(
         "words", nargs="*", default=[], metavar="FROM TO PORT", help="short form of --from, --to and --port"
     )
@@ -122,10 +122,12 @@ def check_evaluated(arguments: argparse.Namespace, explained: Explained) -> None
 
 
 def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
-    """Return the flow that a command line names, with its ends as any command prints them.
+    """Return the flow that the command line describes.
+
+    The source and the destination may have any form that other commands print.
 
     Raises:
-        BadInput: A part of it is missing, or too much.
+        BadInput: The source, destination or port is missing, or there is an extra argument.
     """
     values, words = vars(arguments), iter(arguments.words)
 
@@ -153,7 +155,7 @@ def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Explain in a described cluster if there is one, otherwise in a running one."""
+    """Explain a flow in the cluster that ``-f`` describes, or else in the running cluster."""
     request = flow_request(arguments)
     if arguments.file:
         cluster = read_cluster(arguments)
@@ -185,7 +187,7 @@ def report(arguments: argparse.Namespace, explained: Explained) -> int:
 
 
 def describe_explanation(explained: Explained) -> Iterator[str]:
-    """Yield an explanation as lines for people."""
+    """Yield the lines of a human-readable explanation."""
     is_half = VerdictReason.REMOTE in (explained.egress.because, explained.ingress.because)
     verdict = "DENIED" if not explained.allowed else "ALLOWED by this cluster" if is_half else "ALLOWED"
     if explained.assumption:
@@ -253,7 +255,9 @@ def describe_mismatch(item: Mismatch) -> str:
 
 
 def describe_reason(side: Side) -> str:
-    """Return the words that follow a side's verdict; policies may follow them."""
+    """Return the text that follows the verdict of one direction. A list of policies may follow
+    it.
+    """
     match side.because:
         case VerdictReason.RULE:
             return " by"

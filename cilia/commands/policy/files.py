@@ -1,4 +1,4 @@
-"""Files that a user names on the command line."""
+"""Finds and reads the manifest files that ``-f`` names, and reports their errors."""
 
 import argparse
 import sys
@@ -18,7 +18,7 @@ SUFFIXES = (".yaml", ".yml", ".json")
 
 
 class WrongFiles(Failure):
-    """Error of files whose mistakes have been printed."""
+    """The files contain errors, which have already been printed."""
 
     exit_code = 2
 
@@ -27,7 +27,7 @@ class WrongFiles(Failure):
 
 
 def add_files(parser: argparse.ArgumentParser, *, required: bool, things: str = "policies") -> None:
-    """Add ``-f``, and how files are found and read."""
+    """Add ``-f``, ``--recursive`` and ``--strict``."""
     parser.add_argument(
         "-f",
         "--file",
@@ -51,7 +51,7 @@ def read_given(arguments: argparse.Namespace, *, allow_unenforced: bool = True) 
 
 
 def read_files(arguments: argparse.Namespace, manifests: Manifests[T]) -> dict[str, T]:
-    """Read the objects of ``-f``, like :func:`read_manifests`; there must be one."""
+    """Read the objects of ``-f`` like :func:`read_manifests`, and fail if there are none."""
     found = read_manifests(arguments.files, manifests, recursive=arguments.recursive)
     if not found:
         raise BadInput(", ".join(map(_source, arguments.files)), f"contains no {manifests.noun}")
@@ -59,11 +59,11 @@ def read_files(arguments: argparse.Namespace, manifests: Manifests[T]) -> dict[s
 
 
 def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: bool = False) -> dict[str, T]:
-    """Read files and directories to their end; return their objects by key.
+    """Read all files and directories, even after an error, and return their objects by key.
 
     Raises:
-        BadInput: A path names no such file.
-        WrongFiles: They have errors, which are printed.
+        BadInput: A path is a URL, or a directory without manifests.
+        WrongFiles: The files have errors, which are printed.
     """
     texts, unreadable = {}, []
     for file in dict.fromkeys(file for path in paths for file in _files(path, recursive=recursive)):
@@ -88,7 +88,7 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
 
 
 def join_documents(documents: Iterable[str]) -> str:
-    """Return documents, each JSON, as one text."""
+    """Combine JSON documents into one ``List`` object."""
     return f'{{"kind":"List","items":[{",".join(documents)}]}}'
 
 
@@ -116,7 +116,7 @@ def read_file(path: str) -> str:
     """Return the text of a file, or of standard input for ``-``.
 
     Raises:
-        BadInput: It can't be read, or is no text.
+        BadInput: The file cannot be read, or is not text.
     """
     try:
         return decode_text(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())

@@ -21,11 +21,12 @@ MAX_EVALUATED: Final = 256
 
 
 class Frontend(NamedTuple):
-    """Port of a service, by its place among the service's.
+    """One port of a Service.
 
     Attributes:
-        address: Empty: of both families.
-        node: The node whose HostPort it is.
+        place: Index of the port in the Service's ports.
+        address: The frontend's address; empty for both IP families.
+        node: For a HostPort, the node that has it.
     """
 
     name: str
@@ -35,7 +36,7 @@ class Frontend(NamedTuple):
     node: str = ""
 
     def leads_to(self, key: BackendKey, backend: Backend) -> bool:
-        """Tell whether a backend, in whatever state, is one of its own."""
+        """Return True if a backend belongs to this frontend, regardless of its state."""
         return (
             (key.service, backend.generation) == (self.name, self.service.generation)
             and bool(key.ports[self.place])
@@ -45,7 +46,7 @@ class Frontend(NamedTuple):
 
 
 class NoBackend(Failure):
-    """Error of a frontend about which policy is never asked."""
+    """A frontend has no backend, so policy is never evaluated for its flows."""
 
     def __init__(self, service: str, port: str) -> None:
         super().__init__(

@@ -1,4 +1,4 @@
-"""``cilia policy generate``: least-privilege policies out of recorded flows."""
+"""``cilia policy generate``: generates least-privilege policies from recorded flows."""
 
 import argparse
 from dataclasses import replace
@@ -17,7 +17,7 @@ from cilia.policy.observed.proposal import WorkloadFilter
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     parser = command(
         verbs,
         "generate",
@@ -58,7 +58,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
-    """Propose policies and prove them."""
+    """Generate policies, and print how they fared in a check against the recorded flows."""
     try:
         labels = parse_labels(filter(None, arguments.labels.split(",")))
     except BadLabel as error:

@@ -23,11 +23,11 @@ from cilia.errors import BadInput, Refused
 
 COLUMNS = ("revision", "time", "author", "cause")
 OWNERS = {"policy": "policy", "service": "loadbalancer"}
-"""Noun -> the service that keeps its history."""
+"""Command -> the component that stores its history."""
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     history = command(
         verbs,
         "history",
@@ -64,7 +64,9 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 def add_history(parser: argparse.ArgumentParser, option: str, name: str) -> None:
-    """Add the arguments of a verb ``history``; ``option`` names one object."""
+    """Add the arguments of a ``history`` subcommand. ``option`` is the flag that selects an
+    object.
+    """
     parser.add_argument("revision", type=int, nargs="?", default=0, help="show this revision with its diff")
     parser.add_argument(option, default="", metavar="NAME", help=f"only revisions that changed this object: {name}")
     parser.add_argument(
@@ -75,10 +77,10 @@ def add_history(parser: argparse.ArgumentParser, option: str, name: str) -> None
 
 
 async def ask_history(session: Session, query: HistoryQuery, noun: str = "policy") -> PolicyHistory:
-    """Ask for revisions.
+    """Request revisions from the history.
 
     Raises:
-        BadInput: The one that is asked for is none.
+        BadInput: The requested revision does not exist.
     """
     ask = partial(session.request, OWNERS[noun], "history", reply=PolicyHistory, timeout=CHANGE_SECONDS)
     try:
@@ -92,7 +94,7 @@ async def ask_history(session: Session, query: HistoryQuery, noun: str = "policy
 
 
 async def show_history(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the list, or one revision."""
+    """Print the list of revisions, or one revision with its diff."""
     name = arguments.policy
     wanted = qualify(arguments, name) if name and arguments.namespace != "default" else name
     query = history_query(arguments, wanted)
@@ -104,7 +106,9 @@ async def show_history(arguments: argparse.Namespace, session: Session) -> None:
 
 
 def history_query(arguments: argparse.Namespace, key: str) -> HistoryQuery:
-    """Return the query of a command line; documents are asked for only where they are shown."""
+    """Return the history query for the command line. It requests documents only if they are
+    shown.
+    """
     brief = not arguments.output.is_data and not arguments.revision
     return HistoryQuery(key, Revision(arguments.revision), arguments.limit, brief)
 
@@ -132,7 +136,7 @@ async def wait_realised(arguments: argparse.Namespace, session: Session) -> int:
 
 
 async def roll_back(arguments: argparse.Namespace, session: Session) -> int:
-    """Make all policies what they were at a revision."""
+    """Restore all policies to their state at a revision."""
     kept = await ask_history(session, HistoryQuery(revision=arguments.revision, limit=1, brief=True))
     if arguments.revision or not kept.rows:
         return await _return_to(arguments, session, arguments.revision, f"rollback to {arguments.revision}")
@@ -140,7 +144,7 @@ async def roll_back(arguments: argparse.Namespace, session: Session) -> int:
 
 
 async def undo(arguments: argparse.Namespace, session: Session) -> int:
-    """Make all policies what they were before the newest revision."""
+    """Restore all policies to their state before the newest revision."""
     rows = (await ask_history(session, HistoryQuery(limit=1, brief=True))).rows
     if not rows:
         raise BadInput("policy undo", "there is no revision yet")
@@ -155,7 +159,7 @@ async def _return_to(arguments: argparse.Namespace, session: Session, revision: 
 
 
 async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the rules that decide a flow, and the revisions behind them."""
+    """Print the rules that decide a flow, and the revision that each rule comes from."""
     responses: dict[ExplainFlow, Blamed] = {}
 
     async def explain(request: ExplainFlow) -> Explained:

@@ -1,4 +1,4 @@
-"""Completes a flow to explain from the source's DNS cache.
+"""Adds data from the source pod's DNS cache to a flow, so that ``toFQDNs`` can be explained.
 
 The cache gives the names of a destination address, and the addresses of a destination name.
 """
@@ -22,7 +22,9 @@ Explain = Callable[[ExplainFlow], Awaitable[Explained]]
 
 
 async def explain_with_cache(session: Session, request: ExplainFlow, explain: Explain) -> tuple[ExplainFlow, Explained]:
-    """Explain a flow with what its source has looked up. Also return the completed request."""
+    """Explain a flow using its source's DNS lookups. Return the completed request and the
+    result.
+    """
     explained = await explain(request)
     if explained.destination in explained.names:
         records = await _read(session, explained.source, ListFqdns(prefix=explained.destination))

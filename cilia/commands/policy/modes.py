@@ -1,4 +1,4 @@
-"""``cilia policy mode`` and ``audit``: enforcement of policies, and audits of their denials."""
+"""``cilia policy mode`` and ``audit``: show and set the enforcement mode and audit mode."""
 
 import argparse
 import json
@@ -18,14 +18,14 @@ from cilia.policy.stored.recovery import decode_document, lenient_mapping, load_
 
 
 class EnforcementView(Struct, frozen=True):
-    """Enforcement mode and audit of the cluster."""
+    """The cluster's enforcement mode, and whether audit mode is on."""
 
     mode: Mode
     audit: bool
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     mode = command(
         verbs,
         "mode",
@@ -70,7 +70,7 @@ async def show_or_set_mode(arguments: argparse.Namespace, session: Session) -> i
 
 
 async def set_audit(arguments: argparse.Namespace, session: Session) -> int:
-    """Switch the audit of the cluster, or of some policies."""
+    """Turn audit mode on or off for the cluster, or for the named policies."""
     if not arguments.names and (arguments.namespace or arguments.kind):
         raise BadInput("policy audit", "specify policy names; without a name, the command applies to the whole cluster")
     known, audit = await session.read(POLICIES), arguments.state == "on"
@@ -82,13 +82,13 @@ async def set_audit(arguments: argparse.Namespace, session: Session) -> int:
 
 
 def enforcement_in(known: dict[str, PolicyObject]) -> Enforcement:
-    """Return the enforcement that is set in the cluster; the default if nobody has set it."""
+    """Return the cluster's enforcement settings, or the defaults if none are stored."""
     row = known.get(KEY)
     return (load_policy(row).enforcement if row is not None else None) or Enforcement()
 
 
 def annotated(document: str, *, audit: bool) -> str:
-    """Return a policy's document with its audit on or off."""
+    """Return a policy's document with its audit annotation set."""
     body = lenient_mapping(decode_document(document))
     annotations = lenient_mapping(body, "metadata", "annotations") | {AUDIT: "true" if audit else "false"}
     return json.dumps(body | {"metadata": lenient_mapping(body, "metadata") | {"annotations": annotations}})

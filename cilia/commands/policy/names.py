@@ -12,10 +12,10 @@ NAME = "[kind/]namespace/name, or a name in the -n namespace"
 
 
 def find_key(known: Collection[str], name: str, namespace: str | None = None, kind: str = "") -> str:
-    """Return the one key that a user means; kinds may go by their short names.
+    """Return the key of the policy that a name refers to. The name may have a kind such as ``cnp``.
 
     Raises:
-        Unknown, BadInput: It is none, or several.
+        Unknown, BadInput: No policy matches, or several do.
     """
     among = [key for key in known if kind in ("", key.partition("/")[0])]
     wanted = (name,) if "/" in name else (f"{namespace or 'default'}/{name}", f"/{name}")
@@ -31,12 +31,12 @@ def find_key(known: Collection[str], name: str, namespace: str | None = None, ki
 
 
 def find_named(arguments: argparse.Namespace, known: Collection[str], name: str) -> str:
-    """Return the key of a name on a command line, which may say its namespace and kind apart."""
+    """Return the key of a named policy, using the namespace and kind from the command line."""
     return name if name in known else find_key(known, name, arguments.namespace, arguments.kind)
 
 
 def select_keys(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:
-    """Return the policies that a command line names, or else those in its scope, as ``-l`` says."""
+    """Return the keys of the named policies, or else of all in scope, filtered by ``-l``."""
     keys = [find_named(arguments, known, name) for name in arguments.names] or [
         key
         for key in sorted(known, key=lambda key: (policy_name(key), key))

@@ -28,12 +28,12 @@ from cilia.policy.stored.recovery import load_policy
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """Recorded flows, and the policies to judge them by.
+    """Recorded flows, and the policies against which they are evaluated.
 
     Attributes:
-        policies: Policies by key; None where none were given: the recorded verdicts stand for them.
+        policies: Policies by key. If None, the recorded verdicts are used instead.
         options: Options of the engine, with the enforcement mode of the cluster.
-        services: Gives all services; it is asked only where a policy names some.
+        services: Returns all Services. It is called only if a policy refers to Services.
     """
 
     flows: list[RecordedFlow]
@@ -42,28 +42,28 @@ class Recorded:
     services: Callable[[], Mapping[str, ServicePart]] = dict
 
     def judge(self, policies: Collection[Policy]) -> FlowJudge:
-        """Return the judge of flows under some policies."""
+        """Return an evaluator of flows for the given policies."""
         return FlowJudge(policies, self.options, self.services() if any(each.services for each in policies) else {})
 
     @property
     def in_force(self) -> dict[str, Policy]:
-        """The policies that are not in shadow."""
+        """The enforced policies: those that are not in shadow mode."""
         return {key: policy for key, policy in (self.policies or {}).items() if not policy.shadow}
 
     @property
     def shadows(self) -> dict[str, Policy]:
-        """The policies in shadow, as they would be in force."""
+        """The shadow policies, converted as if they were enforced."""
         found = (self.policies or {}).items()
         return {key: replace(policy, shadow=False) for key, policy in found if policy.shadow}
 
     @property
     def observed(self) -> list[ObservedFlow]:
-        """The flows, with those of the same peers and port joined."""
+        """The flows, merged by source, destination and port."""
         return gather(self.flows)
 
 
 def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> None:
-    """Add the arguments that say which flows, and which policies are in force."""
+    """Add the options that select the recorded flows and the current policies."""
     parser.add_argument(
         "--flows",
         metavar="FILE",
@@ -83,9 +83,7 @@ def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> N
 def with_recorded(
     run: Callable[[argparse.Namespace, Recorded], int | None],
 ) -> Callable[[argparse.Namespace], int | None]:
-    """Have a command run on recorded flows, from files if it names them, otherwise from a running
-    cluster.
-    """
+    """Wrap a command so that it gets the recorded flows, from ``--flows`` or from the cluster."""
 
     def command(arguments: argparse.Namespace) -> int | None:
         recorded = _from_files(arguments) if arguments.flows else asyncio.run(_from_cluster(arguments))

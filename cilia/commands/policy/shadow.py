@@ -1,4 +1,7 @@
-"""``cilia policy shadow`` and ``promote``: the verdicts that policies in shadow would give."""
+"""``cilia policy shadow`` and ``promote``: preview and activate shadow policies.
+
+A shadow policy is stored and evaluated against flows, but is not enforced.
+"""
 
 import argparse
 
@@ -28,21 +31,21 @@ from cilia.policy.stored.recovery import load_policy
 
 
 class ShadowView(Struct, frozen=True):
-    """Policy in shadow, and what it would do to the recorded flows."""
+    """A shadow policy, and the verdicts of recorded flows that it would change."""
 
     policy: str
     diff: PolicyDiff
 
 
 class NotInShadow(BadInput):
-    """Error of a policy that is asked about as if it were in shadow."""
+    """The named policy is not in shadow mode."""
 
     def __init__(self, key: str) -> None:
         super().__init__(policy_name(key), "is not in shadow mode; use 'cilia policy apply --shadow' first")
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     shadow = command(
         verbs,
         "shadow",
@@ -88,7 +91,7 @@ def run_shadow(arguments: argparse.Namespace) -> int | None:
 
 
 def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
-    """Judge the recorded flows with each policy in shadow put in force."""
+    """Evaluate the recorded flows once for each shadow policy, as if that policy were enforced."""
     shadows = recorded.shadows
     if arguments.name:
         key = find_named(arguments, recorded.policies or {}, arguments.name)
@@ -127,7 +130,7 @@ def _times(changes: tuple[FlowChange, ...]) -> int:
 
 
 async def follow(arguments: argparse.Namespace, session: Session) -> None:
-    """Print verdicts of policies in shadow as the recorder publishes them."""
+    """Print the verdicts of shadow policies as the recorder publishes them."""
     key = (await _find_in_shadow(arguments, session))[0] if arguments.name else ""
     shown = 0
     async for report in session.listen(session.bus.subjects.shadow(), ShadowVerdicts):
@@ -144,7 +147,7 @@ async def follow(arguments: argparse.Namespace, session: Session) -> None:
 
 
 def describe_verdict(verdict: ShadowVerdict) -> str:
-    """Return a shadow verdict as one line for people."""
+    """Return a shadow verdict as one line."""
     flow = verdict.flow
     now, then = ("ALLOWED" if allowed else "DENIED" for allowed in (verdict.allowed, verdict.would_be))
     would = "as before" if now == then else f"would be {then}"
@@ -156,7 +159,7 @@ def describe_verdict(verdict: ShadowVerdict) -> str:
 
 
 async def run_promote(arguments: argparse.Namespace, session: Session) -> int:
-    """Put a policy in force by taking its annotation away."""
+    """Start enforcing a shadow policy, by removing its shadow annotation."""
     key, row = await _find_in_shadow(arguments, session)
     document = put_in_shadow(decode_object(row), False).document
     return await store(arguments, session, documents=[document], cause="promote", based_on={key: row})

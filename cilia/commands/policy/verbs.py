@@ -17,11 +17,11 @@ from cilia.commands.policy import (
 )
 
 VERBS = (apply, edit, views, explain, history, modes, watch, verdicts, cases, diff, generate, shadow)
-"""Modules in the order in which help lists their verbs."""
+"""The modules, in the order in which ``--help`` lists their subcommands."""
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "policy")
     for module in VERBS:
         module.add_verbs(verbs)

@@ -1,4 +1,4 @@
-"""``cilia policy verdicts``: the verdicts of all flows in a described cluster."""
+"""``cilia policy verdicts``: evaluates all possible flows of a cluster that a file describes."""
 
 import argparse
 
@@ -21,7 +21,7 @@ class Verdicts(Struct, frozen=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs that need no cluster."""
+    """Add the subcommand."""
     judge = command(
         verbs,
         "verdicts",
@@ -42,7 +42,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 def add_description(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
-    """Add the arguments of which :func:`read_cluster` makes a cluster."""
+    """Add the arguments from which :func:`read_cluster` builds a cluster."""
     parser.add_argument(
         "-f", "--file", required=required, help="cluster description (docs/policy.md), or - for standard input"
     )
@@ -50,7 +50,7 @@ def add_description(parser: argparse.ArgumentParser, *, required: bool = True) -
 
 
 def add_policies(parser: argparse.ArgumentParser) -> None:
-    """Add the policies beside a description."""
+    """Add ``--policies``, for policy files in addition to the cluster description."""
     parser.add_argument(
         "--policies",
         action="append",

@@ -1,4 +1,4 @@
-"""``cilia policy list``, ``get`` and ``selectors``: stored policies, and what they do now."""
+"""``cilia policy list``, ``get`` and ``selectors``: show stored policies and their state."""
 
 import argparse
 import time
@@ -35,17 +35,17 @@ from cilia.policy.stored.recovery import decode_document
 
 R = TypeVar("R")
 AT_ONCE = {"states": 2000, "selectors": 100}
-"""Call -> policies of one request, whose answer the bus must take."""
+"""Call -> maximum number of policies per request, so that the response fits in a NATS message."""
 
 
 class PolicyView(PolicyState, frozen=True, kw_only=True):
-    """Policy in a list."""
+    """A row of ``cilia policy list``."""
 
     kind: str
     namespace: str
     name: str
     state: str
-    """``in force``, its conditions in words, or ``unknown``."""
+    """``in force``, a comma-separated list of the policy's conditions, or ``unknown``."""
     author: str
     applied_ns: int
     owner: str
@@ -56,7 +56,7 @@ class PolicyView(PolicyState, frozen=True, kw_only=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     summary = "list policies, their state and how many endpoints each selects"
     listing = command(verbs, "list", with_session(show), summary, "  cilia policy list -n shop\n  cilia get cnp -A\n")
     get = command(
@@ -134,7 +134,7 @@ async def show_selectors(arguments: argparse.Namespace, session: Session) -> Non
 
 
 async def show_one(arguments: argparse.Namespace, session: Session) -> None:
-    """Print a policy's document, an endpoint's entries, or else the list."""
+    """Print one policy's document, an endpoint's policy map, or else the table of policies."""
     if arguments.endpoint and arguments.names:
         raise BadInput("policy get", "specify either a policy name or --endpoint, not both")
     if arguments.endpoint:

@@ -31,23 +31,25 @@ from cilia.errors import BadInput, Refused, Unavailable
 
 LOOK_SECONDS: Final = 0.2
 RESYNC_SECONDS: Final = 60.0
-"""Time after which policies of the directory that others changed are put right."""
+"""Interval of a full sync, which undoes other users' changes to the directory's policies."""
 
 Fingerprints = Mapping[str, tuple[int, int, int]]
-"""File's name -> time of its last change in ns, size in bytes, inode."""
+"""File name -> modification time in ns, size in bytes, and inode."""
 
 
 class Synced(Message, frozen=True):
     """Outcome of one sync of a directory."""
 
     changed: PoliciesChanged | None
-    """Changes of policies; None: there are none, for the reason in ``broken``."""
+    """The changed policies; None if the sync failed for the reason in ``broken``."""
     broken: dict[str, str]
-    """File's name, or empty for all together -> the error; its policies stay as they were."""
+    """File name -> its error. Such a file's policies stay unchanged. The empty name means all
+    files.
+    """
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     watch = command(
         verbs,
         "watch",
@@ -72,7 +74,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 async def watch_directory(arguments: argparse.Namespace, session: Session) -> int:
-    """Sync until told to stop."""
+    """Sync the directory once, or continuously until interrupted."""
     directory = arguments.directory.absolute()
     if not directory.is_dir():
         raise BadInput(str(directory), "not a directory")
@@ -98,7 +100,10 @@ async def watch_directory(arguments: argparse.Namespace, session: Session) -> in
 
 
 def read_fingerprints(directory: Path) -> Fingerprints | None:
-    """Return the fingerprints of a directory's files; None if it is away, which deletes nothing."""
+    """Return the fingerprints of a directory's files.
+
+    Return None if the directory is missing, so that this does not delete its policies.
+    """
     try:
         found = [path for path in directory.iterdir() if path.suffix in SUFFIXES and not path.name.startswith(".")]
         return {path.name: _read_fingerprint(path) for path in found}
@@ -112,7 +117,7 @@ def _read_fingerprint(path: Path) -> tuple[int, int, int]:
 
 
 async def wait_unchanged(directory: Path, seconds: float) -> Fingerprints | None:
-    """Wait until the files have stayed the same for so long; return their fingerprints."""
+    """Wait until the files have not changed for ``seconds``, and return their fingerprints."""
     before = read_fingerprints(directory)
     while True:
         await asyncio.sleep(seconds)
@@ -136,7 +141,7 @@ class Watcher:
         """Read the files and sync once.
 
         Raises:
-            Unavailable: The policy service doesn't answer; nothing was changed.
+            Unavailable: The policy component does not respond; nothing was changed.
         """
         files, broken = self._read()
         try:
@@ -175,7 +180,7 @@ class Watcher:
         return await self.session.change("sync", request)
 
     async def _find_broken(self, files: tuple[PolicyFile, ...]) -> dict[str, str]:
-        """Return the files that are refused each by itself, with the reason."""
+        """Check each file with its own dry run, and return the refused files with their errors."""
         given, broken = self.arguments, {}
         for file in files:
             request = ApplyPolicies(

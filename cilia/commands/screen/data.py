@@ -17,7 +17,7 @@ DOCUMENTS: Final = ("document", "before", "after")
 
 
 def as_data(value: Any) -> Any:
-    """Return a value as dictionaries, lists, texts and numbers."""
+    """Convert a value to dictionaries, lists, strings and numbers."""
     match value:
         case msgspec.Struct():
             return dict(pair for name in value.__struct_fields__ for pair in _fields(name, getattr(value, name)))
@@ -42,7 +42,7 @@ def dump_yaml(data: Any) -> str:
     """Return plain data as YAML."""
     import yaml  # takes 20 ms of a command that may print none
 
-    # libyaml's writer gives the same text ten times as fast: a plan may have a thousand documents
+    # libyaml's writer is ten times as fast, which matters for a change of a thousand policies.
     text = str(yaml.dump(data, Dumper=yaml.CSafeDumper, sort_keys=False, allow_unicode=True))
     if "\\U" in text:  # libyaml escapes characters above U+FFFF
         return yaml.safe_dump(data, sort_keys=False, allow_unicode=True)

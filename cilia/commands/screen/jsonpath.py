@@ -1,6 +1,6 @@
-"""Templates of ``-o jsonpath=``, as kubectl has them: text, ``{.path}``, ``{"literal"}``, and
-``{range .path}...{end}``. The paths are jsonpath-ng's.
+"""Implements kubectl's templates for ``-o jsonpath=``, with jsonpath-ng for the paths.
 
+A template consists of text, ``{.path}``, ``{"literal"}`` and ``{range .path}...{end}``; see
 https://kubernetes.io/docs/reference/kubectl/jsonpath/
 """
 
@@ -20,10 +20,10 @@ _DOTTED_KEY: Final = re.compile(r"\.([\w/-]+(?:\\\.[\w/-]+)+)")
 
 
 def parse_template(text: str) -> Template:
-    """Read a template.
+    """Parse a template.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The template is invalid.
     """
     return _sequence(iter(_PIECE.findall(text)), in_range=False)
 
@@ -54,7 +54,7 @@ def _part(piece: str, rest: Iterator[str]) -> Template:
 
 
 def _path(text: str) -> Callable[[Any], list[Any]]:
-    """Return what finds the values at a path; a list answers to ``.items``, as kubectl's do."""
+    """Return a function that finds the values at a path. As in kubectl, a list has ``.items``."""
     steps = _DOTTED_KEY.sub(lambda key: "['" + key[1].replace("\\", "") + "']", text.lstrip("$@").rstrip("."))
     try:
         path = parse("$" + steps.replace(".[", "["))

@@ -1,4 +1,4 @@
-"""Tables that fit a width: first by leaving out extra columns, then by folding cells. Pure."""
+"""Fits tables to the terminal's width, by omitting optional columns and wrapping cells. No I/O."""
 
 import re
 from collections.abc import Sequence
@@ -7,7 +7,7 @@ from typing import Final
 
 GAP: Final = "  "
 _WORD: Final = re.compile(r"[^\s,]+,?\s*|[\s,]+")
-"""Piece of a cell that stays on one line: lists are folded at their commas."""
+"""A part of a cell that stays on one line. Lists are wrapped at their commas."""
 
 
 def lay_out(
@@ -16,8 +16,8 @@ def lay_out(
     """Return the heading and then each row, which may take several lines.
 
     Args:
-        width: None: any.
-        extra: Columns that are shown as far as there is room, the most wanted first.
+        width: Maximum width; None for no limit.
+        extra: Columns to show only if they fit, most important first.
     """
     cells = [[column.upper() for column in columns], *([str(cell) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
@@ -32,7 +32,7 @@ def lay_out(
 
 
 def format_row(cells: Sequence[str], widths: Sequence[int]) -> str:
-    """Return a row whose cells are folded to the widths of their columns."""
+    """Return a row whose cells are wrapped to the widths of their columns."""
     lines = zip_longest(*map(_fold, cells, widths), fillvalue="")
     return "\n".join(GAP.join(map(str.ljust, line, widths)).rstrip() for line in lines)
 
@@ -42,7 +42,7 @@ def _total(widths: Sequence[int]) -> int:
 
 
 def _narrow(cells: Sequence[Sequence[str]], widths: list[int], room: int) -> list[int]:
-    """Return widths that fit: the widest columns give way, and words are broken only at last."""
+    """Shrink the widest columns until the table fits. Words are split only as a last resort."""
     if _total(widths) <= room:
         return widths
     words = [max(len(word.rstrip()) for word in _WORD.findall(" ".join(column))) for column in zip(*cells, strict=True)]

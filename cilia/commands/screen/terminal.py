@@ -22,15 +22,15 @@ _COLOURS: Final = {
 _VERDICT: Final = re.compile(rf"(?<!\S)({'|'.join(_COLOURS)})(?![^\s:,])")
 _BOLD: Final = "1"
 _ARGUMENT: Final = re.compile(r"(?:-\S+ (?!-))?(?:'[^']*'|\S)+")
-"""Word of a command line, with the option that it is the value of."""
+"""An argument of a command line. An option and its value count as one."""
 NARROWEST: Final = 40
 
 
 class Terminal(io.TextIOWrapper):
-    """Text stream of a terminal that spells control characters out."""
+    """A terminal's text stream, which escapes control characters."""
 
     def write(self, text: str) -> int:
-        """Write a text."""
+        """Write text, with its control characters escaped."""
         return super().write(text.translate(_SPELLED))
 
     def paint(self, text: str, *, bold: bool) -> None:
@@ -45,7 +45,7 @@ def _style(code: str, text: str) -> str:
 
 
 def guard_terminals() -> None:
-    """Have nothing that is printed control a terminal."""
+    """Make stdout and stderr escape control characters if they are terminals."""
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if stream is None:  # closed by the caller
@@ -55,12 +55,12 @@ def guard_terminals() -> None:
 
 
 def width_of(stream: TextIO) -> int | None:
-    """Return the columns that lines may take: a terminal's; a pipe takes any."""
+    """Return a terminal's width in columns, or None if the stream is not a terminal."""
     return max(os.get_terminal_size(stream.fileno()).columns or 80, NARROWEST) if stream.isatty() else None
 
 
 def show(text: str, stream: TextIO, *, bold: bool = False) -> None:
-    """Write lines as they are; on a terminal with colours, unless ``$NO_COLOR`` forbids them."""
+    """Print text without wrapping it. A terminal gets colours, unless ``$NO_COLOR`` is set."""
     if isinstance(stream, Terminal) and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb":
         stream.paint(text, bold=bold)
     else:
@@ -68,7 +68,7 @@ def show(text: str, stream: TextIO, *, bold: bool = False) -> None:
 
 
 def clear_screen(stream: TextIO) -> bool:
-    """Begin at the top of an empty screen; tell whether there is one."""
+    """Clear the screen. Return False if the stream is not a terminal that supports it."""
     if not isinstance(stream, Terminal) or os.environ.get("TERM") == "dumb":
         return False
     stream.buffer.write(b"\x1b[H\x1b[J")
@@ -76,7 +76,9 @@ def clear_screen(stream: TextIO) -> bool:
 
 
 def fold(text: str, width: int | None) -> str:
-    """Return a text whose long lines go on indented below; a command can still be pasted."""
+    """Wrap and indent long lines. ``cilia`` commands get backslashes, so that they can be
+    pasted.
+    """
     if width is None:
         return text
     return "\n".join(line if len(line) <= width else _fold_line(line, width) for line in text.split("\n"))

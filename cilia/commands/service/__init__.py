@@ -5,7 +5,7 @@ from cilia.commands.service import changes, history, pools, trace, views
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     verbs = noun(nouns, "service")
     for module in (changes, views, trace, pools, history):
         module.add_verbs(verbs)

@@ -27,7 +27,7 @@ MARKS = ("active", "terminating", "maintenance", "quarantined")
 
 
 class ServicesReport(ServicesChanged, frozen=True):
-    """Result of a command that changes services."""
+    """Result of a command that changes Services."""
 
     dry_run: bool = False
     realisation: Realised | None = None
@@ -35,7 +35,7 @@ class ServicesReport(ServicesChanged, frozen=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     examples = (
         "  cilia service apply -f examples/services --wait\n"
         "  kubectl get svc,endpointslices -o yaml | cilia service apply -f -\n"
@@ -81,7 +81,7 @@ def _read_given(arguments: argparse.Namespace) -> dict[str, ServiceObject]:
 
 
 def apply_objects(arguments: argparse.Namespace) -> int:
-    """Store objects; they are read before the cluster is asked."""
+    """Validate the files before connecting to the cluster, and then store their objects."""
     objects = _read_given(arguments)
     if arguments.dry_run == "client":
         return print_valid(arguments, check_services(objects.values()))
@@ -147,7 +147,7 @@ def mark_backend(arguments: argparse.Namespace) -> int:
 
 
 async def _change(arguments: argparse.Namespace, session: Session, call: str, request: Message) -> int:
-    """Ask for a change and report it; wait if that is wanted. Returns the exit code."""
+    """Request a change, report it, wait for it with ``--wait``, and return the exit code."""
     report = await follow_services(arguments, session, await send_change(session, call, request))
     return await conclude(arguments, session, report, report.realisation)
 
@@ -163,7 +163,7 @@ async def send_change(session: Session, call: str, request: Message) -> Services
 
 
 async def follow_services(arguments: argparse.Namespace, session: Session, changed: ServicesChanged) -> ServicesReport:
-    """Print a change of Services for people, wait for it with ``--wait``, and return its report."""
+    """Print a change of Services as text, wait for it with ``--wait``, and return its report."""
     dry, realised = is_dry(arguments), None
     if not arguments.output.is_data:
         notable = (each for each in changed.forecast if each.entries > (0 if dry else each.capacity / 2))

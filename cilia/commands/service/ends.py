@@ -16,7 +16,7 @@ _DESTINATION = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]+))(?::([-a-z0-9]{1,63})(?:
 
 
 class Destination(NamedTuple):
-    """Value of ``--to``; what it doesn't say is empty."""
+    """The value of ``--to``. Omitted parts are empty."""
 
     host: str
     port: str
@@ -24,7 +24,7 @@ class Destination(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "Destination":
-        """Read it; an address needs a port's number."""
+        """Parse ``HOST[:PORT[/PROTOCOL]]``. An IP address requires a numeric port."""
         found = _DESTINATION.fullmatch(text)
         if found is None:
             raise BadInput(
@@ -37,7 +37,7 @@ class Destination(NamedTuple):
 
 
 class Client(NamedTuple):
-    """Source of a flow, and the node that balances it."""
+    """The source of a flow, and the node that selects its backend."""
 
     name: str
     addresses: tuple[str, ...]
@@ -46,7 +46,7 @@ class Client(NamedTuple):
 
 
 def find_node(name: str, nodes: Sequence[Node]) -> Node:
-    """Return the node of a name."""
+    """Return the node with this name."""
     for node in nodes:
         if node.name == name:
             return node
@@ -54,9 +54,10 @@ def find_node(name: str, nodes: Sequence[Node]) -> Node:
 
 
 def find_client(name: str, to: Destination, nodes: Sequence[Node], pods: Sequence[Endpoint]) -> Client:
-    """Find ``namespace/pod``, ``node/NAME`` or an address.
+    """Find the client ``namespace/pod``, ``node/NAME``, or the client with an address.
 
-    A client outside arrives at the node that it addresses, or else at the first.
+    An external client arrives at the node that has the destination address, or else at the first
+    node.
     """
     if name.startswith("node/"):
         node = find_node(name.removeprefix("node/"), nodes)
@@ -81,7 +82,9 @@ def flow_to_address(client: Client, to: Destination) -> TraceService:
 
 
 def flow_to_service(client: Client, to: Destination, service: Service) -> TraceService:
-    """Return a client's flow to the frontend of a service that is meant for such a client."""
+    """Return a client's flow to a Service: to a ClusterIP, or from outside to an external
+    frontend.
+    """
     if not service.cluster_ips:
         raise BadInput(to.host, "is headless: it has no frontend")
     port = _find_port(to, service.ports)

@@ -1,4 +1,4 @@
-"""``cilia service history``: revisions of services, slices and pools."""
+"""``cilia service history``: lists the revisions of Services, EndpointSlices and pools."""
 
 import argparse
 
@@ -9,14 +9,14 @@ from cilia.commands.session import Session, with_session
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     summary = "list Service revisions, newest first, or show the diff of one"
     examples = "  cilia service history --service shop/catalog\n  cilia service history 4711\n"
     add_history(command(verbs, "history", with_session(show), summary, examples), "--service", NAME)
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the list, or one revision; a service that is gone has a history still."""
+    """Print the list of revisions, or one revision. A deleted Service keeps its history."""
     name = qualify(arguments, arguments.service) if arguments.service else ""
     rows = (await ask_history(session, history_query(arguments, name), "service")).rows
     if name and not rows:

@@ -17,13 +17,13 @@ PLENTY = 1 << 32
 
 
 class BalancerPool(Struct, frozen=True):
-    """Pool in a list."""
+    """A row of ``cilia service pools``."""
 
     name: str
     blocks: tuple[str, ...]
     used: int
     free: int
-    """Addresses left, up to 2^32, which stands for plenty."""
+    """Number of free addresses, capped at 2^32."""
     selector: str
     is_disabled: bool
     announces: bool
@@ -33,7 +33,7 @@ class BalancerPool(Struct, frozen=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     summary = "list LoadBalancer address pools"
     add_output(
         command(verbs, "pools", with_session(show), summary, "  cilia service pools\n"), list[BalancerPool], "name"

@@ -32,19 +32,19 @@ from cilia.errors import BadInput
 from cilia.net.spans import family_of
 
 MAX_EVALUATED = 16
-"""Backends, the likeliest, about which policy is asked."""
+"""Maximum number of backends for which policy is evaluated, starting with the most likely."""
 
 
 class JudgedBackend(TracedBackend, frozen=True):
-    """Backend with what policy says of a flow to it; None: that isn't known."""
+    """A backend, with the policy explanation of a flow to it. ``policy`` is None if unknown."""
 
     policy: Explained | None = None
     is_hairpin: bool = False
-    """It is the client itself, which policy isn't asked about."""
+    """Whether the backend is the client itself, in which case policy does not apply."""
 
 
 class ServiceTrace(Struct, frozen=True):
-    """Result of the command; the likeliest backend is the first."""
+    """Result of ``cilia service trace``. The most likely backend comes first."""
 
     client: str
     node: str
@@ -57,7 +57,7 @@ class ServiceTrace(Struct, frozen=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verb."""
+    """Add the subcommand."""
     examples = (
         "  cilia service trace --from shop/frontend-1 --to shop/catalog:80\n"
         "  cilia service trace --from node/node1 --to 10.96.0.10:53/UDP\n"
@@ -79,7 +79,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 async def trace(arguments: argparse.Namespace, session: Session) -> None:
-    """Ask the client's node, then the policy service; nothing is sent to a backend."""
+    """Query the client's agent, and then the policy component. No packet is sent to a backend."""
     client, flow = await _find_flow(arguments, session)
     traced = await session.ask_node(client.node.name, "services-trace", flow, ServiceTraced)
     backends = await _judge(session, flow, sorted(traced.backends, key=lambda each: -each.chance))

@@ -27,14 +27,14 @@ COLUMNS = ("service", "type", "cluster-ip", "external-ip", "ports", "active", "a
 
 
 class BackendView(Backend, frozen=True, kw_only=True):
-    """Backend of a service."""
+    """A backend of a Service."""
 
     address: str
     ports: tuple[int, ...]
 
 
 class ServiceView(Service, frozen=True, kw_only=True):
-    """Service in a list."""
+    """A row of ``cilia service list``."""
 
     namespace: str
     name: str
@@ -42,7 +42,7 @@ class ServiceView(Service, frozen=True, kw_only=True):
 
 
 class ServiceDetails(ServiceView, frozen=True, kw_only=True):
-    """One service, with what was applied."""
+    """One Service, with the manifest that was applied."""
 
     selector: dict[str, str]
     slices: tuple[str, ...]
@@ -53,7 +53,7 @@ class ServiceDetails(ServiceView, frozen=True, kw_only=True):
 
 
 def add_verbs(verbs: Nouns) -> None:
-    """Add the verbs."""
+    """Add the subcommands."""
     summary = "list Services, their addresses and the number of active backends"
     examples = "  cilia service list -n shop\n  cilia get svc shop/catalog -o 'jsonpath={.cluster_ips[0]}'\n"
     listing, get = add_listing(verbs, with_session(show), ServiceView, summary, examples)
@@ -63,7 +63,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the table of services, or all of one."""
+    """Print the table of Services, or the details of one Service."""
     views, output = await _read_views(arguments, session), arguments.output
     if arguments.is_get and len(arguments.names) == 1 and output.form != "name":
         _print_details(output, await _read_details(session, views[0]))

@@ -8,7 +8,7 @@ from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import Affinity, Algorithm, Balancing, Service, ServicePort, ServiceType
 
 OURS = "(this)"
-"""Word for this cluster among remote ones; no name has brackets."""
+"""Label for the local cluster in a list of clusters. No cluster name has parentheses."""
 MAX_NAMED = 4
 
 
@@ -18,7 +18,9 @@ def describe_port(port: ServicePort) -> str:
 
 
 def list_frontends(service: Service) -> Iterator[tuple[object, ...]]:
-    """Yield each frontend with its kind, and its port's name and target; ``*`` is a node."""
+    """Yield each frontend with its kind, port name and target port. ``*`` means a node's
+    address.
+    """
     for port in service.ports:
         for kind, addresses, number in (
             ("ClusterIP", service.cluster_ips, port.port),
@@ -34,7 +36,7 @@ def list_frontends(service: Service) -> Iterator[tuple[object, ...]]:
 
 
 def describe_choices(service: Service) -> Iterator[str]:
-    """Yield a line for the algorithm, and for each choice that is not the usual one."""
+    """Yield a line for the algorithm, and for each option that differs from its default."""
     chosen = service.balancing
     is_public = service.type is not ServiceType.CLUSTER_IP or service.external_ips
     lines = (
@@ -63,7 +65,9 @@ def describe_choices(service: Service) -> Iterator[str]:
 
 
 def describe_reach(chosen: Balancing, clusters: Collection[str]) -> str:
-    """Return the clusters in which a global service has backends; ours is the empty name."""
+    """List the clusters in which a global Service has backends. The local cluster's name is
+    empty.
+    """
     if not chosen.is_global:
         return "-"
     if len(clusters) > MAX_NAMED:

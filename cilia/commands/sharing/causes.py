@@ -65,7 +65,7 @@ Reason = tuple[Cause, str]
 
 
 def find_causes(name: str, ours: ClusterView, others: Mapping[str, ClusterView]) -> Iterator[MissingBackends]:
-    """Yield the reasons for one of our Services; ``others`` has the clusters that were queried."""
+    """Yield the reasons for one local Service. ``others`` has the clusters that were queried."""
     sharing, remotes = ours.services[name], remotes_of(ours.mesh) if ours.mesh else {}
     choices = sharing.service.balancing
     for reason in _of_service(sharing, ours.mesh):

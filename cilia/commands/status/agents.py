@@ -12,7 +12,7 @@ from cilia.errors import Failure, Refused
 
 
 def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
-    """Yield the checks; errors stand before warnings."""
+    """Yield the checks of the agents, with errors before warnings."""
     answers = {node: each for node, each in survey.agents.items() if isinstance(each, AgentStatus)}
     unready = [node for node in survey.agents if node not in answers or answers[node].state is not AgentState.READY]
     ready = f"{len(survey.agents) - len(unready)} of {len(survey.agents)} ready"
@@ -48,7 +48,7 @@ def _ailment(node: NodeName, answer: AgentStatus | Failure, staleness: Staleness
 
 
 def describe_staleness(name: NodeName, staleness: Staleness, now_ns: int) -> str:
-    """Return what it means that a node is stale, and what ends it."""
+    """Describe for how long a node has been stale, the effect, and when the node is removed."""
     silent = format_age((now_ns - staleness.since_ns) / 1e9)
     after = format_age(staleness.dead_after_seconds)
     end = (

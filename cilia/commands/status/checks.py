@@ -18,11 +18,11 @@ WITHOUT: Final = {
     "loadbalancer": "Services and backends are not updated",
     "operator": "pools and certificates are not monitored",
 }
-"""Service -> what stops without it."""
+"""Component -> the effect of its outage."""
 
 
 def check_control_plane(survey: Survey) -> Iterator[Check]:
-    """Yield the checks, of what others stand on first."""
+    """Yield the checks of the control plane, with dependencies such as etcd first."""
     yield check_kvstore(member for some in survey.replicas.values() for each in some for member in each.kvstore)
     yield from (check_service(service, replicas) for service, replicas in survey.replicas.items() if service in WITHOUT)
     if watchers := survey.replicas.get("kubernetes"):  # agents that need one say so themselves
@@ -45,7 +45,7 @@ def check_control_plane(survey: Survey) -> Iterator[Check]:
 
 
 def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
-    """Judge etcd by what all replicas see of it; a member that one of them reaches is there."""
+    """Check etcd from the replicas' reports. A member is up if any replica can reach it."""
     members = {each.endpoint: each for each in sorted(seen, key=lambda each: (not each.problem, each.has_leader))}
     answering = [each for each in members.values() if not each.problem]
     if not members:
@@ -71,7 +71,7 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
 
 
 def check_service(service: str, replicas: Sequence[ReplicaStatus]) -> Check:
-    """Judge a service by those of its replicas that answer."""
+    """Check a component from the status of the replicas that responded."""
     if not replicas:
         return Check(service, Level.ERROR, f"no replica responds; {WITHOUT[service]}")
     expected = max(len(replicas), *(each.expected_replicas for each in replicas))
@@ -89,7 +89,7 @@ def check_stored_values(replicas: Iterable[ReplicaStatus]) -> Iterator[Check]:
 
 
 def check_policies(summary: PolicySummary | None) -> Iterator[Check]:
-    """Yield whether policies are enforced at all, and whether each is, everywhere."""
+    """Yield the checks of the enforcement mode, and of the policies' rollout to the nodes."""
     if summary is None:
         yield Check("policies", Level.ERROR, "state unknown: the policy component does not respond")
         return

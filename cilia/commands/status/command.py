@@ -28,13 +28,13 @@ from cilia.errors import Unavailable
 
 PAUSE_SECONDS: Final = 1.0
 MAX_ROWS: Final = 30
-"""Rows of each table, unless all are asked for."""
+"""Maximum number of rows in each table, except with ``-o wide``."""
 LARGE_CLUSTER_ROWS: Final = 10
 """Rows of the node table in a large cluster, where healthy nodes are only a sample."""
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     examples = (
         "  cilia status\n  cilia status --wait --brief\n\nexit codes: 0 OK or WARNING, 1 DEGRADED, 3 UNREACHABLE\n"
     )
@@ -49,7 +49,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def show(arguments: argparse.Namespace) -> int:
-    """Print the report; the exit code is by its verdict."""
+    """Print the status report, and return the exit code for its verdict."""
     codes = {Verdict.OK: 0, Verdict.WARNING: int(arguments.strict), Verdict.DEGRADED: 1, Verdict.UNREACHABLE: 3}
     if is_only_kubernetes(arguments):
         arguments.cluster = KUBERNETES
@@ -87,8 +87,8 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
 
 
 def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> StatusReport:
-    """Return the report on a survey, with checks of this machine."""
-    # none speaks for another
+    """Run all checks on the collected status. ``local`` adds the caller's own checks."""
+    # Use the name of the queried node, so that an agent cannot report as another node.
     agents = [replace(each, node=node) for node, each in survey.agents.items() if isinstance(each, AgentStatus)]
     sizes = (count(len(agents), "node"), count(sum(each.endpoints for each in agents), "endpoint"))
     found = [

@@ -14,7 +14,7 @@ _MARKS: Final = {Reachability.PENDING: "?", Reachability.IMPAIRED: "SOME", Reach
 
 
 class Fault(NamedTuple):
-    """Finding that some nodes share about another."""
+    """A probe failure towards ``node``, which the nodes in ``observers`` report."""
 
     node: NodeName
     state: Reachability
@@ -23,7 +23,7 @@ class Fault(NamedTuple):
 
 
 def find_faults(agents: Sequence[AgentStatus]) -> list[Fault]:
-    """Return the faults: the unreachable first, and of those whom most nodes miss."""
+    """Return the probe failures: unreachable nodes first, and then by the number of observers."""
     found = defaultdict[tuple[NodeName, Reachability, str], list[NodeName]](list)
     for agent in agents:
         for peer in agent.health.peers if agent.health else ():
@@ -50,7 +50,7 @@ def check_connectivity(agents: Sequence[AgentStatus]) -> Iterator[Check]:
 
 
 def draw_matrix(agents: Sequence[AgentStatus], width: int | None) -> list[str]:
-    """Return a line for each node, under a heading of their numbers; none if it is too wide."""
+    """Return the lines of the latency matrix, or an empty list if it is too wide."""
     rows = {agent.node: agent.health for agent in agents if agent.health}
     if any(sum(row.counts.values()) > WHOLE_ROW for row in rows.values()):
         return []

@@ -21,7 +21,10 @@ SOON_NS: Final = 30 * 86_400 * 10**9
 
 
 def check_mesh(survey: Survey, now_ns: int) -> Iterator[Check]:
-    """Yield the checks of the service and of remote clusters; agents tell whether it is missed."""
+    """Yield the checks of the mesh component and of the remote clusters.
+
+    A missing mesh component is an error only if an agent reports that it uses the mesh.
+    """
     if replicas := survey.replicas.get("mesh"):
         yield check_service("mesh", replicas)
     elif any(
@@ -39,7 +42,7 @@ def check_mesh(survey: Survey, now_ns: int) -> Iterator[Check]:
 
 
 def check_cluster(report: MeshReport, now_ns: int) -> Iterator[Check]:
-    """Yield what a cluster knows by itself; a part ``a <- b`` is how a reads b."""
+    """Yield the checks of one cluster's mesh report. The part ``a <- b`` is a's import from b."""
     ours = report.membership.name
     if report.unfit:
         yield Check(ours, Level.ERROR, report.unfit)

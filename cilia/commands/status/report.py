@@ -1,4 +1,4 @@
-"""Report on a cluster: a check for each part, and the one verdict that follows from them."""
+"""The status report of a cluster: a check for each part, and the overall verdict. No I/O."""
 
 import re
 from collections import defaultdict
@@ -15,7 +15,7 @@ class Level(StrEnum):
 
     OK = "ok"
     WARNING = "warning"
-    """It works, and somebody should know something."""
+    """The part works, but needs attention."""
     ERROR = "error"
 
 
@@ -26,11 +26,11 @@ class Verdict(StrEnum):
     WARNING = "warning"
     DEGRADED = "degraded"
     UNREACHABLE = "unreachable"
-    """The bus doesn't answer, so that nothing else is known."""
+    """NATS is unreachable, so nothing else could be checked."""
 
 
 class Check(Struct, frozen=True):
-    """Finding about a part: the bus, etcd, a service, a node."""
+    """The result of checking one part, such as NATS, etcd, a component or a node."""
 
     part: str
     level: Level
@@ -47,7 +47,7 @@ class StatusReport(Struct, frozen=True):
 
 
 def merge_similar(checks: Sequence[Check]) -> list[Check]:
-    """Merge the problems that differ only in their part and in numbers; keep the first's detail."""
+    """Merge problems that differ only in their part and in numbers. The first detail is kept."""
     groups = defaultdict[object, list[Check]](list)
     for check in checks:
         pattern = re.sub(r"\d[\w.]*", "", check.detail.replace(check.part, ""))
@@ -59,7 +59,7 @@ def merge_similar(checks: Sequence[Check]) -> list[Check]:
 
 
 def conclude(checks: Sequence[Check], agents: Sequence[AgentStatus], if_well: str) -> StatusReport:
-    """Return the report whose summary is the first of the worst checks: causes stand first."""
+    """Build the report. Its summary is the first of the worst checks, because causes come first."""
     for level, verdict in ((Level.ERROR, Verdict.DEGRADED), (Level.WARNING, Verdict.WARNING)):
         if found := [check for check in checks if check.level is level]:
             more = f" (and {len(found) - 1} more)" if len(found) > 1 else ""

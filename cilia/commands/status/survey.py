@@ -26,7 +26,7 @@ ANSWER_SECONDS: Final = 3.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
-    """Answers of the parts; None where there was none."""
+    """The status responses of the components and agents. A field is None if its request failed."""
 
     replicas: Mapping[str, Sequence[ReplicaStatus]]
     policies: PolicySummary | None
@@ -41,10 +41,11 @@ class Survey:
 
 
 async def take_survey(session: Session, local_nodes: Sequence[NodeName] = (), *, fresh: bool = False) -> Survey:
-    """Ask all parts. Without ipam, the agents are asked that others know of.
+    """Request the status of all components and agents.
 
     Args:
-        fresh: Ask every agent even in a large cluster, instead of reading their summaries.
+        local_nodes: Nodes to query if ipam is down, besides those that the policy component knows.
+        fresh: Query every agent even in a large cluster, instead of reading heartbeat summaries.
     """
     async with asyncio.TaskGroup() as group:
 

@@ -1,3 +1,3 @@
-"""``cilia sysdump``: one archive with what is needed to find out what is wrong with a cluster."""
+"""``cilia sysdump``: collects a cluster's state and logs in one archive, for troubleshooting."""
 
 from cilia.commands.sysdump.command import add_parser as add_parser

@@ -18,10 +18,10 @@ R = TypeVar("R")
 
 
 class Collection:
-    """Files by name, and why others are missing.
+    """The collected files by name, and the reasons why other files are missing.
 
     Args:
-        seconds: Time that each may take.
+        seconds: Timeout for each file.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -30,7 +30,7 @@ class Collection:
         self.failures: dict[str, str] = {}
 
     async def read(self, name: str, reading: Awaitable[R]) -> R | None:
-        """Return what is read in time; None if that fails, which the archive says."""
+        """Await a result. After a failure or timeout, record the reason and return None."""
         try:
             async with asyncio.timeout(self.seconds):
                 return await reading
@@ -41,25 +41,25 @@ class Collection:
         return None
 
     def put(self, name: str, found: object) -> None:
-        """Add a text, or something to write as JSON."""
+        """Add a file with a text, or with another value as JSON. Secrets are redacted."""
         self.files[name] = _encode(found)
 
     async def add(self, name: str, reading: Awaitable[object]) -> None:
-        """Add what is read."""
+        """Await a result, and add it as a file."""
         if (found := await self.read(name, reading)) is not None:
             self.put(name, found)
 
     def write(self, path: Path) -> None:
-        """Write the archive to a file, for its owner alone to read.
+        """Write the archive to a new file that only its owner can read.
 
         Raises:
-            OSError: There is a file already, or no room.
+            OSError: The file exists, or the disk is full.
         """
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as opened:
             self.write_to(opened, path.name.removesuffix(".tar.gz"))
 
     def write_to(self, opened: IO[bytes], folder: str) -> None:
-        """Write the archive, with the list of what is missing; all is in one folder."""
+        """Write the archive to a stream, with all files and ``failures.txt`` inside ``folder``."""
         listed = "".join(f"{name}: {reason}\n" for name, reason in sorted(self.failures.items()))
         files = {**self.files, "failures.txt": redact(listed).encode()}
         with tarfile.open(fileobj=opened, mode="w:gz") as archive:
@@ -76,7 +76,7 @@ def _encode(found: Any) -> bytes:
 
 
 def _redacted(value: Any) -> Any:
-    """Redact the texts in a value, so that it stays JSON."""
+    """Redact each string in a value separately, so that the result is still valid JSON."""
     match value:
         case str():
             return redact(value)

@@ -30,7 +30,7 @@ class Archive(Struct, frozen=True):
 
 
 class NotWritten(Failure):
-    """Error of an archive that can't be written."""
+    """The archive cannot be written."""
 
     def __init__(self, path: Path, error: OSError) -> None:
         super().__init__(
@@ -39,14 +39,14 @@ class NotWritten(Failure):
 
 
 class OnTerminal(Failure):
-    """Error of an archive that would be written to a terminal."""
+    """The archive would be written to a terminal."""
 
     def __init__(self) -> None:
         super().__init__("--file -: standard output is a terminal; redirect it, and pass -T to docker compose exec")
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "sysdump",
@@ -97,7 +97,7 @@ def dump(arguments: argparse.Namespace) -> None:
 
 
 async def _collect(arguments: argparse.Namespace, collection: Collection) -> str:
-    """Collect all that there is, without a bus what this machine has; return the cluster's name."""
+    """Collect the files, and return the cluster's name. Without NATS, only local files are read."""
     if is_kubernetes(arguments):
         cluster = KUBERNETES
     else:
@@ -115,7 +115,7 @@ async def _collect(arguments: argparse.Namespace, collection: Collection) -> str
 
 
 async def _all_nodes(session: Session) -> list[NodeName]:
-    """Return the nodes that there are; none if nobody can tell, which the archive says."""
+    """Return the names of all nodes. If that fails, print a note and return an empty list."""
     try:
         return [node.name for node in await session.nodes()]
     except (Refused, Unavailable) as error:

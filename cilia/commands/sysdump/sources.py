@@ -36,19 +36,19 @@ SHOWN: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPO
 KEYED: Final = (services.SERVICES, services.BACKENDS)
 """Tables whose rows don't repeat their keys."""
 ENTRIES: Final = 2000
-"""Entries of each map: all of most, a sample of a large one."""
+"""Maximum number of entries per BPF map. Most maps fit completely."""
 PACKED_MAPS: Final = ("cilia_dns_names", "cilia_dns_addresses", "cilia_dns_queries", "cilia_dns_states")
 """Maps whose values are kilobytes of packed records. ``fqdn.json`` has a readable sample."""
 HISTORY: Final = 100
-"""Revisions that are listed, without documents."""
+"""Number of policy revisions to list, without their documents."""
 LOG_BYTES: Final = 2 << 20
-"""End of a log that is taken."""
+"""Number of bytes to take from the end of each log."""
 _JOURNAL: Final = ("journalctl", "--unit=cilia-*", "--lines=20000", "--no-pager", "--output=short-iso")
 _ROUTING: Final = {"rules": ("rule", "show"), "routes": ("route", "show", "table", "all")}
 
 
 async def collect_cluster(session: Session, collection: Collection) -> None:
-    """Add the tables, policies, and the services' reports."""
+    """Add the tables, the policies, and the components' diagnostics."""
     parts = [collection.add(f"tables/{table.name}.json", _rows(session, table)) for table in SHOWN]
     parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
     parts.append(collection.add("tables/policies.json", _policies(session)))
@@ -68,7 +68,7 @@ async def _keyed_rows(session: Session, table: Table[Any, Any]) -> list[Any]:
 
 
 async def _policies(session: Session) -> list[dict[str, Any]]:
-    """Return policies as Cilia reads them: annotations hold copies of anything."""
+    """Return the policies without their metadata, because annotations may contain secrets."""
     found = []
     for key, policy in (await session.read(POLICIES)).items():
         document = lenient_mapping(decode_document(policy.document))
@@ -107,7 +107,7 @@ async def _collect_mesh(session: Session, collection: Collection) -> None:
 
 
 def _put_report(collection: Collection, folder: str, report: Report) -> None:
-    """Add a report as files that people and tools read."""
+    """Add a process's diagnostics as separate files for its settings, metrics and log."""
     about = {"version": report.version, "python": report.python, "kernel": report.kernel, "settings": report.settings}
     collection.put(f"{folder}/process.json", about)
     collection.put(f"{folder}/metrics.txt", report.metrics)
@@ -115,7 +115,7 @@ def _put_report(collection: Collection, folder: str, report: Report) -> None:
 
 
 async def collect_node(session: Session, collection: Collection, node: NodeName) -> None:
-    """Add what a node's agent knows; nothing more is asked of one that doesn't answer."""
+    """Add a node's status, endpoints and maps. Skip the node if its agent does not respond."""
     folder = f"nodes/{node}"
 
     def ask(call: str, message: Message, reply: type[R]) -> Awaitable[R]:
@@ -141,7 +141,9 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
 
 
 async def collect_machine(cluster: str, collection: Collection) -> None:
-    """Add this machine's logs, also of ended processes, and on a node its rules and routes."""
+    """Add this machine's logs, including exited processes. On a node, add its IP rules and
+    routes.
+    """
     if cluster in cluster_names():
         for log in sorted((state_directory(cluster) / "logs").glob("*.log")):
             await collection.add(f"machine/{log.name}", asyncio.to_thread(_end_of, log))

@@ -1,3 +1,3 @@
-"""``cilia top``: flows, drops and bytes a second by workload, live."""
+"""``cilia top``: shows live rates of flows, drops and bytes for each workload."""
 
 from cilia.commands.top.command import add_parser as add_parser

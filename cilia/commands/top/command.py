@@ -1,4 +1,4 @@
-"""Command ``top``: listens to verdicts, drops and records, and shows a frame each interval."""
+"""Runs ``cilia top``: counts verdicts, drops and connection records, and refreshes the screen."""
 
 import argparse
 import itertools
@@ -21,13 +21,13 @@ from cilia.flows.traffic import Tally
 from cilia.relay.live import Backlog, observe
 
 RATE: Final = 10_000
-"""Flows a second that a node may send."""
+"""Maximum number of flows per second from each node."""
 LAG_SECONDS: Final = 0.75
-"""Time after a whole second at which a frame ends: agents send records on the second."""
+"""Offset after the full second at which an interval ends. Agents send records on the second."""
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "top",
@@ -46,7 +46,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def top(arguments: argparse.Namespace, session: Session) -> None:
-    """Show frames until told to stop."""
+    """Print the rates of each interval, until interrupted or ``--count`` is reached."""
     wanted = wanted_flows(arguments, session.cluster)
     if wanted.nodes:
         await session.require_nodes(wanted.nodes)
@@ -76,7 +76,9 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
 
 
 async def _collect(backlog: Backlog, tally: Tally, seconds: float) -> tuple[int, set[str]]:
-    """Count flows for a time; return how many were missed, and the nodes that refuse to tell."""
+    """Count flows for ``seconds``. Return the number missed, and the nodes that refused the
+    stream.
+    """
     missed, busy, end = 0, set[str](), time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:
         if (batch := await backlog.get(left)) is not None:

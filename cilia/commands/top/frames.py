@@ -1,4 +1,4 @@
-"""Frames of ``cilia top``: the traffic of an interval as rates, grouped, sorted, laid out. Pure."""
+"""Computes the traffic rates of one ``cilia top`` interval, and formats them as a table. No I/O."""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -15,13 +15,15 @@ GROUPS: Final[Mapping[str, Callable[[Pair], set[Pair]]]] = {
     "namespace": lambda pair: {(end.partition("/")[0] if "/" in end else f"({end})", "") for end in pair},
     "pair": lambda pair: {pair},
 }
-"""Values of ``--by`` -> the rows in which a pair's traffic counts."""
+"""Value of ``--by`` -> function that returns the rows to which a pair's traffic is added."""
 ORDERS: Final = ("bytes", "flows", "drops", "name")
 NUMBER_WIDTH: Final = 8
 
 
 class TrafficRate(Struct, frozen=True):
-    """Traffic a second of which a workload or namespace is either end; or that with a ``peer``."""
+    """Per-second traffic from or to a workload or namespace; only towards ``peer`` if that is
+    set.
+    """
 
     name: str
     peer: str
@@ -60,7 +62,7 @@ def rates_of(
 
 
 def lay_out_frame(frame: TrafficFrame, by: str, size: tuple[int, int] | None) -> tuple[str, str, list[str]]:
-    """Return summary, heading and further lines, within a screen's columns and lines if given."""
+    """Return the summary, the heading and the other lines. ``size`` is (columns, lines) to fit."""
     summary = "{}  {} flows/s  {} drops/s  {}/s".format(format_time(frame.time_ns), *_numbers(frame.total))
     notes = [f"warning: rates are understated, {count(frame.missed, 'event')} missed"] if frame.missed else []
     rows = frame.rows
@@ -85,7 +87,7 @@ def _numbers(rate: TrafficRate) -> tuple[str, str, str]:
 
 
 def _fit(name: str, width: int) -> str:
-    """Return a name in a width; a long one keeps both its ends."""
+    """Pad a name to a width, or shorten it in the middle."""
     if len(name) <= width:
         return name.ljust(width)
     return f"{name[: (width - 1) // 2]}~{name[len(name) - width // 2 :]}"

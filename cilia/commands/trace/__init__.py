@@ -1,3 +1,3 @@
-"""``cilia trace``: drops anywhere in the kernel, by the probe of ``cilia/datapath/drops``."""
+"""``cilia trace``: shows packet drops anywhere in the kernel, using ``cilia/datapath/drops``."""
 
 from cilia.commands.trace.command import add_parser as add_parser

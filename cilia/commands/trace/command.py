@@ -16,11 +16,11 @@ from cilia.errors import BadInput, Failure
 from cilia.net.netns import boot_id
 
 BY_PROGRAMS: Final = ("TC_INGRESS", "TC_EGRESS")
-"""Reasons that the kernel gives for what the data plane drops."""
+"""The kernel's drop reasons for packets that Cilia's data plane drops."""
 
 
 def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
+    """Add the command."""
     parser = sole_command(
         nouns,
         "trace",
@@ -36,7 +36,7 @@ def add_parser(nouns: Nouns) -> None:
 
 
 async def trace(arguments: argparse.Namespace, session: Session) -> int:
-    """Print drops until told to stop."""
+    """Print drops until interrupted, or until ``--count`` or ``--timeout`` is reached."""
     pod = qualify(arguments, arguments.name)
     printed, has_hinted = 0, False
     async with aclosing(trace_drops(await _locate(session, pod))) as looks:
@@ -64,10 +64,10 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
 
 
 async def _locate(session: Session, pod: str) -> EndpointPlace:
-    """Return where a pod is in this kernel.
+    """Return the network namespaces, link and addresses of a pod on this machine.
 
     Raises:
-        Failure: It is in another, or root is missing.
+        Failure: The pod is on another machine, or the user is not root.
     """
     node, reference = await session.find_endpoint(pod)
     place = await session.ask_node(node, "endpoint-place", reference, EndpointPlace)
@@ -79,7 +79,7 @@ async def _locate(session: Session, pod: str) -> EndpointPlace:
 
 
 def describe_drop(drop: KernelDrop) -> str:
-    """Return drops that are alike as one line."""
+    """Return a group of identical drops as one line."""
     where = f"{drop.reason} in {drop.function} ({'pod' if drop.is_in_pod else 'node'})"
     ends = f" {with_port(drop.source, drop.source_port)} -> {with_port(drop.destination, drop.destination_port)}"
     packets = count(drop.packets, f"{drop.protocol.upper() or 'other'} packet")

@@ -17,17 +17,17 @@ _MEMBERS: Final = {
 
 
 class KernelFacts(NamedTuple):
-    """Macros of probe.c, and the names of the reasons of drops by number."""
+    """Macro values for probe.c, and the names of the kernel's drop reasons by number."""
 
     macros: Mapping[str, int]
     reasons: Mapping[int, str]
 
 
 def read_facts(btf: Btf) -> KernelFacts:
-    """Return the facts of a kernel.
+    """Read the struct offsets and drop reasons from a kernel's BTF.
 
     Raises:
-        Unavailable: It lacks one.
+        Unavailable: The kernel lacks a required type or member.
     """
     named = {each.name: each for each in btf.records.values() if each.kind in (Kind.STRUCT, Kind.ENUM, Kind.TYPEDEF)}
     try:

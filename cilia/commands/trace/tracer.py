@@ -27,15 +27,15 @@ from cilia.errors import Unavailable
 SYSTEM_PYTHON: Final = "/usr/bin/python3"
 LINE_BYTES: Final = 1 << 20
 _HEADERS: Final = struct.Struct("=16s16s4sI")
-"""``struct drop`` of probe.c, behind its site."""
+"""The fields of ``struct drop`` in probe.c that follow the drop site."""
 _Row = tuple[str, int, bool, str, int]
 
 
 async def trace_drops(place: EndpointPlace) -> AsyncGenerator[list[KernelDrop], None]:
-    """Yield nothing once the probe is attached, and then twice a second what was dropped.
+    """Yield an empty list once the probe is attached, and then the new drops twice a second.
 
     Raises:
-        Unavailable: There is no bcc, or the kernel doesn't take the probe.
+        Unavailable: bcc is not installed, or the kernel rejects the probe.
     """
     python = os.environ.get("CILIA_BCC_PYTHON") or SYSTEM_PYTHON
     missing = Unavailable(
@@ -80,7 +80,7 @@ def _macros_of(place: EndpointPlace) -> dict[str, object]:
 
 
 def drop_of(row: _Row, reasons: Mapping[int, str]) -> KernelDrop:
-    """Read what the child tells of some drops that are alike."""
+    """Decode the subprocess's row for a group of identical drops."""
     function, reason, is_in_pod, headers, packets = row
     drop = KernelDrop(time.time_ns(), packets, reasons.get(reason, str(reason)), function, is_in_pod)
     if not any(packed := bytes.fromhex(headers)):
