@@ -33,7 +33,7 @@ from services.hubble.web.server import page_loops
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Serve until the process is stopped."""
     metrics = Metrics()
     async with (
         open_stop_event() as stop,
@@ -69,7 +69,7 @@ async def run(config: Config) -> None:
 
 
 def _own_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> Calls:
-    """Return the calls that each replica answers for itself."""
+    """Return the calls that every replica handles itself: status, settings and diagnostics."""
 
     async def status(_: Empty) -> ReplicaStatus:
         return ReplicaStatus(config.replica, leading=True, ailment=ailment(), build=BUILD)
@@ -83,7 +83,7 @@ def _own_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> 
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("hubble", Config, run)
 
 

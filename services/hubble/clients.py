@@ -16,13 +16,13 @@ from cilia.pki.revoked import Revoked
 
 
 class Clients:
-    """Judge of certificates that the handshake has verified, by a directory of credentials."""
+    """Checks the role and revocation of client certificates that the TLS handshake has verified."""
 
     def __init__(self, directory: Path, clock: Callable[[], float] = time.monotonic) -> None:
         self._revoked = Revoked(directory, clock)
 
     def refusal(self, certificate: Mapping[str, Any] | None) -> str:
-        """Return why a client is not served, or an empty text."""
+        """Return the reason for refusing a client, or an empty string if it is admitted."""
         if not certificate:
             return "a client certificate is required"
         name = common_name(certificate)

@@ -31,11 +31,11 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 FOREVER: Final = 2**63 - 1
-"""Greatest integer of SQLite."""
+"""The largest integer that SQLite can store."""
 PAGE_BYTES: Final = 256 << 10
-"""Size from which on an answer is continued in another."""
+"""Size at which a response ends, and continues in the next page."""
 LOG_BYTES: Final = 8 << 20
-"""Room that is left on the disk for the write-ahead log: deletions need it too."""
+"""Disk space reserved for the write-ahead log, which even deletions need."""
 _SETTINGS: Final = f"""
 PRAGMA journal_mode = WAL;
 PRAGMA journal_size_limit = {LOG_BYTES};
@@ -47,14 +47,14 @@ PRAGMA cache_size = -16384;
 
 @dataclass(slots=True)
 class DatabaseCounters:
-    """Trouble with a file."""
+    """Error counters of a database file."""
 
     failures: int = counter("failed transactions on a history database")
     resets: int = counter("history databases recreated because the file was deleted or corrupt")
 
 
 class Database:
-    """Database that is opened when it is needed, and made anew when it is gone."""
+    """A database that is opened on first use, and recreated if its file is deleted or corrupt."""
 
     def __init__(self, path: Path, schema: str) -> None:
         self._path = path
@@ -68,21 +68,23 @@ class Database:
         self.used_bytes = 0
 
     async def transact(self, work: Callable[[Connection], T]) -> T:
-        """Do work in one transaction, which is on the disk when this returns.
+        """Run ``work`` in one transaction, which is on disk when this returns.
 
         Raises:
-            Unavailable: Nothing of it was done.
+            Unavailable: The transaction failed, and changed nothing.
         """
         return await asyncio.wrap_future(self._thread.submit(self._transact, work))
 
     async def read(self, work: Callable[[Connection], T]) -> T:
-        """Do likewise for a caller: the writer waits for one of them at most."""
+        """Run a client's query. Queries are queued one at a time, so a write waits for at most
+        one.
+        """
         async with self._readers:
             require_time()
             return await self.transact(work)
 
     async def close(self) -> None:
-        """Close the file, after the work that was handed in."""
+        """Close the file after the queued transactions."""
         closed = self._thread.submit(self._disconnect)
         self._thread.shutdown(wait=False)
         await asyncio.wrap_future(closed)
@@ -142,12 +144,12 @@ class Database:
 
 
 def to_json(value: object) -> str:
-    """Return a value as text for SQLite's functions of JSON."""
+    """Encode a value as text for SQLite's JSON functions."""
     return msgspec.json.encode(value).decode()
 
 
 def scalar(sql: Connection, query: str, *parameters: object) -> Any:
-    """Return the first value that a query gives; None if it gives none."""
+    """Return the first value of a query's first row, or None if there is no row."""
     row = sql.execute(query, parameters).fetchone()
     return row[0] if row else None
 
@@ -165,9 +167,10 @@ def used_bytes(sql: Connection) -> int:
 
 
 def excess_bytes(sql: Connection, limit_bytes: int) -> int:
-    """Return by how much a database is above 9/10 of its limit, or of what its disk has room for.
+    """Return by how many bytes a database exceeds 90 % of its limit or of the available disk space.
 
-    Pages that the file has stay its own: whoever else fills the disk doesn't wipe history out.
+    The file's existing pages count as available, so another process that fills the disk does not
+    cause the history to be deleted.
     """
     path = scalar(sql, "SELECT file FROM pragma_database_list")
     own = scalar(sql, "PRAGMA page_count") * scalar(sql, "PRAGMA page_size")
@@ -176,7 +179,11 @@ def excess_bytes(sql: Connection, limit_bytes: int) -> int:
 
 
 def find_cut(oldest: Iterable[tuple[int, int]], size_bytes: int) -> int:
-    """Return the time up to which rows, each a time and a size, must go to free so much."""
+    """Return the time up to which rows must be deleted to free ``size_bytes``.
+
+    Args:
+        oldest: The time and size of each row, oldest first.
+    """
     cut_ns = 0
     for time_ns, size in oldest:
         if size_bytes > 0:

@@ -32,7 +32,7 @@ from services.hubble.history.timeline.requests import TimelineRequests
 
 
 class History(NamedTuple):
-    """Work of history; none where it is off."""
+    """The history's loops and request handlers. Both are empty if the history is off."""
 
     loops: Mapping[str, Loop]
     calls: Calls
@@ -40,7 +40,7 @@ class History(NamedTuple):
 
 @asynccontextmanager
 async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics, *, cluster: str) -> AsyncIterator[History]:
-    """Keep history for the block; at its end the flows that wait are written."""
+    """Open the history's databases for the block. Queued flows are written when it ends."""
     if not config.directory:
         yield History({}, {})
         return

@@ -34,18 +34,18 @@ log = logging.getLogger(__name__)
 
 ANNOUNCE_SECONDS: Final = 1.0
 ALONE_SECONDS: Final = 5.0
-"""Interval while no other replica is known. A new replica gets an announcement at once."""
+"""Announcement interval while no other replica is known. A new replica triggers an announcement."""
 VALID_SECONDS: Final = 10.0
-"""Time for which an announcement holds."""
+"""Time for which an announcement is valid."""
 ANSWER_SECONDS: Final = 30.0
 
 
 class Replicas:
-    """Replicas as one of them knows them.
+    """Tracks the other replicas, and forwards history requests to them.
 
     Args:
-        own: Answers from this replica's files.
-        survey: Gives what these have, under a name.
+        own: Handlers that read this replica's databases.
+        survey: Returns the time ranges in those databases, under the given replica name.
     """
 
     def __init__(self, bus: Bus, own: Calls, survey: Callable[[str], Awaitable[Coverage]]) -> None:
@@ -132,7 +132,9 @@ class Replicas:
 
 
 def better_than(replica: str, coverages: Iterable[Coverage], request: Message) -> list[str]:
-    """Return the replicas that have more of a request's times than one has, the best first."""
+    """Return the replicas that cover more of a request's time range than ``replica``, best
+    first.
+    """
     covered = {each.replica: _covered_ns(each, request) for each in coverages}
     return sorted(
         (name for name in covered if covered[name] > covered.get(replica, 0)), key=lambda name: -covered[name]

@@ -1,7 +1,7 @@
-"""Export of flows to an OpenTelemetry collector, as logs over OTLP/HTTP.
+"""Exports flows to an OpenTelemetry collector, as logs over OTLP/HTTP.
 
-One request is under way at a time. While a collector hangs, flows wait in the bounded backlog that
-every observer has, and the oldest are lost and counted.
+Only one request is in flight at a time. While the collector hangs, flows wait in a bounded queue,
+which drops and counts the oldest flows when it is full.
 """
 
 import asyncio
@@ -29,19 +29,19 @@ from services.hubble.otlp.records import record_of, request_of
 log = logging.getLogger(__name__)
 
 BATCH: Final = 256
-"""Most flows of a request."""
+"""Maximum number of flows per request."""
 GATHER_SECONDS: Final = 0.5
-"""Longest wait for a request to fill."""
+"""Maximum time to wait for a full batch."""
 ATTEMPTS: Final = 5
 RETRY_SECONDS: Final = 0.5
 RETRYABLE: Final = (429, 502, 503, 504)
-"""Statuses after which OTLP has a request sent again."""
+"""HTTP statuses that OTLP defines as retryable."""
 ANSWER_BYTES: Final = 65536
 
 
 @dataclass(slots=True)
 class ExportCounters:
-    """Fates of the flows that were wanted."""
+    """Counters of the flows that were exported, rejected or lost."""
 
     exported: int = counter("flows accepted by the OTLP collector")
     failed: int = counter("flows that the OTLP collector rejected or did not acknowledge")
@@ -50,7 +50,7 @@ class ExportCounters:
 
 
 class FlowExport:
-    """Sender of flows to the collector. ``run`` goes to the supervisor."""
+    """Sends flows to the collector. The supervisor runs :meth:`run`."""
 
     def __init__(self, config: OtlpConfig, cluster: str, metrics: Metrics) -> None:
         self._config = config
@@ -60,14 +60,14 @@ class FlowExport:
         metrics.count("otlp_flows", self.counters)
 
     async def run(self, bus: Bus) -> None:
-        """Export flows until cancelled; without a collector none are asked for."""
+        """Export flows until cancelled. If no collector is configured, no flows are requested."""
         if not self._config.endpoint:
             await asyncio.Event().wait()
         async with observe_with_recovery(bus, self._config.wanted) as backlog:
             await self.drain(backlog)
 
     async def drain(self, backlog: Backlog) -> None:
-        """Export what comes into a backlog, until cancelled."""
+        """Export the flows that arrive in a backlog, until cancelled."""
         headers = {"Content-Type": "application/x-protobuf"}
         if self._config.authorization:
             headers["Authorization"] = self._config.authorization
@@ -101,7 +101,9 @@ class FlowExport:
         self.counters.failed += len(flows) - taken
 
     async def _post(self, session: ClientSession, body: bytes) -> int | None:
-        """Return how many records of a request the collector rejected; None: it took none."""
+        """Send a request with retries. Return the number of rejected records, or None if it
+        failed.
+        """
         url, backoff = f"{self._config.endpoint.rstrip('/')}/v1/logs", Backoff(RETRY_SECONDS, 10 * RETRY_SECONDS)
         for _ in range(ATTEMPTS):
             try:

@@ -1,4 +1,4 @@
-"""Flows as log records, named by OpenTelemetry's semantic conventions where there is one. Pure."""
+"""Converts flows to OpenTelemetry log records, using semantic conventions where they exist."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -17,14 +17,17 @@ from cilia.hubble.http import http_summary
 
 EVENT: Final = "cilia.flow"
 LARGEST_BYTES: Final = 24 << 10
-"""JSON of a flow, above any true one: a request that is refused for its size has others' too."""
+"""Maximum JSON size of a flow, which no real flow reaches.
+
+Without it, one forged flow could make the collector refuse a request with other nodes' flows.
+"""
 
 
 def record_of(flow: Flow, observed_ns: int) -> LogRecord:
-    """Return a flow's record; a drop, or one that an audit let through, is a warning.
+    """Return a flow's log record. Dropped and audited flows have the severity WARN.
 
     Raises:
-        ValueError: It is too large, or has a number that the protocol has no room for.
+        ValueError: The flow is too large, or has a number that OTLP cannot represent.
     """
     if len(json.encode(flow)) > LARGEST_BYTES:
         raise ValueError(f"the flow is larger than {LARGEST_BYTES} bytes")

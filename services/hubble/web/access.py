@@ -38,10 +38,10 @@ _TOKEN_IN_WORDS: Final = "a token must be 16 to 512 ASCII characters without spa
 
 
 def read_token(file: Path) -> str:
-    """Return the token of a file; a missing file is made, for its owner alone.
+    """Return the token in a file. A missing file is created with a random token and mode 0600.
 
     Raises:
-        BadConfig: It can't be made or read, or what it holds could be guessed.
+        BadConfig: The file cannot be created or read, or its token is too short or malformed.
     """
     try:
         with suppress(FileExistsError), open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as new:
@@ -58,14 +58,14 @@ def read_token(file: Path) -> str:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Gate:
-    """Checks that requests pass; each raises the ``web.HTTPClientError`` of a refusal."""
+    """Access checks for requests. A failed check raises a ``web.HTTPClientError``."""
 
     config: WebConfig
     token: str
     clients: Clients | None
 
     def check_site(self, request: web.Request) -> None:
-        """Refuse a request under a foreign name, or from a foreign origin."""
+        """Refuse a request with an unknown ``Host``, or with the ``Origin`` of another site."""
         host = request.headers.get("Host", "")
         if not self._is_ours(host):
             raise web.HTTPForbidden(text=f"Host {host!a} is not listed in the setting web.hosts")
@@ -73,7 +73,7 @@ class Gate:
             raise web.HTTPForbidden(text=f"Origin {origin!a} does not match this page")
 
     def check_viewer(self, request: web.Request) -> None:
-        """Refuse a request without the token or a person's certificate."""
+        """Refuse a cross-site request, or a request without the token or a user's certificate."""
         if request.headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
             raise web.HTTPForbidden(
                 text="cross-site requests are not allowed"
@@ -82,7 +82,7 @@ class Gate:
             raise web.HTTPUnauthorized(text="the token is missing or wrong", headers={"WWW-Authenticate": "Bearer"})
 
     def admits(self, request: web.Request) -> bool:
-        """Tell whether the credentials of a request are good now."""
+        """Return True if a request's token or certificate is currently valid."""
         if self.clients and not self.clients.refusal(request.get_extra_info("peercert")):
             return True
         shown = request.headers.get("Authorization", "")

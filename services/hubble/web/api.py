@@ -19,20 +19,20 @@ from services.hubble.web.policies import explain, read_timeline
 from services.hubble.web.what_if import judge
 
 PATIENCE_SECONDS: Final = 20.0
-"""Time for a browser to take an update, or to send a body."""
+"""Timeout for a browser to accept an update, or to send a request body."""
 MAX_EXPLANATIONS: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Api:
-    """Calls, and what they ask."""
+    """The request handlers, and their data sources."""
 
     feed: Feed
     surveyor: Surveyor
     diff_command: Sequence[str]
 
     def routes(self, viewers: int) -> list[web.RouteDef]:
-        """Return the calls, for so many viewers at once."""
+        """Return the routes, for at most ``viewers`` concurrent viewers."""
         return [
             web.get("/api/flows", _bounded(self._flows, viewers), allow_head=False),
             web.get("/api/connection", _bounded(self._connection, viewers)),
@@ -92,7 +92,7 @@ def _answer(message: object) -> web.Response:
 
 
 def _bounded(call: Handler, most: int) -> Handler:
-    """Have a call serve so many at once, and answer a failure with a sentence."""
+    """Wrap a handler to limit its concurrent requests, and to turn failures into text responses."""
     places = asyncio.Semaphore(most)
 
     async def answer(request: web.Request) -> web.StreamResponse:

@@ -23,20 +23,20 @@ RECORDED: Final = (
     "port",
     "traffic-direction",
 )
-"""Subjects of filters that mean the same for distinct flows as for single ones."""
+"""Filters that have the same meaning for the recorder's distinct flows as for single events."""
 OUTCOME: Final = ("verdict", "type", "drop-reason-desc")
-"""Subjects of filters on which the two nodes of a connection can disagree, besides ``service``."""
+"""Filters on which the two nodes of a connection can disagree, besides ``service``."""
 _NO_TRACES: Final = Term("type", "", "trace", is_negated=True)
 
 
 class Choice(NamedTuple):
-    """Flows that a viewer wants."""
+    """The flows that a viewer has selected."""
 
     wanted: ObserveFlows
     is_recorded: bool
-    """The recorder knows all that the filters ask about."""
+    """Whether the recorder stores all fields that the filters use."""
     is_one_sided: bool
-    """Only one of the two nodes of a connection tells of it."""
+    """Whether the filters select the flows of only one of a connection's two nodes."""
     is_joined: bool = False
     """The table has one row per connection instead of one per flow."""
     context: ObserveFlows | None = None
@@ -53,15 +53,16 @@ class _Parser(argparse.ArgumentParser):
 
 
 def read_filter(text: str, cluster: str = "", rows: str = "flows") -> Choice:
-    """Read options such as ``--namespace shop --not --port 53``, for the flows of a cluster.
+    """Parse filter options such as ``--namespace shop --not --port 53``.
 
-    Traces must be asked for: a connection has several, which would push its verdict off the table.
+    Trace events are excluded unless a filter requests them. A connection has several, which would
+    push its verdict off the table.
 
     Args:
         rows: What a row of the table is: ``flows`` or ``connections``.
 
     Raises:
-        BadInput: Names the option and the value that make no sense.
+        BadInput: An option or value is invalid. The message names it.
     """
     if rows not in ("flows", "connections"):
         raise BadInput("rows", f"{rows!r} is not one of flows, connections")
@@ -113,10 +114,10 @@ def _with_context(choice: Choice, terms: list[Term], cluster: str) -> Choice:
 
 
 def read_time(text: str) -> int:
-    """Return Unix time in ns; 0 for an empty text, which means now.
+    """Parse a time as Unix time in ns. An empty string gives 0, which means now.
 
     Raises:
-        BadInput: It is no time.
+        BadInput: The text is not a valid time.
     """
     with suppress(ValueError, OverflowError):
         if 0 <= (time_ns := parse_rfc3339(text) if text else 0) < 1 << 63:

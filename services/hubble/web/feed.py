@@ -1,4 +1,4 @@
-"""Feeds a viewer: initial state from the recorder, then live flows and volumes from the relay."""
+"""Streams updates to a browser: first the recorded flows, then live flows and traffic volumes."""
 
 import asyncio
 import time
@@ -29,30 +29,30 @@ from services.hubble.web.messages import Row, Update
 from services.hubble.web.view import MAX_ROWS, RECORDS_SECONDS, View
 
 FLOWS_PER_SECOND: Final = 3000
-"""Flows that a viewer takes from all nodes together."""
+"""Maximum flow rate for one viewer, from all nodes together."""
 UPDATE_SECONDS: Final = 0.01
-"""Least pause between two updates."""
+"""Minimum interval between two updates."""
 WINDOW_NS: Final = 300 * 10**9
-"""Time before a moment of the past whose flows are its map."""
+"""The map for a past time shows the flows of this period before that time."""
 MAX_PAST: Final = 10_000
 MAX_PORTS: Final = 256
 """Source ports in one query for the other node's flows. With more, it is limited only by time."""
 LATEST_FLOWS: Final = 10
-"""Flows among which the latest connection is searched."""
+"""Number of recent flows to search for the latest connection."""
 
 
 @dataclass(frozen=True, slots=True)
 class Feed:
-    """Sources of all viewers' updates."""
+    """Produces the updates for all viewers."""
 
     session: Session
     relay: Relay
 
     async def follow(self, choice: Choice, send: Callable[[Update], Awaitable[None]]) -> None:
-        """Send updates until cancelled; also empty ones, by which a dead connection shows.
+        """Send updates until cancelled. Empty updates are sent too, to detect a dead connection.
 
         Raises:
-            ExceptionGroup: The error of ``send``, or ``Unavailable`` if the bus is away.
+            ExceptionGroup: It contains the error of ``send``, or ``Unavailable`` if NATS is down.
         """
         clock, news = asyncio.get_running_loop().time, Wakeup()
         view = _open_view(choice, clock(), is_live=True)
@@ -68,10 +68,10 @@ class Feed:
                 await asyncio.sleep(UPDATE_SECONDS)
 
     async def recall(self, choice: Choice, time_ns: int) -> Update:
-        """Return the view of the minutes up to a time.
+        """Return the map and the table for the five minutes before a time.
 
         Raises:
-            Unavailable: The history fell silent.
+            Unavailable: The history stopped responding.
         """
         selection = Selection(choice.wanted)
         view, found, pace = _open_view(choice, 0.0, is_live=False), 0, Pace()

@@ -1,4 +1,7 @@
-"""A view with one row per connection, whose filters apply to the connection's outcome. No I/O."""
+"""Builds the web page's updates when its table has one row per connection. No I/O.
+
+The filters apply to the combined verdict of the client's node and the server's node.
+"""
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Sequence

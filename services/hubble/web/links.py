@@ -14,30 +14,32 @@ from services.hubble.web.rows import cause_of, kind_of, packet_of, port_of, ques
 
 MAX_LINKS: Final = 5000
 MAX_PORTS: Final = 16
-"""Ports of a pair that are links of their own: a scan must not fill the map."""
+"""Maximum number of ports per pair of workloads, so that a port scan cannot fill the map."""
 OTHER_PORTS: Final = "others"
 DNS_PORT: Final = "DNS query"
 """Port of the link for denied queries, which must not hide that the server is reachable."""
 MAX_NAMES: Final = 256
 """DNS names on the map. Further names are shown as ``world``."""
 WEIGHT_NS: Final = 10**9
-"""Time for which an audit or a drop outweighs a consent, such as the receiver's that follows."""
+"""Time for which a drop or audit verdict overrides a later allow, such as that of the receiver."""
 
 Key = tuple[str, str, str]
 
 
 def _request_in(question: Question | None) -> Question | None:
-    """Return a question without its pods and its host, which differ within a link."""
+    """Return an explanation request without its pods and its host, which differ within a link."""
     return question and replace(question, source="", destination="", host="")
 
 
 class Links:
-    """Links with the verdict of their latest flow, in whatever order flows come.
+    """The map's links, each with the verdict of its latest flow, regardless of arrival order.
 
-    As in :mod:`cilia.flows.traffic`, a flow that is let out towards a pod counts where it arrives.
+    As in :mod:`cilia.flows.traffic`, a flow that is forwarded to a pod counts at the receiving
+    node.
 
     Args:
-        unix_ns: Gives the time. No flow counts as later, or its verdict would stand until then.
+        unix_ns: Returns the current time. Later flow times are capped to it, because a verdict from
+            the future could not be replaced until then.
     """
 
     def __init__(self, *, is_one_sided: bool, unix_ns: Callable[[], int] = time.time_ns) -> None:
@@ -48,7 +50,7 @@ class Links:
         self._names: set[str] = set()
         self._changed: dict[Key, Link] = {}
         self.refused = 0
-        """Flows whose link found no room."""
+        """Number of flows that were ignored because the map has too many links."""
 
     def add(self, flow: Flow, count: int, *, is_live: bool = False) -> None:
         """Add a flow that was seen ``count`` times; 0 if the recorder has already counted it.
@@ -86,7 +88,7 @@ class Links:
             self._changed[key] = changed
 
     def take(self) -> list[Link]:
-        """Return the links that have changed since the last time."""
+        """Return the links that have changed since the previous call."""
         changed, self._changed = self._changed, {}
         return [*changed.values()]
 

@@ -12,7 +12,7 @@ from cilia.contracts.realisation import Realised
 
 
 class Question(Message, frozen=True):
-    """Flow as ``cilia policy explain`` takes it."""
+    """A flow to explain, in the form that ``cilia policy explain`` accepts."""
 
     source: str
     destination: str
@@ -27,7 +27,10 @@ class Question(Message, frozen=True):
 
 
 class Link(Message, frozen=True):
-    """Flows from a workload to a port of another; verdict, cause and question are the latest's."""
+    """An edge of the map: the flows from one workload to one port of another workload.
+
+    ``verdict``, ``cause`` and ``question`` come from the latest flow.
+    """
 
     source: str
     destination: str
@@ -45,7 +48,7 @@ class Link(Message, frozen=True):
 
 
 class Volume(Message, frozen=True):
-    """Traffic of the connections that a workload began with another, both ways."""
+    """Traffic in both directions of the connections that one workload opened to another."""
 
     source: str
     destination: str
@@ -53,7 +56,7 @@ class Volume(Message, frozen=True):
 
 
 class Party(Message, frozen=True):
-    """End of a flow; its address is with the port, and with the service that led there."""
+    """The source or destination of a flow. ``address`` includes the port and the called Service."""
 
     name: str
     workload: str
@@ -77,7 +80,7 @@ class Decision(Message, frozen=True):
 
 
 class Row(Message, frozen=True):
-    """Flow in words, numbered within its stream; the source is the end that began.
+    """A row of the flow table, numbered within its stream. The source is always the client.
 
     With ``rows=connections``, a row has the worst verdict of both nodes, and it replaces an earlier
     row with the same number.
@@ -107,7 +110,9 @@ class Row(Message, frozen=True):
 
 
 class Update(Message, frozen=True):
-    """Line of a stream: changed links, new rows, all volumes if they are new, and all notices."""
+    """One line of the stream: changed links, new rows, all volumes if recomputed, and all
+    notices.
+    """
 
     links: list[Link]
     rows: list[Row]
@@ -120,7 +125,7 @@ class Update(Message, frozen=True):
 
 
 class Citation(Message, frozen=True):
-    """Key of a policy, perhaps one of its rules, and how that differs from a flow."""
+    """A policy's key, optionally one of its rules, and how that rule differs from the flow."""
 
     policy: str
     rule: str = ""
@@ -128,7 +133,7 @@ class Citation(Message, frozen=True):
 
 
 class Ruling(Message, frozen=True):
-    """Verdict of one side's policies, in words."""
+    """The policy verdict for one direction of a flow, with its reasons."""
 
     direction: str
     subject: str
@@ -141,7 +146,7 @@ class Ruling(Message, frozen=True):
 
 
 class Explanation(Message, frozen=True):
-    """Answer to a question, with the YAML of the cited policies by key."""
+    """The explanation of a flow, with the YAML of the cited policies by key."""
 
     allowed: bool
     sides: list[Ruling]
@@ -149,7 +154,7 @@ class Explanation(Message, frozen=True):
 
 
 class Trial(Message, frozen=True):
-    """``PolicyDiff`` of a pasted text, and what was said beside it, such as gaps of the record."""
+    """The ``PolicyDiff`` of pasted policies, with notes such as gaps in the recorded flows."""
 
     diff: Raw
     notes: list[str]
@@ -163,7 +168,7 @@ class Change(Message, frozen=True):
 
 
 class Timeline(Message, frozen=True):
-    """Range of the slider, and its marks."""
+    """The range of the time slider, and the policy changes that it marks."""
 
     oldest_ms: int
     now_ms: int
@@ -171,7 +176,7 @@ class Timeline(Message, frozen=True):
 
 
 class NodeRow(Message, frozen=True):
-    """Node as its agent tells of it, if it does."""
+    """A node's status. Only the name is set if its agent does not respond."""
 
     name: str
     state: str = "silent"
@@ -183,7 +188,7 @@ class NodeRow(Message, frozen=True):
 
 
 class Path(Message, frozen=True):
-    """Cell of the health matrix; one without milliseconds is unreachable."""
+    """A cell of the connectivity matrix. ``milliseconds`` is None if the node is unreachable."""
 
     source: str
     destination: str
@@ -193,7 +198,7 @@ class Path(Message, frozen=True):
 
 
 class Overview(Message, frozen=True):
-    """Health of the cluster; of many nodes and checks it has the worst."""
+    """The health of the cluster. Long lists contain only the worst nodes and checks."""
 
     verdict: str
     summary: str

@@ -19,13 +19,15 @@ from services.hubble.web.messages import NodeRow, Overview, Path
 
 MAX_ROWS: Final = 32
 NODES_PER_SECOND: Final = 200
-"""Agents that are asked, in the long run: the bigger a cluster, the longer an overview stands."""
+"""Maximum average rate of agent queries. A larger cluster's overview is thus cached for longer."""
 PROPAGATION_SECONDS: Final = 1.0
-"""Time that a node gets before it is called a straggler."""
+"""Time to wait for a node's acknowledgement before it is shown as a straggler."""
 
 
 class Surveyor:
-    """Keeper of the latest overview; it asks nobody while nobody looks."""
+    """Caches the latest overview. It queries the cluster only when a viewer requests an
+    overview.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -33,14 +35,14 @@ class Surveyor:
         self._wanted, self._taken = Wakeup(), Broadcast()
 
     async def overview(self) -> Overview:
-        """Return an overview that is fresh enough."""
+        """Return the cached overview, or wait for a new one if it has expired."""
         while self._latest is None:
             self._wanted.set()
             await self._taken.wait()
         return self._latest
 
     async def run(self) -> None:
-        """Take surveys as they are wanted, until cancelled."""
+        """Collect the status on demand, until cancelled."""
         while await self._wanted.wait():
             survey = await take_survey(self._session)
             propagation = await self._propagation(survey.policies.revision) if survey.policies else None
@@ -60,7 +62,7 @@ class Surveyor:
 def summarize(
     report: StatusReport, agents: Mapping[NodeName, AgentStatus | Failure], propagation: Realised | None
 ) -> Overview:
-    """Return what the page shows of a survey. Pure."""
+    """Reduce a status report to the overview that the page shows."""
     probed = [(agent.node, peer) for agent in report.agents if agent.health for peer in agent.health.peers[:WHOLE_ROW]]
     paths = [_path(node, peer) for node, peer in probed if peer.state is not Reachability.PENDING]
     failures = Counter(node for path in paths if not path.is_well for node in (path.source, path.destination))

@@ -1,4 +1,4 @@
-"""Policies for the page: why a flow has its verdict, now or in the past, and when they changed."""
+"""Provides the web page with explanations of current and past verdicts, and with policy changes."""
 
 import time
 from collections.abc import Collection, Iterator
@@ -20,15 +20,15 @@ from services.hubble.web.messages import Change, Citation, Explanation, Question
 
 MAX_DOCUMENTS: Final = 16
 MAX_DOCUMENT_LENGTH: Final = 1 << 14
-"""Characters of a policy that is still shown: the loop waits while YAML is written."""
+"""Maximum length of a policy that is shown, because converting it to YAML blocks the event loop."""
 MAX_CHANGES: Final = 100
 
 
 async def explain(session: Session, question: Question, time_ns: int) -> Explanation:
-    """Explain a flow by the policies of a time; 0: now.
+    """Explain a flow with the policies at ``time_ns``, or with the current policies if that is 0.
 
     Raises:
-        Refused, Unavailable: The question makes no sense, or nobody answers it.
+        Refused, Unavailable: The flow is invalid, or the component does not respond.
     """
     names = tuple(filter(None, question.names.split(",")))
     request = HttpRequest(question.method, question.path, question.host, server_name=question.server_name)
@@ -54,7 +54,7 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
 
 
 def ruling_of(side: Side) -> Ruling:
-    """Return one side's verdict in the words of ``cilia policy explain``."""
+    """Return one direction's verdict, worded as in ``cilia policy explain``."""
     reason = describe_reason(side).strip(": ")
     if side.rules:
         reason = f"as a backend of {', '.join(side.services)}, by a rule of" if side.services else "by a rule of"
@@ -94,7 +94,7 @@ async def _read_documents(session: Session, keys: Collection[str], time_ns: int)
 
 
 async def read_timeline(session: Session) -> Timeline | None:
-    """Return how far the history reaches, with the latest changes; None: there is no history."""
+    """Return the history's time range and latest policy changes, or None if there is no history."""
     try:
         kept = await session.request("hubble", "timeline", Empty(), timeline.Timeline)
     except (Refused, Unavailable):

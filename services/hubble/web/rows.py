@@ -26,7 +26,7 @@ from cilia.proxy.access_log import MAX_PATH
 from services.hubble.web.messages import Decision, Party, Question, Row
 
 MAX_TEXT_LENGTH: Final = 400
-"""Characters of a node's text that a link keeps; every name of a pod or policy fits."""
+"""Length to which strings from a node are cut. Every valid pod or policy name fits."""
 
 
 def row_of(number: int, flow: Flow, reports: Sequence[Flow] = ()) -> Row:
@@ -86,12 +86,12 @@ def kind_of(owner: str) -> str:
 
 
 def port_of(flow: Flow) -> str:
-    """Return the port that a flow was begun to; of a protocol without ports, its name."""
+    """Return the server's port, or the protocol's name if it has no ports."""
     return _cut(name_port(flow) if flow.protocol.upper() in TRANSPORTS else flow.protocol.upper())
 
 
 def cause_of(flow: Flow) -> str:
-    """Return why a packet had its fate; nothing for one that merely followed its flow."""
+    """Return the cause of a packet's verdict; empty for a later packet of an allowed connection."""
     if flow.totals:
         return _cut(describe_verdict(flow))
     cause = describe_cause(flow) if flow.direction else flow.reason
@@ -101,7 +101,7 @@ def cause_of(flow: Flow) -> str:
 
 
 def question_of(flow: Flow) -> Question | None:
-    """Return what to ask the policies about a flow; None if its fate wasn't up to them."""
+    """Return the explanation request for a flow, or None if policy did not decide its verdict."""
     if flow.icmp_error or flow.reason not in ("", BY_DEFAULT, BY_RULE):
         return None
     source, destination = by_role(flow)

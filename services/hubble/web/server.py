@@ -30,7 +30,7 @@ from services.hubble.web.overview import Surveyor
 from services.hubble.web.what_if import diff_command
 
 log = logging.getLogger(__name__)
-# aiohttp would write a traceback for whatever a stranger sends that is no HTTP
+# Without this filter, aiohttp logs a traceback for each malformed request from any client.
 log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 
 STATIC: Final = Path(__file__).with_name("static")
@@ -39,11 +39,11 @@ MAX_STRANGERS: Final = 128
 EVICTION_SECONDS: Final = 1.0
 
 Admitted = dict[web.RequestHandler, web.Request]
-"""Connection -> its latest request that showed credentials."""
+"""Connection -> its latest authenticated request."""
 
 
 def page_loops(config: WebConfig, session: Session, relay: Relay, nats: BusConfig) -> dict[str, Loop]:
-    """Return the loops of the page; none if it is off."""
+    """Return the loops that serve the web page, or no loops if the page is off."""
     if not config.listen:
         return {}
     api = Api(Feed(session, relay), Surveyor(session), diff_command(session.cluster, nats))
@@ -89,7 +89,9 @@ async def serve_page(config: WebConfig, api: Api) -> None:
 
 
 def _evict(gate: Gate, connections: list[web.RequestHandler], admitted: Admitted) -> None:
-    """End the connections of who was revoked since, and the oldest of too many strangers."""
+    """Close the connections of revoked users, and the oldest unauthenticated ones over the
+    limit.
+    """
     for gone in admitted.keys() - connections:
         del admitted[gone]
     revoked = [each for each, request in admitted.items() if not gate.admits(request)]

@@ -1,6 +1,6 @@
-"""Accumulates the changes for one viewer since its last update. No I/O.
+"""Accumulates the changes to one browser's flow table and map since its last update. No I/O.
 
-A slow viewer gets fewer updates, so no backlog builds up.
+A slow browser gets fewer updates, so no backlog builds up.
 """
 
 import itertools
@@ -22,10 +22,12 @@ from services.hubble.web.rows import row_of
 
 MAX_ROWS: Final = 100
 LARGEST_FLOW_BYTES: Final = 32 << 10
-"""Flow that is still shown: a node may send megabytes, and browsers keep thousands of rows."""
+"""Maximum size of a shown flow. A node could send megabytes, and browsers keep thousands of
+rows.
+"""
 RECORDS_SECONDS: Final = 2.0
 PERIODS: Final = 5
-"""Periods of records over which a volume is the mean."""
+"""Number of record intervals over which traffic volumes are averaged."""
 _AILMENTS: Final = {
     NodeState.UNAVAILABLE: "the agent does not respond",
     NodeState.BUSY: "the agent has too many observers",
@@ -33,10 +35,10 @@ _AILMENTS: Final = {
 
 
 class View:
-    """View that begins at ``now`` (monotonic seconds); ``remarks`` are shown for all its life.
+    """One viewer's state, starting at the monotonic time ``now``. Every update has ``remarks``.
 
     Args:
-        counts_past: Flows of the past are counted, since the recorder isn't asked for them.
+        counts_past: Count past flows too, because they are not loaded from the recorder.
     """
 
     def __init__(self, choice: Choice, now: float, *, counts_past: bool) -> None:
@@ -59,7 +61,7 @@ class View:
         return False
 
     def hear(self, item: Item) -> None:
-        """Take what the relay says."""
+        """Process a batch of flows or a notice from the relay."""
         match item:
             case list():
                 flows = [flow for flow in item if len(json.encode(flow)) <= LARGEST_FLOW_BYTES]

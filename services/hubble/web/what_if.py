@@ -26,7 +26,9 @@ _PROGRESS: Final = ("connecting", "waiting", "reading", "judging")
 
 
 def diff_command(cluster: str, nats: BusConfig) -> tuple[str, ...]:
-    """Return the command that judges its input, with hubble's own permissions."""
+    """Return the ``policy diff`` command that reads standard input and uses hubble's
+    credentials.
+    """
     bus = ("--cluster", cluster, "--nats", ",".join(nats.urls), *(("--tls", str(nats.tls)) if nats.tls else ()))
     diff = ("policy", "diff", "--file=-", "--fail-on=never", "--output=json")
     files = {"CA_FILE": nats.ca_file, "CERTIFICATE_FILE": nats.certificate_file, "KEY_FILE": nats.key_file}
@@ -35,11 +37,11 @@ def diff_command(cluster: str, nats: BusConfig) -> tuple[str, ...]:
 
 
 async def judge(command: Sequence[str], text: bytes) -> Trial:
-    """Try policies on the recorded flows.
+    """Evaluate pasted policies against the recorded flows.
 
     Raises:
-        BadInput: They have mistakes; says where.
-        Unavailable: A service doesn't answer, or time or memory don't suffice.
+        BadInput: The policies are invalid. The message gives the position.
+        Unavailable: A component does not respond, or the time or memory limit was exceeded.
     """
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("CILIA_", "COLUMNS"))}
     process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment)

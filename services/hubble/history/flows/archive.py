@@ -1,4 +1,4 @@
-"""Buffers incoming flows, writes them to the archive every second, and serves ``flows``."""
+"""Buffers incoming flows, writes them to disk every second, and serves queries for past flows."""
 
 import asyncio
 import time
@@ -26,13 +26,14 @@ FLUSH_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 15.0
 """Interval at which the retention is enforced while no flows arrive."""
 OVERLAP_NS: Final = 60 * 10**9
-"""How far before the archive's end the rings are read at a start. It covers the flows that a crash
-left unwritten, and in a new cluster those of agents that started before hubble.
+"""At startup, the agents' ring buffers are read from this long before the archive's last flow.
+
+This covers flows that a crash left unwritten, and flows of agents that started before hubble.
 """
 
 
 class FlowArchive:
-    """Flows of all nodes, within a retention."""
+    """Stores the flows of all nodes, within an age limit and a size limit."""
 
     def __init__(self, directory: Path, retention: Retention, clock: Callable[[], int] = time.time_ns) -> None:
         self._retention, self._clock = retention, clock
@@ -45,7 +46,7 @@ class FlowArchive:
         self._writing, self._searching = asyncio.Lock(), asyncio.Lock()
 
     def offer(self, batch: FlowBatch) -> None:
-        """Take flows without waiting."""
+        """Queue a batch of flows without blocking."""
         self._backlog.offer(batch, self._clock())
         if batch.flows or self._backlog.gaps:
             self._offered.set()
@@ -68,7 +69,7 @@ class FlowArchive:
         return min(now_ns - end_ns + OVERLAP_NS, self._retention.age_ns) / 1e9
 
     async def run(self) -> None:
-        """Write until cancelled."""
+        """Write the queued flows periodically, until cancelled."""
         while True:
             removed = self.counters.removed
             await asyncio.gather(self.flush(), asyncio.sleep(FLUSH_SECONDS))
@@ -76,7 +77,9 @@ class FlowArchive:
                 await self._offered.wait(IDLE_SECONDS)
 
     async def flush(self) -> None:
-        """Write the backlog, or count it as lost, and keep to the retention."""
+        """Write the backlog, or count it as lost if that fails. Then enforce the age and size
+        limits.
+        """
         async with self._writing:  # or callers would queue backlogs in front of a slow disk
             count = await self._write()
             with suppress(Unavailable):
@@ -106,14 +109,16 @@ class FlowArchive:
         return len(flows)
 
     async def _trim(self, added: int) -> None:
-        """Remove more than comes, and a great deal over several flushes."""
+        """Delete old flows faster than new ones arrive, but spread a large deletion over
+        flushes.
+        """
         step = partial(trim, retention=self._retention, now_ns=self._clock())
         enough = self.counters.removed + 4 * added + 20_000
         while self.counters.removed < enough and (removed := await self.database.transact(step)):
             self.counters.removed += removed
 
     async def recall(self, request: RecallFlows) -> RecalledFlows:
-        """Answer ``flows``, with those that have just come."""
+        """Return a page of past flows. Queued flows are written before the first page is read."""
         if not request.before:
             await self.flush()
         async with self._searching, self._writing:  # a flush waits for one search, not one at each step
@@ -123,6 +128,6 @@ class FlowArchive:
         return replace(page, gaps=(*(page.gaps or ()), *unwritten))
 
     async def close(self) -> None:
-        """Write what waits, and close the file."""
+        """Write the queued flows, and close the file."""
         await self.flush()
         await self.database.close()

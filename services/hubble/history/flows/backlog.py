@@ -14,17 +14,19 @@ from cilia.relay.history import MAX_SHIFT_NS
 from services.hubble.history.flows.writing import Placed
 
 BACKLOG_BYTES: Final = 16 << 20
-"""Size, as JSON, of the flows that may wait: some 25,000."""
+"""Maximum JSON size of all queued flows, which is about 25,000 flows."""
 FLOW_BYTES: Final = 32 << 10
 AHEAD_NS: Final = 3600 * 10**9
-"""Most by which a node's clock may be ahead; flows of a far future would never age."""
+"""Maximum time by which a node's clock may be ahead. Flows from the far future would never
+expire.
+"""
 REPORT_NS: Final = 1_500_000_000
 """Time within which an agent reports that it has skipped flows or refused the stream."""
 
 
 @dataclass(slots=True)
 class FlowCounters:
-    """Fates of flows on their way through the archive."""
+    """Counters of the flows that the archive has written, lost or removed."""
 
     written: int = counter("flows written to the archive")
     missed: int = counter("flows lost, rate-limited or skipped before they reached the archive")
@@ -35,7 +37,7 @@ class FlowCounters:
 
 
 class Backlog:
-    """Flows with their places, in the order of their arrival."""
+    """The queued flows with their sort keys, in order of arrival."""
 
     def __init__(self, age_ns: int, counters: FlowCounters, limit_bytes: int = BACKLOG_BYTES) -> None:
         self._age_ns, self._counters, self._limit_bytes = age_ns, counters, limit_bytes
@@ -49,15 +51,17 @@ class Backlog:
         self.gaps: dict[NodeName, HistoryGap] = {}
         """For each node, the period of its losses that are not recorded yet."""
         self.first_flows: dict[NodeName, int] = {}
-        """Places of nodes' very first flows that are not recorded yet."""
+        """For each node, the sort key of its very first flow, until that key is stored."""
 
     @property
     def is_filling(self) -> bool:
-        """Whether a few more batches could exceed a node's share."""
+        """Whether a few more batches could exceed a node's quota."""
         return self._room < self._limit_bytes * 3 // 4
 
     def offer(self, batch: FlowBatch, now_ns: int) -> None:
-        """Take what there is room for. No node holds more than is left for the others."""
+        """Queue the flows that fit. A node may not use more space than remains free for the
+        others.
+        """
         self._counters.missed += max(batch.lost + batch.limited + batch.skipped, 0)
         self._counters.refusals += batch.is_refused
         times = range(max(now_ns - self._age_ns, 1), now_ns + AHEAD_NS)
@@ -87,7 +91,9 @@ class Backlog:
         self.gaps[gap.node] = HistoryGap(min(known.since_ns, gap.since_ns), max(known.until_ns, gap.until_ns), gap.node)
 
     def _note_losses(self, batch: FlowBatch, times: range, now_ns: int) -> None:
-        """Note a gap if a batch reports losses. Events above a pod's limit never were flows."""
+        """Record a gap if a batch reports losses. Events above a pod's rate limit are not
+        losses.
+        """
         until_ns = batch.position.now_ns if batch.position else now_ns
         first_ns, last_ns = (batch.flows[0].time_ns, batch.flows[-1].time_ns) if batch.flows else (until_ns, until_ns)
         since_ns = self._heard_ns.get(batch.node, self.since_ns)
@@ -99,7 +105,7 @@ class Backlog:
             self._heard_ns[batch.node] = last_ns
 
     def take(self) -> list[Placed]:
-        """Remove and return all."""
+        """Remove and return all queued flows."""
         flows, self._flows, self._room = self._flows, [], self._limit_bytes
         if flows:
             self._latest = {node: self._latest[node] for node in self._held}
@@ -107,7 +113,10 @@ class Backlog:
         return flows
 
     def _place(self, flow: Flow) -> int:
-        """Spread a node's flows of one time, as records are, so that a page can end among them."""
+        """Return a flow's sort key, which differs even for flows of a node that have the same time.
+
+        Connection records often have the same time, and a page can end only between two keys.
+        """
         time_ns, place = self._latest.get(flow.node, (0, 0))
         place = place + 1 if time_ns <= flow.time_ns <= place < flow.time_ns + MAX_SHIFT_NS else flow.time_ns
         self._latest[flow.node] = flow.time_ns, place
@@ -115,7 +124,10 @@ class Backlog:
 
 
 def _is_end(address: str, port: int) -> bool:
-    """Tell whether filters can read an end: one that is forged would fail queries for a week."""
+    """Return True if an address and port are valid.
+
+    A forged value would make queries fail until its flow expires.
+    """
     try:
         inet_pton(AF_INET6 if ":" in address else AF_INET, address or "0.0.0.0")
     except (OSError, ValueError):

@@ -1,6 +1,6 @@
-"""Records in which periods the archive lacks a node's flows, and whether it has the node's first.
+"""Records the gaps in each node's archived flows, and whether its very first flow is stored.
 
-Older releases ignore these tables.
+Queries use this to warn about incomplete results. Older releases ignore these tables.
 """
 
 from collections.abc import Collection, Mapping
@@ -53,7 +53,9 @@ def read_gaps(sql: Connection, nodes: Collection[NodeName], since_ns: int, until
 
 
 def add_first_flows(sql: Connection, places: Mapping[NodeName, int]) -> None:
-    """Store the places of nodes' very first flows. A reinstalled node keeps its earlier place."""
+    """Store the sort key of each node's very first flow. A reinstalled node keeps its earlier
+    key.
+    """
     if places:
         sql.execute("INSERT OR IGNORE INTO first_flows SELECT key, value FROM json_each(?)", (to_json(places),))
 

@@ -1,6 +1,6 @@
-"""Merges the replicas' responses to one request into a single page. No I/O.
+"""Merges the hubble replicas' responses to a flow history query into a single page. No I/O.
 
-A cursor is a place in time, so every replica can continue from it. The merged page ends at the
+A page cursor is a timestamp, so every replica can continue from it. The merged page ends at the
 cursor of the replica that has advanced least.
 """
 

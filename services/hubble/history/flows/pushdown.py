@@ -1,9 +1,8 @@
 """Translates flow filters into an SQL condition that preselects the candidate flows. No I/O.
 
 :mod:`cilia.flows.selection` defines what a filter matches. It is evaluated here for each distinct
-peer
-and context, and later for each candidate flow. A field that this module does not handle therefore
-makes a query slower, but never wrong.
+peer and context, and later for each candidate flow. A field that this module does not handle
+therefore makes a query slower, but never wrong.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -16,10 +15,10 @@ from cilia.flows.selection import End, PeerSelection, Selection
 
 F = TypeVar("F", FlowFilter, PeerFilter)
 Terms = Callable[[str], Mapping[int, Any]]
-"""Gives at least the terms, by id, that a column has among the rows in question."""
+"""Returns, by ID, at least the stored peers or contexts that a column has in the searched rows."""
 
 MAX_FILTERS: Final = 64
-"""Filters beyond which none is pushed down."""
+"""With more filters than this, none is translated to SQL."""
 _OF_CONTEXT: Final = (
     "verdicts",
     "kinds",
@@ -38,7 +37,7 @@ _ENDS: Final = ("source", "destination", "either")
 
 
 class Pushdown:
-    """Conditions for one query; it remembers which terms match.
+    """Builds the SQL conditions of one query, and caches which peers and contexts match.
 
     Args:
         check_time: Raises if the query has taken too long.
@@ -53,7 +52,7 @@ class Pushdown:
         self._matches: dict[FlowFilter | PeerFilter, dict[int, bool]] = {}
 
     def condition(self, terms: Terms) -> str:
-        """Return the condition for some rows; it has numbers only, no text of the caller's."""
+        """Return the SQL condition for some rows. It contains only numbers, and no client text."""
         groups = (_any(self._filter(each, terms) for each in group) for group in self._groups)
         return _all((*groups, *(f"NOT {self._filter(each, terms)}" for each in self._excluded)))
 
@@ -90,7 +89,7 @@ def _matcher(wanted: FlowFilter | PeerFilter) -> Callable[[Any], bool]:
 
 
 def _is_exact(wanted: FlowFilter) -> bool:
-    """Tell whether all of a filter is pushed down, as it must be to be negated."""
+    """Return True if SQL can evaluate the entire filter. Only such a filter can be negated."""
     ends = [getattr(wanted, end) for end in _ENDS]
     is_known = wanted == _only(wanted, (*_OF_CONTEXT, *_ENDS))
     return is_known and all(end == _only(end, (*_OF_PEER, "ports", "services", "names")) for end in ends)

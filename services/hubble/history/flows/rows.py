@@ -1,4 +1,4 @@
-"""Encodes flows as database rows, storing each peer and context once in a dictionary. No I/O."""
+"""Encodes flows as SQLite rows. Values that many flows share are stored only once. No I/O."""
 
 from typing import Final, NamedTuple
 
@@ -9,7 +9,7 @@ from cilia.contracts.flow_events import Flow, Totals
 from services.hubble.history.database import to_json
 
 TERM_BYTES: Final = "2 * length(CAST({} AS BLOB))"
-"""Weight of a term, with its index."""
+"""SQL expression for the size of a stored peer or context, including its index entry."""
 SCHEMA: Final = f"""
 CREATE TABLE IF NOT EXISTS archive (since INTEGER, serial INTEGER);  -- one row
 CREATE TABLE IF NOT EXISTS terms (
@@ -53,13 +53,13 @@ IS_LAYER7: Final = 2
 """``is_record`` of a DNS or HTTP flow. Older versions then leave it out of queries for packets."""
 CONTEXTS: Final = "terms WHERE json >= '{'"
 PEERS: Final = "terms WHERE json < '{'"
-"""Kinds of terms: objects and arrays."""
+"""Contexts are stored as JSON objects, and peers as JSON arrays."""
 OWNER_LABEL: Final = "cilia:owner="
 """A peer's owner is stored as its last label, because older versions reject a fifth element."""
 
 
 class Peer(NamedTuple):
-    """End of a flow without its port."""
+    """The source or destination of a flow, without its port."""
 
     address: str = ""
     identity: int = 0
@@ -69,7 +69,7 @@ class Peer(NamedTuple):
 
 
 class Row(NamedTuple):
-    """Columns that a flow is made of."""
+    """The columns from which a flow is decoded."""
 
     place: int
     serial: int
@@ -85,11 +85,13 @@ _decode_term: Final = msgspec.json.Decoder(Flow | Peer).decode
 _decode_numbers: Final = msgspec.json.Decoder(tuple[int, int, int, tuple[int, int, int, int, int, bool] | None]).decode
 _NOBODY: Final = Peer()
 _UNSPECIFIED: Final = {4: Peer("0.0.0.0"), 6: Peer("::")}
-"""Sources of contexts, which thus have the family of their flows."""
+"""Placeholder sources for contexts, so that a context keeps the IP family of its flows."""
 
 
 def encode_terms(flow: Flow) -> tuple[str, str, str]:
-    """Return a flow's context, which is every field that has no other column, and its ends."""
+    """Return a flow's context (all fields without another column), source and destination as
+    JSON.
+    """
     context = replace(flow, time_ns=0, source_port=0, destination_port=0, sequence=0, bytes=0, totals=None)
     if flow.dns:
         context = replace(context, dns=replace(flow.dns, ttl=0, latency_us=0))
@@ -121,7 +123,7 @@ def decode_term(text: str) -> Flow | Peer:
 
 
 def encode_numbers(flow: Flow, place: int) -> str:
-    """Return what is a flow's own and is not searched by."""
+    """Return as JSON the values that are unique to a flow and that no filter uses."""
     totals = flow.totals and msgspec.structs.astuple(flow.totals)
     if flow.dns:  # it has no totals, and older versions could not read a further element
         totals = (flow.dns.ttl, flow.dns.latency_us, 0, 0, 0, False)
@@ -131,7 +133,7 @@ def encode_numbers(flow: Flow, place: int) -> str:
 
 
 def decode_flow(row: Row, context: Flow, source: Peer, destination: Peer) -> Flow:
-    """Return the flow of a row and its terms."""
+    """Rebuild a flow from its row, context and peers."""
     shift, sequence, size, totals = _decode_numbers(row.numbers)
     if context.dns and totals:
         context, totals = replace(context, dns=replace(context.dns, ttl=totals[0], latency_us=totals[1])), None
@@ -149,7 +151,7 @@ def decode_flow(row: Row, context: Flow, source: Peer, destination: Peer) -> Flo
 
 
 def between(flow: Flow, source: Peer, destination: Peer) -> Flow:
-    """Return a flow with other ends."""
+    """Return a copy of a flow with another source and destination."""
     return replace(
         flow,
         source=source.address,

@@ -24,12 +24,14 @@ from services.hubble.history.flows.rows import CONTEXTS, IS_LAYER7, PEERS, Row, 
 from services.hubble.history.flows.writing import Placed
 
 PAGE_SECONDS: Final = 1.0
-"""Time after which a page ends, even an empty one: the writer and other callers wait."""
+"""Time after which a page ends even if it is empty, because writes and other queries are
+waiting.
+"""
 MAX_SECONDS: Final = 4.0
-"""Time after which a page that finds no end is refused."""
+"""Time after which a search that cannot end its page is refused."""
 FIRST_WINDOW: Final = 512
 LARGEST_WINDOW: Final = 32_768
-"""Rows that are filtered at once."""
+"""Maximum number of rows that one SQL query filters."""
 
 
 def read_beginning(sql: Connection) -> int:
@@ -38,10 +40,10 @@ def read_beginning(sql: Connection) -> int:
 
 
 class Search:
-    """Search for the answer to one request.
+    """The search for one page of flows.
 
     Raises:
-        Refused: A filter makes no sense, or there are too many.
+        Refused: A filter is invalid, or there are too many filters.
     """
 
     def __init__(self, sql: Connection, request: RecallFlows, clock: Callable[[], float] = time.monotonic) -> None:
@@ -61,7 +63,9 @@ class Search:
         self._nodes = dict(select(sql, "id, since", named, to_json(request.wanted.nodes)))
 
     def page(self) -> RecalledFlows:
-        """Return the next flows. A page ends between two places, so that any replica can go on."""
+        """Return the next flows. A page ends between sort keys, so that any replica can
+        continue.
+        """
         found, room = list[Placed](), PAGE_BYTES
         for place, flows in self._places():
             if found and len(found) + len(flows) > self._request.last:
@@ -98,7 +102,7 @@ class Search:
         )
 
     def _places(self) -> Iterator[tuple[int, list[Flow]]]:
-        """Yield places up to which all was searched, each with the wanted flows that it has."""
+        """Yield the sort keys up to which the search is complete, each with its matching flows."""
         request, size = self._request, FIRST_WINDOW
         limits = (request.since_ns, (request.until_ns or FOREVER) + MAX_SHIFT_NS)
         start, stop = limits[:: self._step]
@@ -131,7 +135,10 @@ class Search:
         return is_in_time and self._selection.matches(flow)
 
     def _terms_in(self, window: str, size: int, column: str) -> dict[int, Any]:
-        """Return a column's terms in a window; all of their kind, if they are fewer than rows."""
+        """Return the peers or contexts that a column has in a window of rows.
+
+        If the archive has fewer of them than the window has rows, return all of them.
+        """
         kind = CONTEXTS if column == "context" else PEERS
         if kind not in self._dictionaries and not scalar(self._sql, f"SELECT 1 FROM {kind} LIMIT 1 OFFSET ?", size):
             self._dictionaries[kind] = self._load({term for (term,) in select(self._sql, "id", kind)})

@@ -13,19 +13,19 @@ from services.hubble.history.flows.completeness import forget_before
 from services.hubble.history.flows.rows import IS_LAYER7, TERM_BYTES, encode_numbers, encode_terms
 
 ROWS: Final = 2000
-"""Rows of one statement, which takes 32,766 values at most."""
+"""Rows per SQL statement. SQLite accepts at most 32,766 values in one statement."""
 ROW_BYTES: Final = 40
 CROWD: Final = 256
-"""Most flows of a node at one place, all of which are read, and removed, at once."""
+"""Maximum number of a node's flows with one sort key. They are always read and deleted together."""
 _FREED: Final = f"""weight + (
     SELECT sum({TERM_BYTES.format("json")} / uses) FROM terms WHERE id IN (context, source, destination)
 )"""
-"""Weight of a flow with its share of its terms."""
+"""SQL expression for the size of a flow, including its share of its peers and context."""
 Placed = tuple[int, Flow]
 
 
 def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> int:
-    """Add flows at their places, and return how many; a new archive begins at ``since_ns``."""
+    """Store flows, and return how many were stored. A new archive begins at ``since_ns``."""
     if scalar(sql, "SELECT since FROM archive") is None:
         sql.execute("INSERT INTO archive VALUES (?, 0)", (since_ns,))
     flows = _uncrowded(sql, flows)
@@ -53,7 +53,7 @@ def without_stored(sql: Connection, flows: Sequence[Placed], until_ns: int) -> S
 
 
 def _uncrowded(sql: Connection, flows: Sequence[Placed]) -> list[Placed]:
-    """Return the flows whose places have room; only forged times fill one."""
+    """Drop the flows beyond the limit per node and sort key. Only forged times reach that limit."""
     crowds = """(
         SELECT place, node, count() AS size FROM flows
         WHERE place IN (SELECT value FROM json_each(?)) GROUP BY place, node
@@ -94,7 +94,7 @@ def _intern(sql: Connection, table: str, column: str, texts: Collection[str]) ->
 
 
 def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
-    """Remove some of what is too old, or else too much; returns how many flows, 0 when done."""
+    """Delete one batch of flows beyond the age or size limit. Return their number; 0 when done."""
     horizon = now_ns - retention.age_ns
     if expired := select(sql, "place", "flows WHERE place < ? ORDER BY place LIMIT ?", horizon, ROWS):
         removed = sql.execute("DELETE FROM flows WHERE place <= ?", expired[-1]).rowcount
@@ -107,7 +107,9 @@ def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
 
 
 def _evict(sql: Connection, size_bytes: int) -> int:
-    """Remove the oldest flows of the nodes that take most room: a flood displaces itself."""
+    """Delete the oldest flows of the nodes that use most space, so that a flood evicts only
+    itself.
+    """
     heavy = select(sql, "since, id", "nodes WHERE 2 * weight > (SELECT max(weight) FROM nodes)")
     among = f"IN ({','.join(str(node) for _, node in heavy)})"
     theirs = f"flows WHERE node {among} AND place >= ?"
@@ -117,7 +119,7 @@ def _evict(sql: Connection, size_bytes: int) -> int:
             last = find_cut(oldest, size_bytes)
             sql.execute(f"UPDATE nodes SET since = max(since, ?) WHERE id {among}", (last + 1,))
             return sql.execute(f"DELETE FROM {theirs} AND place <= ?", (first, last)).rowcount
-    # They have no flows left, only terms that others use.
+    # These nodes have no flows left, only peers and contexts that other nodes' flows use.
     sql.execute(f"UPDATE terms SET node = NULL WHERE node {among}")
     sql.execute(f"UPDATE nodes SET weight = 0 WHERE id {among}")
     return _evict(sql, size_bytes) if heavy else 0

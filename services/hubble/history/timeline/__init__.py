@@ -1,1 +1,4 @@
-"""Timeline: every version of the rows that verdicts depend on, with its period of validity."""
+"""Timeline: stores past versions of policies, identities, endpoints, nodes and prefixes.
+
+Each version has its period of validity, so that ``cilia at`` can compute a past verdict.
+"""

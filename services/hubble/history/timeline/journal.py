@@ -13,12 +13,14 @@ State = Mapping[str, Mapping[Any, Any]]
 """Name of a table -> its rows by key."""
 
 SILENCE_NS: Final = 3 * 10**9
-"""Longest time within a span in which the tables were not seen to be current."""
+"""Maximum time between two confirmations that the tables are current. A longer time ends the
+span.
+"""
 MAX_CHANGES: Final = 100_000
 
 
 class RowChange(NamedTuple):
-    """Change of a row; None is its removal."""
+    """A change of a row. ``row`` is None if the row was deleted."""
 
     time_ns: int
     table: str
@@ -27,7 +29,7 @@ class RowChange(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """Piece of a span; the first has the checkpoint."""
+    """A part of a span to write. Only the first part has a checkpoint."""
 
     span: Span
     checkpoint: State | None
@@ -35,7 +37,7 @@ class Entry(NamedTuple):
 
 
 class Journal:
-    """Unwritten part of the present span."""
+    """The part of the current span that is not written yet."""
 
     def __init__(self, copy_state: Callable[[], State]) -> None:
         self._copy_state = copy_state
@@ -48,7 +50,9 @@ class Journal:
         return self._entry is not None and (self._entry.checkpoint is not None or bool(self._entry.changes))
 
     def add(self, change: RowChange) -> None:
-        """Note a change; outside of a span the next checkpoint has it."""
+        """Record a change. Outside a span it is ignored, because the next checkpoint includes
+        it.
+        """
         if self._entry is None:
             return
         changes = self._entry.changes
@@ -58,8 +62,10 @@ class Journal:
             changes.append(change)
 
     def confirm(self, now_ns: int) -> None:
-        """Note that the tables are current. After a silence only the second time counts: a process
-        that has just woken doesn't know yet what it missed.
+        """Record that the tables are current.
+
+        After a stall, only the second confirmation starts a span, because a process that has just
+        resumed does not know yet what it has missed.
         """
         if not 0 <= now_ns - self._confirmed_ns <= SILENCE_NS:
             self.interrupt()
@@ -70,11 +76,13 @@ class Journal:
         self._confirmed_ns = now_ns
 
     def interrupt(self) -> None:
-        """End the span with what was written of it."""
+        """End the span at its last written entry."""
         self._entry = None
 
     def take(self) -> Entry | None:
-        """Remove and return what is confirmed; who fails to write it must interrupt."""
+        """Remove and return the confirmed changes. If writing them fails, call
+        :meth:`interrupt`.
+        """
         if self._entry is None:
             return None
         span, checkpoint, changes = self._entry

@@ -18,7 +18,9 @@ V = TypeVar("V")
 LATEST: Final = 1000
 ROWS: Final = 2000
 POLICY_ROWS: Final = 64
-"""Rows that are read for a page; of documents only few may fit it."""
+"""Number of rows to read for a page. It is lower for policies, because their documents are
+large.
+"""
 _MOMENTS: Final = f"""(
     WITH policies AS (
         SELECT key, since, until, json_extract(row, '$[{PolicyObject.__struct_fields__.index("author")}]') AS author,
@@ -45,10 +47,10 @@ def read_timeline(sql: Connection) -> Timeline:
 
 
 def read_page(sql: Connection, table: Table[K, V], request: ListAt) -> Page[tuple[K, V]]:
-    """Return some of the rows that a table had, with their keys.
+    """Return a page of the keys and rows that a table had at a given time.
 
     Raises:
-        Refused: The time is not covered.
+        Refused: The history does not cover that time.
     """
     _require_covered(sql, request.time_ns)
     held = "versions WHERE kind = ?1 AND key > ?2 AND since <= ?3 AND ?3 < until ORDER BY key LIMIT ?4"

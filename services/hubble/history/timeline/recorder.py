@@ -1,4 +1,4 @@
-"""Recorder of the timeline: it follows the tables, and writes their changes twice a second."""
+"""Subscribes to the cluster's tables, and writes their changes to the timeline twice a second."""
 
 import asyncio
 import logging
@@ -30,7 +30,7 @@ IDLE_TICKS: Final = 10
 
 
 class TimelineRecorder:
-    """Only writer of the timeline."""
+    """The only writer of the timeline database."""
 
     def __init__(self, bus: Bus, directory: Path, retention: Retention) -> None:
         self._retention = retention
@@ -42,7 +42,7 @@ class TimelineRecorder:
         self._skipped_ns = 0
         self._written = Broadcast()
         self.written_ns = time.time_ns()
-        """End of what was written, or the time of the start."""
+        """Time up to which the timeline is written; initially the start time of this process."""
         self.has_written = False
         """The latest stored span is from this process, not from before a restart."""
 
@@ -62,7 +62,7 @@ class TimelineRecorder:
         return max(self._skipped_ns - self.written_ns, 0)
 
     async def reach(self, time_ns: int) -> None:
-        """Wait, bounded, until a time that has just passed is written."""
+        """Wait a few seconds at most until the timeline is written up to a recent time."""
         self._quiet_ticks = 0
         if time_ns < time.time_ns() + SILENCE_NS:
             with suppress(TimeoutError):

@@ -1,4 +1,7 @@
-"""Calls about the timeline (:mod:`cilia.contracts.timeline`)."""
+"""Serves requests for past policies, identities, endpoints and verdicts.
+
+:mod:`cilia.contracts.timeline` defines the messages.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -25,10 +28,10 @@ V = TypeVar("V")
 
 
 class TimelineRequests:
-    """Answers from a timeline's database.
+    """Handles requests from the timeline database.
 
     Args:
-        reach: Waits until a time is written, if it soon will be.
+        reach: Waits briefly until the timeline is written up to a given time.
     """
 
     def __init__(self, database: Database, reach: Callable[[int], Awaitable[None]], options: Options) -> None:

@@ -1,4 +1,4 @@
-"""Transactions that write the timeline: a temporal table, in which each version has its period."""
+"""SQLite transactions that store and expire row versions, each with its period of validity."""
 
 from collections.abc import Iterable
 from itertools import islice
@@ -10,7 +10,7 @@ from services.hubble.history.database import FOREVER, excess_bytes, find_cut, sc
 from services.hubble.history.timeline.journal import Entry, RowChange, State
 
 ROWS: Final = 2000
-"""Rows of one statement."""
+"""Rows per SQL statement."""
 _SIZES: Final = f"SELECT until, length(row) + 100 AS size FROM versions WHERE until < {FOREVER} ORDER BY until"
 SCHEMA: Final = f"""
 CREATE TABLE IF NOT EXISTS spans (began INTEGER PRIMARY KEY, since INTEGER, until INTEGER);
@@ -29,7 +29,7 @@ END;
 
 
 def append(sql: Connection, entry: Entry) -> bool:
-    """Write an entry, unless its checkpoint is gone or the clock is behind what is written."""
+    """Write an entry. Return False if its span no longer exists, or the clock went backwards."""
     since_ns, until_ns = entry.span.since_ns, entry.span.until_ns
     if entry.checkpoint is not None:
         if since_ns <= (scalar(sql, "SELECT max(until) FROM spans") or 0):
@@ -43,7 +43,7 @@ def append(sql: Connection, entry: Entry) -> bool:
 
 
 def _checkpoint(sql: Connection, state: State, time_ns: int) -> None:
-    """Make the present versions those of a state; only what differs takes room."""
+    """Make the current versions equal to ``state``. Only rows that differ get a new version."""
     for table, rows in state.items():
         sql.execute(
             "UPDATE versions SET until = ? WHERE kind = ? AND until = ? AND key NOT IN (SELECT value FROM json_each(?))",
@@ -60,9 +60,9 @@ def _apply(sql: Connection, changes: Iterable[RowChange]) -> None:
 
 
 def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
-    """Let history begin later, if it is too old or too large; returns how many versions went.
+    """Delete the oldest versions beyond the age or size limit, and return their number.
 
-    Rows that still hold stay, whatever their age and size.
+    Current versions are kept, whatever their age and size.
     """
     horizon = now_ns - retention.age_ns
     ended = f"versions WHERE until < {FOREVER} AND until <= ?"
