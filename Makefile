@@ -69,7 +69,7 @@ screens: setup ## take docs/screens from a real cluster, and write docs/cli.sche
 	@$(PYTHON) -m tools.schema
 	@$(PYTHON) -m tools.screens
 
-reference: setup ## generate docs/reference from the settings, the commands and the drop reasons
+reference: setup ## generate docs/reference from the code and the Helm chart
 	@$(PYTHON) -m tools.reference
 
 abi: setup ## generate cilia/abi from the C objects' BTF

@@ -190,12 +190,11 @@ def test_prometheus_has_data_for_every_panel_and_alert_and_keeps_exemplars(
 ) -> None:
     cluster, _ = traced
     queries = [query for query, _ in QUERIES if "hubble_http_" not in query]  # this cluster has no Envoy
+    absent = documented("kubernetes", "mesh", "cilia-control-plane").keys() - documented("ipam").keys()
 
     def note_selector(part: promql.Expr) -> None:
         selector = getattr(part, "vector_selector", part)
-        if isinstance(selector, promql.VectorSelector) and selector.name not in documented(
-            "kubernetes", "mesh", "cilia-control-plane"
-        ):
+        if isinstance(selector, promql.VectorSelector) and selector.name not in absent:
             queries.append(str(selector.name if "reason=" in str(selector) else selector))  # no such drops here
 
     for rule in RULES.values():

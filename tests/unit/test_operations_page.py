@@ -8,7 +8,7 @@ from cilia.commands.cli import build_parser
 from tools.tree import ROOT
 
 PAGE = (ROOT / "docs" / "operations.md").read_text()
-METRICS = (ROOT / "docs" / "metrics.md").read_text()
+METRICS = (ROOT / "docs" / "reference" / "metrics.md").read_text()
 
 
 def test_alerts_are_about_metrics_that_there_are() -> None:

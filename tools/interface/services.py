@@ -90,7 +90,8 @@ def _subjects() -> Facts:
 
 def _metrics() -> Facts:
     """Yield the manual's metrics, which other tests compare with the code, and recorded ones."""
-    for name, labels in _METRIC.findall(Path("docs/metrics.md").read_text()):
+    pages = Path("docs").rglob("metrics.md")  # the page's folder differs between releases
+    for name, labels in _METRIC.findall("".join(page.read_text() for page in sorted(pages))):
         yield "metrics", name
         yield from ((f"labels {name}", label) for label in re.findall(r"\w+", labels))
     if _RULES.exists():

@@ -1,173 +1,232 @@
-# Values of Cilia's chart; docs/kubernetes/chart.md tells how the parts fit together.
+# Values of Cilia's Helm chart. docs/kubernetes/chart.md explains what the chart installs.
+# `make reference` generates docs/reference/helm-values.md from the comment above each value.
 
-# Name of the cluster, in subjects and keys. It can't change after the installation.
+# Name of the cluster, as used in NATS subjects and etcd keys. It cannot change after the
+# installation.
 cluster: local
 
-# The stages of the Dockerfile. An image without a tag gets the chart's version.
+# Container images, built from the stages of the Dockerfile. An image without a tag gets the chart's
+# `appVersion`.
 images:
+  # Image of the agent, the proxies and all control-plane components.
   cilia: cilia
+  # Image of etcd.
   etcd: cilia-etcd
+  # Image of NATS.
   nats: cilia-nats
+  # Image pull policy of all containers.
   pullPolicy: IfNotPresent
-  # Names of Secrets for the registry.
+  # Names of the Secrets with credentials for the image registry.
   pullSecrets: []
 
-# Nodes that run the control plane and hold its keys: [{name: node1, address: 192.0.2.1}, ...], each with its
-# InternalIP. `cilia install` finds them. NATS runs on each; etcd on the first three, or with fewer on the first.
-# docs/kubernetes/maintenance.md explains how to change them.
+# Required. Nodes that run the control plane and store its private keys, each with its InternalIP:
+# `[{name: node1, address: 192.0.2.1}]`. `cilia install` fills this in. NATS runs on all of these
+# nodes. etcd runs on the first three, or only on the first if there are fewer than three. To change
+# the list, see docs/kubernetes/maintenance.md.
 controlPlane: []
 
-# URLs of the API servers, tried in turn; not only the address of the Service `kubernetes`, which works once
-# Cilia does. `cilia install` finds them. Where their addresses change, name their load balancer.
+# Required. URLs of the Kubernetes API servers, tried in order. `cilia install` fills this in. The
+# ClusterIP of the Service `kubernetes` is not enough, because it works only when Cilia is already
+# running. If the servers' addresses can change, give the URL of their load balancer.
 apiServers: []
 
-# With [nodes], the CIDR rules of Cilium's policy kinds also match nodes. A NetworkPolicy's ipBlock always does.
+# With `[nodes]`, the CIDR rules of Cilium's policy kinds also match nodes. A NetworkPolicy's
+# `ipBlock` always matches them.
 policyCIDRMatchMode: []
 
-# Networks of Services' cluster IPs, which Kubernetes hands out: nothing else gets an address there.
-# `cilia install` finds them from 1.33 on.
+# Networks from which Kubernetes allocates ClusterIPs. Cilia allocates no addresses in them. On
+# Kubernetes 1.33 and later, `cilia install` fills this in.
 serviceNetworks: []
 
+# Allocation of pod addresses.
 ipam:
-  # pools: Cilia gives nodes their blocks. kubernetes: blocks are the Nodes' podCIDRs.
+  # With `pools`, Cilia grants address blocks to the nodes. With `kubernetes`, each node uses the
+  # `podCIDRs` of its Node.
   mode: pools
-  # Network of the pods and the length of a node's block, for each family; empty: pods have no such address.
-  # With mode kubernetes: the controller manager's --cluster-cidr and --node-cidr-mask-size.
+  # IPv4 pod network, followed by the prefix length of a node's block. If empty, pods get no IPv4
+  # address. In the mode `kubernetes`, use the controller manager's `--cluster-cidr` and
+  # `--node-cidr-mask-size`.
   ipv4: 10.244.0.0/16/24
+  # IPv6 pod network in the same form as `ipam.ipv4`, such as `fd00:244::/48/64`. If empty, pods get
+  # no IPv6 address.
   ipv6: ""
 
-# Ports on the nodes; all of Cilia is on their network.
+# TCP ports on the nodes of `controlPlane`. All of Cilia's pods use the host network.
 ports:
+  # Port for NATS clients.
   nats: 4222
+  # Port for connections between the NATS servers.
   natsRoutes: 4223
-  # On the loopback address only.
+  # Port of the NATS monitoring endpoint, which listens only on the loopback address.
   natsMonitor: 4224
+  # Port at which nodes request their certificates.
   issuer: 4225
+  # Port of Hubble's gRPC API.
   hubble: 4245
+  # Port from which remote clusters read this cluster's state.
   mesh: 2378
-  # Kubernetes' own etcd has 2379 to 2381 on the same nodes.
+  # Port for etcd clients. The default avoids 2379 to 2381, which Kubernetes' own etcd uses on the
+  # same nodes.
   etcd: 4379
+  # Port for connections between the etcd members.
   etcdPeers: 4380
-  # On the loopback address only.
+  # Port of etcd's metrics and health check, which listens only on the loopback address.
   etcdMetrics: 4381
 
-# WireGuard between nodes (docs/encryption.md). Cilium's strictMode.* and wireguard.* are accepted if
-# they describe what Cilia does, and refused otherwise (docs/kubernetes/chart.md).
+# WireGuard encryption between nodes (docs/encryption.md). Cilium's `strictMode.*` and `wireguard.*`
+# are accepted if they match Cilia's behaviour, and refused otherwise.
 encryption:
-  # true or false. With null, the cluster keeps its state, and `cilia encrypt` changes it.
+  # Turn encryption on or off. With `null`, the cluster keeps its current state, and `cilia encrypt`
+  # changes it.
   enabled: null
-  # Only wireguard is supported.
+  # Encryption protocol. Only `wireguard` is supported.
   type: wireguard
-  # Also encrypt the traffic between the nodes' own addresses.
+  # Also encrypt the traffic between the nodes' own addresses. This needs `encryption.enabled`.
   nodeEncryption: false
-  # Nodes use this UDP port and the next one.
+  # First of the two consecutive UDP ports that WireGuard uses.
   port: 51871
-  # Further TCP ports that nodeEncryption leaves in clear text. Those of NATS, etcd, the issuer, the
-  # mesh, BGP and the API servers are always exempt.
+  # Additional TCP ports that `nodeEncryption` leaves in clear text. The ports of NATS, etcd, the
+  # issuer, the mesh, BGP and the API servers are always exempt. At most 16 ports can be exempt in
+  # total.
   exemptPorts: []
 
-# Keep pods from the ports of NATS, etcd and the issuer, by a CiliumClusterwideNetworkPolicy. It is installed
-# once its kind is known: by `cilia install`, or by the first `helm upgrade`.
+# Install a CiliumClusterwideNetworkPolicy that denies pods access to the ports of NATS, etcd and
+# the issuer. Its CRD must exist first, so plain Helm installs the policy with the first `helm
+# upgrade`. `cilia install` does both steps.
 networkPolicy: true
 
-# Settings of the agents and all services, by the names that `cilia config` shows: {log.level: debug}.
-# For --set, which takes a dot for a level, write an underscore: settings.log_level=debug.
+# Settings for the agents and all control-plane components, such as `{log.level: debug}`
+# (docs/reference/settings.md). Helm's `--set` treats a dot as nesting, so write an underscore
+# there: `settings.log_level=debug`.
 settings: {}
 
+# The agent, which runs on every node.
 agent:
-  # Port of /healthz and /metrics.
+  # Port of the agent's `/healthz` and `/metrics`.
   port: 9962
-  # Settings of the agents alone: {routing: native}.
-  # If nodes share no link, add native_fallback: routes or tunnel. If routers drop IP options, add
-  # balancer.dispatch: tunnel.
+  # Settings for the agents only, such as `{routing: native}`. For native routing between subnets,
+  # also set `native_fallback` to `routes` or `tunnel`. If routers drop packets with IP options, add
+  # `balancer.dispatch: tunnel`.
   settings: {}
+  # Resource requests and limits of the agent.
   resources: {requests: {cpu: 100m, memory: 128Mi}}
-  # Nodes whose agents are replaced at a time.
+  # Number or percentage of nodes on which a rolling update replaces the agent at the same time. It
+  # also applies to the DNS proxy and Envoy.
   maxUnavailable: 1
-  # Mount bpffs on nodes that have none, by a privileged init container. systemd mounts one itself.
+  # Run a privileged init container that mounts the BPF file system if the node has not mounted it.
+  # Nodes with systemd do not need this.
   mountBpffs: true
-  # Directories of the node.
+  # Directories on the node.
   paths:
+    # Mount point of the node's BPF file system.
     bpffs: /sys/fs/bpf
-    # cgroup2's root, at which the node's sockets are balanced; beside cgroup v1, /sys/fs/cgroup/unified.
+    # Root of the node's cgroup v2 hierarchy, where the agent attaches the socket load balancer. On
+    # nodes that also use cgroup v1, set it to `/sys/fs/cgroup/unified`.
     cgroup: /sys/fs/cgroup
+    # Directory in which the container runtime looks for CNI configurations.
     cniConfiguration: /etc/cni/net.d
+    # Directory in which the container runtime looks for CNI plugins.
     cniPrograms: /opt/cni/bin
-    # Where the runtime keeps pods' network namespaces.
+    # Directory in which the container runtime keeps the pods' network namespaces.
     namespaces: /var/run/netns
 
-# Defaults for Services that are reachable from outside and have no annotation of their own (docs/services/external.md).
+# Defaults for Services that are reachable from outside the cluster. A Service's annotations
+# override them (docs/services/external.md).
 loadBalancer:
-  # snat, dsr or hybrid.
+  # Forwarding mode: `snat`, `dsr`, or `hybrid`, which uses DSR for TCP and SNAT for UDP.
   mode: snat
-  # random, maglev or least-loaded.
+  # Algorithm that selects a backend: `random`, `maglev` or `least-loaded`.
   algorithm: random
 
-# DNS rules and toFQDNs (docs/dns.md).
+# DNS rules and `toFQDNs` (docs/dns.md).
 dns:
-  # Response to a denied query: nxdomain or refused.
+  # Response to a query that policy denies: `nxdomain` or `refused`.
   denial: nxdomain
-  # Time after its TTL during which an address still allows new connections.
+  # How long a pod may still open connections to a resolved address after its TTL has expired.
   graceSeconds: 60
-  # Names and addresses that are kept for one pod, and the pods of a node that can use this whole quota.
+  # Maximum number of DNS names that are cached for one pod.
   podNames: 896
+  # Maximum number of resolved addresses that are cached for one pod.
   podAddresses: 3072
+  # Number of pods per node that can reach `podNames` and `podAddresses` at the same time. It sizes
+  # the BPF maps.
   pods: 256
-  # Report lookups and the names of destinations also without a DNS rule.
+  # Show DNS lookups and the names of destinations in flows, even for pods without a DNS rule.
   visibility: true
   proxy:
-    # Run the proxy for DNS over TCP in its own DaemonSet. With false, it runs in the agent's pod and stops with it.
+    # Run the proxy for DNS over TCP in its own DaemonSet. With `false`, it runs in the agent's pod
+    # and stops with that pod.
     enabled: true
+    # Resource requests and limits of the DNS proxy.
     resources: {requests: {cpu: 1m, memory: 8Mi}}
 
-# The DaemonSet that runs Envoy on nodes with HTTP or TLS rules (docs/kubernetes/chart.md).
+# Envoy, which runs on the nodes that have HTTP or TLS rules (docs/kubernetes/chart.md).
 envoy:
-  # With false, policies with such rules are refused.
+  # Install Envoy's DaemonSet. With `false`, new policies with HTTP or TLS rules are refused, and
+  # existing rules of these kinds allow nothing.
   enabled: true
-  # Time that the connections of a replaced pod have to end.
+  # How long an old Envoy pod keeps serving its open connections during a rolling update.
   drainSeconds: 120
+  # Resource requests and limits of the Envoy pod. Raise them if you use HTTP or TLS rules.
   resources: {requests: {cpu: 10m, memory: 8Mi}}
 
-# Flows as JSON lines in a file on each node (docs/export.md). The keys are those of Cilium's hubble.export.static.
+# Export of flows as JSON lines to a file on each node (docs/export.md). The keys match Cilium's
+# `hubble.export.static`.
 hubbleExport:
+  # Turn on the export.
   enabled: false
-  # A file of the node in a directory of its own, which the agent mounts; or stdout.
+  # Path of the file on the node, or `stdout`. Use a dedicated directory, because the agent's pod
+  # mounts it.
   filePath: /var/log/cilia/events.log
+  # Size in MiB at which the file is rotated.
   fileMaxSizeMb: 10
+  # Number of rotated files to keep. 0 keeps all of them.
   fileMaxBackups: 5
+  # Compress rotated files with gzip.
   fileCompress: false
-  # Hubble's filters, as JSON strings or as mappings: [{verdict: [DROPPED]}].
+  # Export only the flows that match one of these Hubble filters. Each is a JSON string or a
+  # mapping, as in `[{verdict: [DROPPED]}]`. If empty, all flows match.
   allowList: []
+  # Filters for flows that are not exported, in the same form as `allowList`.
   denyList: []
-  # Fields to write, such as [time, verdict, source.pod_name]; empty writes all.
+  # Flow fields to write, such as `[time, verdict, source.pod_name]`. If empty, all fields are
+  # written.
   fieldMask: []
 
-# Secrets that HTTP and TLS rules may name, each `namespace/name` or `namespace/*`.
-# The authors of policies in those namespaces can then read them (docs/secrets.md).
+# Secrets that HTTP and TLS rules may refer to, each as `namespace/name` or `namespace/*`. The
+# authors of policies in those namespaces can then read these Secrets (docs/secrets.md).
 policySecrets: []
 
+# Advertisement of routes through BGP (docs/services/bgp.md).
 bgp:
-  # Run the BGP speaker on every node (docs/services/bgp.md).
+  # Run the BGP speaker on every node.
   enabled: false
-  # Namespace of the Secrets that `authSecretRef` names, and those that Cilia may read there; empty allows all.
+  # Namespace of the Secrets that a CiliumBGPPeerConfig's `authSecretRef` refers to.
   secretsNamespace: kube-system
+  # Names of the Secrets that Cilia may read in `secretsNamespace`. If empty, it may read all of
+  # them.
   secretNames: []
-  # OnDelete: an upgrade ends no session, and you replace the speakers when you choose. Or RollingUpdate.
+  # Update strategy of the speakers. With `OnDelete`, an upgrade interrupts no BGP session, and you
+  # delete each pod to update it. `RollingUpdate` replaces the pods automatically.
   updateStrategy: OnDelete
+  # Resource requests and limits of the BGP speaker.
   resources: {requests: {cpu: 10m, memory: 16Mi}}
 
-# Replicas of each service, on different nodes of controlPlane; no more than it has.
+# Number of replicas of each control-plane component. Each node of `controlPlane` runs at most one,
+# so a larger number is reduced to the number of these nodes.
 replicas: 2
 
-# Run all enabled services in one Deployment, which saves memory in small clusters (docs/sizing.md).
+# A combined control plane, which saves memory in small clusters (docs/sizing.md).
 singleProcess:
+  # Run all enabled control-plane components in one process and one Deployment.
   enabled: false
-  # Port of the combined /healthz and /metrics. Each service also keeps its own port.
+  # Port of the combined `/healthz` and `/metrics`. Each component also keeps its own port.
   port: 9970
-  # Replaces services.*.resources.
+  # Resource requests and limits of the combined process. They replace `services.*.resources`.
   resources: {requests: {cpu: 100m, memory: 160Mi}}
 
-# Taints that the services tolerate: they run before the network does, and leave a node that is drained or dead.
+# Tolerations of the control-plane components. With the defaults, the components start before the
+# pod network works, and leave a node that is drained or unreachable.
 tolerations:
   - {key: node-role.kubernetes.io/control-plane, operator: Exists}
   - {key: CriticalAddonsOnly, operator: Exists}
@@ -176,39 +235,103 @@ tolerations:
   - {key: node.kubernetes.io/network-unavailable, operator: Exists}
   - {key: node.cloudprovider.kubernetes.io/uninitialized, operator: Exists}
 
-# Each service has the port of its /healthz and /metrics, settings of its own, and resources.
+# Cilia's control-plane components (docs/concepts.md). These are not Kubernetes Services.
 services:
-  identity: {port: 9971, settings: {}, resources: &small {requests: {cpu: 25m, memory: 96Mi}}}
-  ipam: {port: 9972, settings: {}, resources: *small}
-  # {exports: true} writes CiliumEndpoints, CiliumIdentities and CiliumNodes;
-  # {flow_events: true} gives pods Events about denied flows;
-  # {retaint: true} taints a node again whose agent has stopped.
-  kubernetes: {port: 9973, settings: {}, resources: *small}
-  loadbalancer: {port: 9974, settings: {}, resources: *small}
-  operator: {port: 9975, settings: {}, resources: *small}
-  # {probes_pass: false} lets an ingressDeny keep a node from its own pods, and so fail their probes.
-  policy: {port: 9976, settings: {probes_pass: true}, resources: *small}
-  recorder: {port: 9977, settings: {}, resources: *small}
-  # Hubble's API at ports.hubble and as the Service hubble-relay, for clients with a certificate (docs/kubernetes/hubble.md).
-  hubble: {enabled: false, port: 9978, settings: {}, resources: *small}
-  # The export to other clusters at ports.mesh; identity needs {cluster_id: N} (docs/mesh/operation.md).
-  mesh: {enabled: false, port: 9980, settings: {}, resources: *small}
+  identity:
+    # Port of the identity component's `/healthz` and `/metrics`.
+    port: 9971
+    # Settings for the identity component only.
+    settings: {}
+    # Resource requests and limits of the identity component.
+    resources: &small {requests: {cpu: 25m, memory: 96Mi}}
+  ipam:
+    # Port of the ipam component's `/healthz` and `/metrics`.
+    port: 9972
+    # Settings for the ipam component only.
+    settings: {}
+    # Resource requests and limits of the ipam component.
+    resources: *small
+  kubernetes:
+    # Port of the kubernetes component's `/healthz` and `/metrics`.
+    port: 9973
+    # Settings for the kubernetes component only. `exports: true` writes CiliumEndpoints,
+    # CiliumIdentities and CiliumNodes. `flow_events: true` creates Events on pods for denied flows.
+    # `retaint: true` taints a node again when its agent stops.
+    settings: {}
+    # Resource requests and limits of the kubernetes component.
+    resources: *small
+  loadbalancer:
+    # Port of the loadbalancer component's `/healthz` and `/metrics`.
+    port: 9974
+    # Settings for the loadbalancer component only.
+    settings: {}
+    # Resource requests and limits of the loadbalancer component.
+    resources: *small
+  operator:
+    # Port of the operator component's `/healthz` and `/metrics`.
+    port: 9975
+    # Settings for the operator component only.
+    settings: {}
+    # Resource requests and limits of the operator component.
+    resources: *small
+  policy:
+    # Port of the policy component's `/healthz` and `/metrics`.
+    port: 9976
+    # Settings for the policy component only. With `probes_pass: false`, an `ingressDeny` rule can
+    # block a node's traffic to its own pods, which makes their kubelet probes fail.
+    settings: {probes_pass: true}
+    # Resource requests and limits of the policy component.
+    resources: *small
+  recorder:
+    # Port of the recorder component's `/healthz` and `/metrics`.
+    port: 9977
+    # Settings for the recorder component only.
+    settings: {}
+    # Resource requests and limits of the recorder component.
+    resources: *small
+  hubble:
+    # Serve Hubble's API at `ports.hubble` and through the Service `hubble-relay`. Clients need a
+    # certificate (docs/kubernetes/hubble.md).
+    enabled: false
+    # Port of the hubble component's `/healthz` and `/metrics`.
+    port: 9978
+    # Settings for the hubble component only.
+    settings: {}
+    # Resource requests and limits of the hubble component.
+    resources: *small
+  mesh:
+    # Exchange state with other clusters through `ports.mesh`. Also set `cluster_id` in
+    # `services.identity.settings` (docs/mesh/operation.md).
+    enabled: false
+    # Port of the mesh component's `/healthz` and `/metrics`.
+    port: 9980
+    # Settings for the mesh component only.
+    settings: {}
+    # Resource requests and limits of the mesh component.
+    resources: *small
 
+# Cilia's own etcd, which stores the cluster's state.
 etcd:
-  # Directory of its data, on its nodes.
+  # Directory on the node in which etcd stores its data.
   path: /var/lib/cilia-etcd
-  # Maximum size of the database. 0 keeps etcd's default of 2 GiB; a large mesh needs more (docs/etcd.md).
+  # Maximum size of the database. 0 keeps etcd's default of 2 GiB. A large mesh needs more
+  # (docs/etcd.md).
   quotaBytes: 0
+  # Resource requests and limits of etcd.
   resources: {requests: {cpu: 100m, memory: 64Mi}}
 
+# NATS, the message bus between the control plane and the agents.
 nats:
+  # Resource requests and limits of NATS.
   resources: {requests: {cpu: 100m, memory: 64Mi}}
 
+# The issuer, which creates and renews Cilia's certificates. It runs in each NATS pod.
 issuer:
-  # Port of /healthz.
+  # Port of the issuer's `/healthz`.
   port: 9979
+  # Resource requests and limits of the issuer.
   resources: *small
 
-# Run nothing but what removes Cilia from each node: pods lose their network, and etcd its data.
-# `cilia uninstall` sets it before it uninstalls the release.
+# Replace all components with a DaemonSet that removes Cilia from each node. Pods lose their
+# network, and etcd's data is deleted. `cilia uninstall` sets this before it uninstalls the release.
 cleanup: false

@@ -1,4 +1,4 @@
-"""Dashboards, alerts and docs/metrics.md as data, and the labels that an expression relies on."""
+"""Loads the dashboards, alerts and metrics reference, and checks the labels in PromQL queries."""
 
 import json
 import re
@@ -24,7 +24,7 @@ QUERIES = [
 
 def documented(*places: str) -> dict[str, tuple[str, set[str]]]:
     """Return kind and labels by metric, of some sections of the page, or of all."""
-    sections = (ROOT / "docs/metrics.md").read_text().split("\n## ")
+    sections = (ROOT / "docs/reference/metrics.md").read_text().split("\n## ")
     text = "\n".join(each for each in sections if not places or each.partition("\n")[0] in places)
     rows = re.findall(r"^\| `(\w+)` \| (counter|gauge|histogram) \|([^|]*)\|", text, re.MULTILINE)
     context = " ".join(CONTEXT_LABELS)

@@ -1,4 +1,4 @@
-"""Dashboards and alerts name what docs/metrics.md has, and alerts fire when they should.
+"""Dashboards and alerts use only documented metrics, and alerts fire when they should.
 
 tests/cluster/test_telemetry.py holds that page, and every expression, against a real cluster.
 """

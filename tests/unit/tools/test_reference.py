@@ -1,4 +1,4 @@
-"""Every setting is described, and the generated pages in docs/reference are current."""
+"""The generated pages in docs/reference are current, and each entry has a description."""
 
 import json
 import re
@@ -14,7 +14,10 @@ from cilia.configuration.config import groups_of, load, old_settings_of, setting
 from cilia.configuration.descriptions import describe_field
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from services.agent.config import FlowMetricsConfig, MapSizes
-from tools.reference import DIRECTORY, find_components
+from tools.reference.__main__ import DIRECTORY
+from tools.reference.helm_values import read_comments
+from tools.reference.metrics import CATALOG, read_metrics
+from tools.reference.settings import find_components
 from tools.tree import ROOT
 
 COMPONENTS = find_components()
@@ -22,7 +25,7 @@ COMPONENTS = find_components()
 
 def test_the_pages_are_current() -> None:
     # A new process, as for `make reference`: other tests import and patch the commands' modules.
-    code = "import json, tools.reference; print(json.dumps(tools.reference.render_pages()))"
+    code = "import json, tools.reference.__main__ as tool; print(json.dumps(tool.render_pages()))"
     pages = json.loads(subprocess.check_output((sys.executable, "-c", code), cwd=ROOT))
     assert {path.name for path in DIRECTORY.iterdir()} == pages.keys()
     for name, text in pages.items():
@@ -67,3 +70,27 @@ def test_the_described_context_labels_are_those_that_the_agent_accepts() -> None
 def test_every_drop_reason_has_a_cause() -> None:
     numbers = re.findall(r"\| (\d+) \| \w", (DIRECTORY / "drop-reasons.md").read_text())
     assert sorted(map(int, numbers)) == sorted(DropReason)
+
+
+@pytest.mark.parametrize("page", ["metrics.md", "helm-values.md"])
+def test_every_entry_has_a_description(page: str) -> None:
+    rows = [line for line in (DIRECTORY / page).read_text().splitlines() if line.startswith("| ")]
+    assert len(rows) > 50
+    assert [row for row in rows if row.startswith("|  |") or row.endswith("|  |")] == []
+
+
+def test_the_metrics_catalog_names_only_metrics_that_exist() -> None:
+    page = (DIRECTORY / "metrics.md").read_text()
+    names = (f"{name}`" for name in CATALOG["labels"])
+    starts = (*names, *CATALOG["prefixes"], *(f"cilia_{part}_" for part in CATALOG["counters"]))
+    assert [start for start in starts if f"| `{start}" not in page] == []
+
+
+def test_a_metric_never_gets_the_help_text_of_the_previous_metric() -> None:
+    source = "text = 'first'\nm.gauge('a', text, read, kind=x)\ntext = compute()\nm.counters('b_total', text, read)"
+    assert [*read_metrics(source)] == [("cilia_a", "gauge", "kind", "first"), ("b_total", "counter", "", "")]
+
+
+def test_a_helm_value_gets_only_the_comment_directly_above_it() -> None:
+    text = "# Header.\n\na:\n  # Two\n  # lines.\n  b: 1\n  c: 2\n"
+    assert read_comments(text) == {"a": "", "a.b": "Two lines.", "a.c": ""}
