@@ -7,7 +7,7 @@ x-container: &container
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
 
-# A process's own credentials, which are a directory of the volume `pki`.
+# Each container mounts only its own credentials, a subdirectory of the volume `pki`.
 x-tls: &tls {type: volume, source: pki, target: /tls, read_only: true}
 x-west-tls: &west-tls {<<: *tls, source: west-pki}
 
@@ -44,7 +44,7 @@ x-service: &service
 
 x-replicas: &replicas {<<: *service, deploy: {replicas: 2}}
 
-# A node's network and its pinned maps. They live as long as this container does, whatever becomes of the agent.
+# This container keeps a node's network namespace and pinned maps alive while the agent restarts.
 x-node: &node
   <<: *container
   image: debian:bookworm-slim
@@ -56,10 +56,11 @@ x-agent: &agent
   <<: *service
   command: bash -c 'exec cilia-agent --ipv4 "$$(hostname -i)"'
   user: root
-  cap_add: [BPF, DAC_OVERRIDE, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, PERFMON, SYS_ADMIN]  # why: docs/security.md
+  cap_add: [BPF, DAC_OVERRIDE, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, PERFMON, SYS_ADMIN]  # see docs/security.md
   security_opt: [no-new-privileges, apparmor=unconfined, systempaths=unconfined]
   tmpfs: /run
-  # After a restart, Docker may try this container before its node's. The driver then starts it.
+  # After a restart, Docker may fail to start this container because the node's container is not
+  # running yet. The network driver then starts the containers that have this label.
   labels: &on-node [io.cilia.shares-node-network]
 
 # A node's resolver and its proxy for DNS over TCP, which keep running without the agent (docs/services/names.md).
@@ -80,11 +81,12 @@ x-proxy: &proxy
   cap_add: [BPF, KILL, NET_ADMIN, NET_RAW, SETGID, SETUID, SYS_ADMIN, SYS_PTRACE]
 
 x-pods: &pods /run/docker/netns:/run/docker/netns:ro,rslave
-# The machine's root cgroup, at which a node's sockets are balanced: a container's own is only the agent's.
+# The socket load balancer attaches to the machine's root cgroup, because the container's own cgroup
+# contains only the agent.
 x-cgroups: &cgroups /sys/fs/cgroup:/run/cgroup:ro
 
 services:
-  # Each `up` makes the certificates that are missing, and tells NATS and etcd who may do what.
+  # Each `up` creates missing certificates, and updates the permissions in NATS and etcd.
   pki: &pki
     <<: *container
     image: cilia
@@ -105,7 +107,8 @@ services:
       <<: *container
       image: cilia-etcd
       pull_policy: never
-      # It reads whom to trust when it starts: a change ends it, and the engine starts it again.
+      # When the CA or the revocation list changes, on-change stops etcd. Docker then restarts etcd,
+      # which loads the new files.
       command: >-
         sh -c "on-change /tls kill 1 & exec etcd --data-dir /var/lib/etcd --log-level error --listen-client-urls https://0.0.0.0:2379
         --advertise-client-urls https://etcd:2379 --listen-metrics-urls http://127.0.0.1:2381
@@ -127,7 +130,7 @@ services:
       image: cilia-nats
       pull_policy: never
       depends_on: {pki: *done}
-      volumes: [{<<: *tls, target: /pki/nats, volume: {subpath: nats}}]  # as nats.conf there has it
+      volumes: [{<<: *tls, target: /pki/nats, volume: {subpath: nats}}]  # the path that nats.conf uses
       healthcheck:
         <<: *healthcheck
         test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/8222; printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
@@ -137,8 +140,8 @@ services:
     <<: *service
     build: {context: ., target: cilia}
     command: cilia endpoint join
-    user: root  # the engine's socket is root's
-    cap_add: [DAC_OVERRIDE]  # and its credentials nobody's
+    user: root  # root owns Docker's socket
+    cap_add: [DAC_OVERRIDE]  # the user `nobody` owns the credentials
     environment: {<<: *environment, CILIA_TLS: /tls}
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
@@ -173,7 +176,8 @@ services:
   policy: {<<: *replicas, command: cilia-policy, volumes: [{<<: *tls, volume: {subpath: policy}}]}
   loadbalancer: {<<: *replicas, command: cilia-loadbalancer, volumes: [{<<: *tls, volume: {subpath: loadbalancer}}]}
   recorder: {<<: *replicas, command: cilia-recorder, volumes: [{<<: *tls, volume: {subpath: recorder}}]}
-  # The web page, by the token in /hubble/token, and Hubble's API, by certificate: docs/hubble.md.
+  # The web page needs the token in /hubble/token, and Hubble's API needs a client certificate
+  # (docs/hubble.md).
   hubble:
     <<: *service
     command: >-
@@ -228,7 +232,7 @@ services:
   frontend:
     <<: &example
       <<: *container
-      cap_add: [NET_RAW]  # pings
+      cap_add: [NET_RAW]  # for ping
       image: busybox
       network_mode: none
       profiles: [example]
@@ -239,7 +243,8 @@ services:
     <<: *example
     labels: {cilia.node: node2, cilia.dns: cilia, cilia.namespace: shop, cilia.label.app: catalog, cilia.label.tier: backend}
 
-  # The profile `mesh`: a second cluster, west, of one node, connected with this one (docs/mesh/operation.md).
+  # The profile `mesh`: a second cluster, west, which has one node and is connected to the first
+  # (docs/mesh/operation.md).
   mesh:
     <<: *replicas
     profiles: [mesh]

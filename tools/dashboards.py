@@ -1,4 +1,4 @@
-"""Grafana's dashboards in deploy/grafana, written from tools/dashboards.yaml.
+"""Generates the Grafana dashboards in deploy/grafana from tools/dashboards.yaml.
 
 python -m tools.dashboards
 """
@@ -19,7 +19,7 @@ WIDTH: Final = 24
 
 
 class Panel(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Graph, or figure, of some expressions by their legends."""
+    """A graph or a single number. ``queries`` maps each legend to its PromQL expression."""
 
     title: str
     queries: dict[str, str]
@@ -27,11 +27,11 @@ class Panel(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     type: str = "timeseries"
     description: str = ""
     alarming: float | None = None
-    """Value from which a figure is red."""
+    """Threshold at which the number turns red."""
 
 
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Rows of panels, by their titles."""
+    """A dashboard. ``rows`` maps the title of each row to its panels."""
 
     title: str
     rows: dict[str, list[Panel]]

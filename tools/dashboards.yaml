@@ -1,23 +1,24 @@
-# Source of deploy/grafana: python -m tools.dashboards. AGENT selects the chosen agents, [] is
-# Grafana's interval for rates. No panel has a line for each node: there may be 5,000.
+# `python -m tools.dashboards` generates deploy/grafana from this file. In a query, AGENT matches
+# the agents that the viewer has selected, and [] is Grafana's rate interval. No panel draws a line
+# per node, because a cluster may have 5,000 nodes.
 cilia-cluster:
   title: Cilia / Cluster
   rows:
     At a glance:
       - {title: Nodes, type: stat, queries: {nodes: max(cilium_nodes_all_num)}}
-      - {title: Silent nodes, type: stat, alarming: 1, queries: {nodes: max(cilia_nodes_stale)}}
+      - {title: Nodes without a heartbeat, type: stat, alarming: 1, queries: {nodes: max(cilia_nodes_stale)}}
       - {title: Identities, type: stat, queries: {identities: max(cilium_identity)}}
       - {title: Policies, type: stat, queries: {policies: max(cilium_policy)}}
       - {title: Nodes without the newest policy, type: stat, alarming: 1, queries: {nodes: min(cilia_policy_stragglers)}}
-      - {title: Findings, type: stat, alarming: 1, queries: {findings: max(cilia_findings)}}
+      - {title: Operator warnings, type: stat, alarming: 1, queries: {warnings: max(cilia_findings)}}
     Policy:
-      - title: From a change until it is in force on a node
+      - title: Time from a policy change to its enforcement
         description: Dots are exemplars, which lead to the trace of the change.
         unit: s
         queries:
           median: histogram_quantile(0.5, sum by (le) (rate(cilia_policy_propagation_seconds_bucket[])))
           99 %: histogram_quantile(0.99, sum by (le) (rate(cilia_policy_propagation_seconds_bucket[])))
-      - title: Of that, in the agent
+      - title: Time to apply a policy change in the agent
         unit: s
         queries:
           median: histogram_quantile(0.5, sum by (le) (rate(cilium_policy_implementation_delay_bucket{AGENT}[])))
@@ -29,22 +30,22 @@ cilia-cluster:
       - title: Services and backends
         queries:
           services: max(cilia_services)
-          without their address: max(cilia_services_pending)
+          without a LoadBalancer address: max(cilia_services_pending)
           backends: max(cilia_service_backends)
-      - title: Room that they need, of the fullest map
+      - title: Usage of the fullest Service map
         unit: percentunit
         queries:
-          needed: max(cilia_service_map_share)
+          upper estimate: max(cilia_service_map_share)
     Data plane:
-      - title: Forwarded
+      - title: Forwarded bytes
         unit: Bps
         queries:
           "{{hook}}": sum by (hook) (rate(cilium_forward_bytes_total{AGENT}[]))
-      - title: Dropped
+      - title: Dropped packets
         unit: pps
         queries:
           "{{reason}}": sum by (reason) (rate(cilium_drop_count_total{AGENT}[]))
-      - title: Map pressure, on the fullest node
+      - title: BPF map usage (highest of all nodes)
         unit: percentunit
         queries:
           "{{map_name}}": max by (map_name) (cilium_bpf_map_pressure{AGENT})
@@ -63,32 +64,32 @@ cilia-cluster:
         queries:
           age: max(cilia_encryption_key_age_seconds)
     Health:
-      - title: Pairs of nodes
+      - title: Node pairs by probe result
         queries:
           "{{status}}": sum by (status) (cilium_node_health_connectivity_status{AGENT})
-      - title: Unreachable nodes, by who probes
+      - title: Unreachable nodes, by probing node
         queries:
           "{{instance}}": topk(5, sum by (instance) (cilium_node_health_connectivity_status{AGENT, status="unreachable"}))
-      - title: Probes
+      - title: Health probes
         unit: cps
         queries:
           answered: sum(rate(cilia_health_probes_answered_total{AGENT}[]))
           unanswered: sum(rate(cilia_health_probes_unanswered_total{AGENT}[]))
     Processes:
-      - title: Processor, of the busiest
+      - title: CPU usage (highest per component)
         unit: percentunit
         queries:
           "{{job}}": max by (job) (rate(cilium_process_cpu_seconds_total[]))
-      - title: Memory, of the largest
+      - title: Memory usage (highest per component)
         unit: bytes
         queries:
           "{{job}}": max by (job) (cilium_process_resident_memory_bytes)
-      - title: Disturbances of agents
+      - title: Agent disconnects, lost messages and repairs
         unit: cps
         queries:
-          bus lost: sum(rate(cilia_bus_disconnects_total{AGENT}[]))
+          NATS disconnects: sum(rate(cilia_bus_disconnects_total{AGENT}[]))
           messages dropped: sum(rate(cilia_table_dropped_total{AGENT}[]))
-          kernel repaired: sum(rate(cilia_drift_foreign_total{AGENT}[]))
+          repairs of kernel state: sum(rate(cilia_drift_foreign_total{AGENT}[]))
 
 cilia-flows:
   title: Cilia / Flows
@@ -98,7 +99,7 @@ cilia-flows:
         unit: cps
         queries:
           "{{verdict}}": sum by (verdict) (rate(hubble_flows_processed_total{AGENT}[]))
-      - title: Verdicts of policy
+      - title: Policy verdicts
         unit: cps
         queries:
           "{{direction}} {{action}}": sum by (direction, action) (rate(hubble_policy_verdicts_total{AGENT}[]))
@@ -121,7 +122,7 @@ cilia-flows:
         queries:
           "{{family}} {{type}}": sum by (family, type) (rate(hubble_icmp_total{AGENT}[]))
     Drops:
-      - title: By reason
+      - title: Drops by reason
         unit: cps
         queries:
           "{{reason}} {{protocol}}": sum by (reason, protocol) (rate(hubble_drop_total{AGENT}[]))
@@ -141,11 +142,11 @@ cilia-flows:
             (rate(hubble_drop_total{AGENT, destination_namespace!=""}[])))
     HTTP:
       - title: HTTP requests
-        description: A request under both egress and ingress rules has two reporters.
+        description: A request under both egress and ingress rules is counted twice, once for each reporter.
         unit: reqps
         queries:
           "{{reporter}} {{status}}": sum by (reporter, status) (rate(hubble_http_requests_total{AGENT}[]))
-      - title: Time to the response
+      - title: HTTP response time
         unit: s
         queries:
           median: histogram_quantile(0.5, sum by (le) (rate(hubble_http_request_duration_seconds_bucket{AGENT}[])))
@@ -174,12 +175,12 @@ cilia-flows:
         unit: cps
         queries:
           "{{outcome}}": sum by (outcome) (rate(cilia_dns_messages_total{AGENT}[]))
-    Limits of agents:
-      - title: Events that nobody saw
+    Agent limits:
+      - title: Lost and rate-limited flow events
         unit: cps
         queries:
-          "no room: {{source}}": sum by (source) (rate(hubble_lost_events_total{AGENT}[]))
-          above a limit: sum(rate(cilium_bpf_ratelimit_dropped_total{AGENT}[]))
+          "buffer full: {{source}}": sum by (source) (rate(hubble_lost_events_total{AGENT}[]))
+          rate-limited: sum(rate(cilium_bpf_ratelimit_dropped_total{AGENT}[]))
       - title: Series with context labels
         queries:
           "{{instance}}": topk(5, cilia_flow_series{AGENT})
@@ -189,11 +190,11 @@ cilia-flows:
         queries:
           relayed: sum(rate(cilia_relay_flows_total[]))
           lost: sum(rate(cilia_relay_lost_total[]))
-          above their rate: sum(rate(cilia_relay_skipped_total[]))
+          rate-limited: sum(rate(cilia_relay_skipped_total[]))
       - title: Observers
         queries:
           queries: sum(cilia_relay_queries)
-          calls of the API: sum(cilia_api_calls)
+          API calls: sum(cilia_api_calls)
       - title: Flows to OpenTelemetry
         unit: cps
         queries:
@@ -205,13 +206,13 @@ cilia-flows:
         unit: cps
         queries:
           written: max(rate(cilia_history_flows_written_total[]))
-          missed on their way: max(rate(cilia_history_flows_missed_total[]))
-          dropped at the disk: max(rate(cilia_history_flows_dropped_total[]))
-      - title: Size
+          lost before the archive: max(rate(cilia_history_flows_missed_total[]))
+          disk slow or failing: max(rate(cilia_history_flows_dropped_total[]))
+      - title: Database size
         unit: bytes
         queries:
           "{{file}}": max by (file) (cilia_history_bytes)
-      - title: Lag of the timeline
+      - title: Time since the cluster's state was last recorded
         unit: s
         queries:
           lag: max(cilia_history_lag_seconds)

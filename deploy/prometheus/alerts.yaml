@@ -1,4 +1,4 @@
-# Alerts of one cluster; docs/operations.md says more of what to do.
+# Alerting rules for one cluster. docs/operations.md explains how to respond to them.
 groups:
   - name: cilia-control-plane
     rules:
@@ -7,22 +7,22 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} at {{ $labels.instance }} doesn't answer."
-          description: Traffic goes on. Look at its unit and its log.
+          summary: "Prometheus cannot scrape {{ $labels.job }} at {{ $labels.instance }}."
+          description: Existing pods keep their connectivity. Check that the process is running, and read its log.
       - alert: CiliaNoLeader
         expr: sum by (job, component) (cilia_leading) < 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No replica of {{ or $labels.component $labels.job }} leads."
-          description: Changes don't come into force, traffic goes on. As a rule etcd or NATS doesn't answer it.
+          summary: "{{ or $labels.component $labels.job }} has no leader."
+          description: Changes do not reach the nodes, but existing pods keep their connectivity. Check that the component can reach etcd and NATS.
       - alert: CiliaServiceDown
         expr: max by (job) (up{job=~"cilia-(ipam|identity|policy|control-plane)"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No replica of {{ $labels.job }} answers."
-          description: New pods and changes of policy may wait, traffic goes on.
+          summary: "All replicas of {{ $labels.job }} are down or cannot be scraped."
+          description: New pods and policy changes may be blocked, but existing pods keep their connectivity. Check the component's processes and logs.
       - alert: CiliaComponentFailing
         expr: increase(cilia_component_restarts_total[5m]) > 2
         for: 1m
@@ -35,78 +35,78 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Agents of {{ $value }} nodes are silent."
-          description: Their pods talk on; after two hours the nodes are removed. 'cilia node list' names them.
+          summary: "The agents of {{ $value }} nodes have stopped sending heartbeats."
+          description: Their pods keep their connectivity until ipam removes the nodes, by default after two hours. Run 'cilia node list' to find them.
       - alert: CiliaFindings
         expr: max(cilia_findings) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The operator has found something that needs somebody."
-          description: Run 'cilia status', which prints it.
+          summary: "The operator reports {{ $value }} warnings about the cluster."
+          description: Run 'cilia status' to read the warnings.
       - alert: CiliaServicesPending
         expr: max(cilia_services_pending) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} services lack a LoadBalancer address."
-          description: Run 'cilia service list', which names them.
+          summary: "{{ $value }} Services have no LoadBalancer address."
+          description: Run 'cilia service list' to find them.
       - alert: CiliaKubernetesBehind
         expr: min by (kind) (cilia_watch_age_seconds) > 120
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "No replica has heard of {{ $labels.kind }} from the API server for minutes."
-          description: Traffic goes on as it was, changes wait. 'cilia status' says why.
+          summary: "The watch of {{ $labels.kind }} on the Kubernetes API server is out of date on all replicas."
+          description: Changes to these objects are not applied, and the last known state is still enforced. Run 'cilia status' for the reason.
       - alert: CiliaKubernetesRefused
         expr: max(cilia_imports_refused) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} objects of Kubernetes are refused."
-          description: Run 'kubectl get events -A --field-selector reason=Refused'. A new policy that is refused isolates nobody.
+          summary: "Cilia has rejected {{ $value }} Kubernetes objects."
+          description: A new policy that is rejected protects no pods. Run 'kubectl get events -A --field-selector reason=Refused' for the reasons.
       - alert: CiliaMeshRemoteNotReady
         expr: max by (target_cluster) (cilia_mesh_remote_ready) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Nothing new is learnt of the remote cluster {{ $labels.target_cluster }}."
-          description: What was known of it is in force, unless its timers say otherwise. 'cilia mesh status' says why.
+          summary: "This cluster receives no updates from the remote cluster {{ $labels.target_cluster }}."
+          description: The remote cluster's last known state stays in use, unless a timeout configured for that cluster expires. Run 'cilia mesh status' for the reason.
       - alert: CiliaMeshUnfit
         expr: max(cilia_mesh_unfit) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: This cluster has changed in a way that doesn't go with its remote clusters.
-          description: What was connected goes on. 'cilia mesh status' says what is wrong and what helps.
+          summary: "This cluster's configuration has become incompatible with its remote clusters."
+          description: Clusters that are already connected stay connected. Run 'cilia mesh status' for the conflict and its fix.
       - alert: CiliaCertificateEnds
         expr: min(cilia_certificate_seconds) < 7 * 86400
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "A certificate ends in {{ $value | humanizeDuration }}."
-          description: Run 'cilia pki status', which names the command that renews it.
+          summary: "A certificate of Cilia expires in {{ $value | humanizeDuration }}."
+          description: Run 'cilia pki status' to see the certificate and the command that renews it.
       - alert: CiliaUnreadableValues
         expr: max by (job) (cilia_unreadable_values) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} leaves out values in etcd that it can't read."
-          description: Its log names the keys.
+          summary: "{{ $labels.job }} ignores values in etcd that it cannot decode."
+          description: The component's log lists the affected keys.
       - alert: CiliaPolicyStragglers
         expr: min(cilia_policy_stragglers) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} nodes lack the newest policy."
-          description: Run 'cilia policy wait', which names them.
+          summary: "{{ $value }} nodes do not enforce the newest policy revision."
+          description: Run 'cilia policy wait' to list these nodes.
       - alert: CiliaPolicySlow
         expr: histogram_quantile(0.99, sum by (le) (rate(cilia_policy_propagation_seconds_bucket[10m]))) > 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Policy takes {{ $value | humanizeDuration }} to come into force."
-          description: An exemplar's trace shows where. A node whose clock is ahead looks slow, too.
+          summary: "Policy changes take {{ $value | humanizeDuration }} to be enforced (99th percentile)."
+          description: Open the trace of an exemplar of cilia_policy_propagation_seconds to find the slow step. A node whose clock is ahead also appears slow.
   - name: cilia-nodes
     rules:
       - alert: CiliaPolicyRefused
@@ -114,29 +114,29 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Policy finds no room on {{ $labels.instance }}."
-          description: The former one stays in force. Name fewer peers or ports, or raise maps.policy.
+          summary: "A policy does not fit into the BPF maps on {{ $labels.instance }}."
+          description: The node still enforces the previous policy. Select fewer peers or ports, or raise the agent's setting maps.policy.
       - alert: CiliaMapNearlyFull
         expr: cilium_bpf_map_pressure > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.map_name }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
-          description: Its size is one of the settings maps.*.
+          description: If one of the agent's maps.* settings sizes this BPF map, raise that setting and restart the agent.
       - alert: CiliaEndpointsNotReady
         expr: cilium_endpoint_state{endpoint_state="waiting-to-regenerate"} > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Pods on {{ $labels.instance }} wait for their policy."
-          description: They can't talk until it comes. 'cilia status' says what the agent lacks.
+          summary: "Pods on {{ $labels.instance }} are waiting for their policy."
+          description: Their traffic is dropped until the agent has programmed the policy. Run 'cilia status' for the reason.
       - alert: CiliaNoPodAddresses
         expr: cilia_pod_addresses_free == 0 and max_over_time(cilia_pod_addresses_free[1w]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has run out of IPv4 addresses for pods."
-          description: The pools of ipam need more room.
+          description: New pods on this node cannot get an address. Add a network to the pool in ipam's setting 'pools'.
       - alert: CiliaDropsForLackOfRoom
         expr: >-
           sum by (instance, reason) (rate(cilium_drop_count_total{
@@ -145,39 +145,39 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} drops new connections: {{ $labels.reason }}."
-          description: Find the pod by 'cilia monitor --verdict dropped'; or raise maps.conntrack, maps.nat or nat_quota.
+          description: A conntrack or NAT limit is reached. Find the pod with 'cilia monitor --verdict dropped', or raise the agent's maps.conntrack, maps.nat or nat_quota.
       - alert: CiliaForeignChanges
         expr: increase(cilia_drift_foreign_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Another program changes what is the agent's on {{ $labels.instance }}."
-          description: It is repaired, and the agent's log names it. Often a firewall script or a second network plugin.
+          summary: "Another program changed Cilia's kernel state on {{ $labels.instance }}."
+          description: The agent repaired the change and logged the details. Look for a firewall script or a second network plugin.
       - alert: CiliaBusRefusals
         expr: increase(cilia_bus_refusals_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} asks for more than its credentials permit."
-          description: Its log names the subject. If you have turned on a new feature, run 'cilia pki init' again.
+          summary: "NATS denied {{ $labels.instance }} permission to publish or subscribe."
+          description: The agent's log shows the NATS subject. If you have turned on a new feature, run 'cilia pki init' again to update the permissions.
       - alert: CiliaRecordsDamaged
         expr: cilia_records_damaged_total > 0
         labels: {severity: warning}
         annotations:
-          summary: "A file about a pod on {{ $labels.instance }} was damaged."
-          description: Its copy is used. Look at the node's disk.
+          summary: "A pod's state file on {{ $labels.instance }} was corrupt."
+          description: The agent falls back to the file's second copy. Check the node's disk.
       - alert: CiliaUnprotectedContainers
         expr: cilia_unprotected_containers > 0
         for: 10m
         labels: {severity: info}
         annotations:
-          summary: "Containers on {{ $labels.instance }} are on networks of others, without policy."
-          description: Run 'cilia status', which names them.
+          summary: "Containers on {{ $labels.instance }} use non-Cilia networks, where no policy is enforced."
+          description: Run 'cilia status' to list these containers.
       - alert: CiliaNodesUnreachable
         expr: count(cilium_node_health_connectivity_status{status="unreachable"} > 0)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Pods of {{ $value }} nodes can't reach those of some other node."
-          description: Run 'cilia status', which shows between which.
+          summary: "Health probes from {{ $value }} nodes cannot reach at least one other node."
+          description: Pod traffic between these nodes may fail. Run 'cilia status' to see which nodes are affected.
   - name: cilia-hubble
     rules:
       - alert: CiliaEventsLost
@@ -199,8 +199,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Flows of {{ $labels.instance }} don't reach the collector."
-          description: Its log says what the collector answers. If that is only slow, narrow otlp.filter.
+          summary: "Flows from {{ $labels.instance }} do not reach the OTLP collector."
+          description: The log of hubble shows the collector's response. If the collector is too slow, export fewer flows with otlp.filter.
       - alert: CiliaFlowFileIncomplete
         expr: rate(cilia_hubble_export_failed_total[5m]) + rate(cilia_hubble_export_dropped_total[5m]) > 0
         for: 10m
@@ -213,15 +213,15 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} refuses the history of {{ $labels.file }}."
-          description: Live flows go on. Make room in history.directory.
+          summary: "{{ $labels.instance }} fails to write the history database {{ $labels.file }}."
+          description: Live flows are not affected. Check the disk of history.directory, and free space on it.
       - alert: CiliaHistoryLags
         expr: cilia_history_lag_seconds > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The timeline of {{ $labels.instance }} ended {{ $value | humanizeDuration }} ago."
-          description: Nothing later is known to 'cilia at'. Look at its disk, and at 'cilia status'.
+          summary: "{{ $labels.instance }} last wrote the history of the cluster's state {{ $value | humanizeDuration }} ago."
+          description: The command 'cilia at' cannot show any later state. Check the disk of history.directory, and run 'cilia status'.
       - alert: CiliaBgpSessionDown
         expr: cilia_bgp_session_up == 0
         for: 5m
@@ -234,7 +234,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no room to store DNS queries or their addresses."
+          summary: "The BPF maps for DNS queries or resolved addresses are full on {{ $labels.instance }}."
           description: Lookups under DNS rules can fail. Raise dns.pods, dns.pod_names or dns.pod_addresses.
       - alert: CiliaEnvoyFailing
         expr: cilia_proxy_failing > 0
@@ -242,7 +242,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Envoy on {{ $labels.instance }} does not enforce the current HTTP and TLS rules."
-          description: Their ports are closed, or keep their previous rules. 'cilia status' shows the reason.
+          description: Ports with such rules are blocked, or keep their previous rules. Run 'cilia status' for the reason.
       - alert: CiliaDnsProxyMissing
         expr: rate(cilia_dns_messages_total{outcome="no_proxy"}[2m]) > 0
         for: 5m

@@ -1,5 +1,6 @@
-# Prometheus for Cilia. Each target is the telemetry.listen of a process; the alerts want a job for
-# each kind, named cilia-*. Exemplars are kept with --enable-feature=exemplar-storage.
+# Sample Prometheus configuration. Each target is the telemetry.listen address of a process. The
+# alerts need one job per component, named cilia-COMPONENT. To store exemplars, start Prometheus
+# with --enable-feature=exemplar-storage.
 global:
   scrape_interval: 15s
 rule_files: [alerts.yaml, compatibility.yaml]

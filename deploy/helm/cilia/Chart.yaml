@@ -4,5 +4,6 @@ description: eBPF networking, security and observability for containers, driven 
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-# From 1.30 on a pod's token says which node it runs on; nodes get their certificates by that.
+# From Kubernetes 1.30 on, a pod's token names its node. The issuer needs that name to sign the
+# node's certificate.
 kubeVersion: ">=1.30.0-0"

@@ -213,7 +213,7 @@ def test_wrong_values_are_refused_by_name(apiserver: ApiServer, given: Json, sai
 def test_etcd_keeps_its_members_until_they_are_recorded(apiserver: ApiServer) -> None:
     helm(apiserver, values(1), "install", "cilia")
     helm(apiserver, values(2), "upgrade", "cilia")
-    with pytest.raises(CommandFailed, match=r"etcd's members are node1=https://192\.0\.2\.1:4380, and can't become"):
+    with pytest.raises(CommandFailed, match=r"cannot change etcd's members from node1=https://192\.0\.2\.1:4380 to"):
         helm(apiserver, values(3), "upgrade", "cilia")
     apiserver.helm("uninstall", "cilia", "--namespace=cilia-system")
 
@@ -226,10 +226,10 @@ def test_an_upgrade_must_keep_the_name_and_a_majority_of_the_recorded_members(ap
     apiserver.kubectl("create", "secret", "generic", *record, f"--from-literal=members={members}")
     helm(apiserver, values(controlPlane=nodes[1:4]), "upgrade", "cilia")
     for refused in (nodes[2:], nodes[1:2]):  # node4 has not joined, so it does not count.
-        with pytest.raises(CommandFailed, match="a majority must stay"):
+        with pytest.raises(CommandFailed, match="a majority of the current members must stay"):
             helm(apiserver, values(controlPlane=refused), "upgrade", "cilia")
     helm(apiserver, values(3), "upgrade", "cilia")
-    with pytest.raises(CommandFailed, match="cluster: the name is local, and can't become east"):
+    with pytest.raises(CommandFailed, match="cluster: cannot rename the cluster from local to east"):
         helm(apiserver, values(3, cluster="east"), "upgrade", "cilia")
     apiserver.helm("uninstall", "cilia", "--namespace=cilia-system")
     apiserver.kubectl("delete", "secret", *record)

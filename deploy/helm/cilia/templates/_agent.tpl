@@ -1,4 +1,4 @@
-{{/* Environment of the agent, and of what removes all that it made. */}}
+{{/* Environment of the agent and of cilia-agent-teardown. */}}
 {{- define "cilia.agentEnvironment" -}}
 {{- $own := dict
   "node" "$(NODE_NAME)"
@@ -48,7 +48,7 @@
 {{- end }}
 {{- end }}
 
-{{/* Part of the pods that run on every node. */}}
+{{/* Spec fields shared by the pods that run on every node. */}}
 {{- define "cilia.nodePod" -}}
 {{ include "cilia.pod" . }}
 priorityClassName: system-node-critical
@@ -57,14 +57,14 @@ automountServiceAccountToken: false
 securityContext: {runAsUser: 0, runAsGroup: 0, seccompProfile: {type: RuntimeDefault}}
 {{- end }}
 
-{{/* Security context of the agent; docs/security.md says why. Its credentials are root's here. */}}
+{{/* Security context of the agent; docs/security.md explains it. Root owns the credentials, so DAC_OVERRIDE is not needed. */}}
 {{- define "cilia.agentContext" -}}
 {{ include "cilia.confined" (list "BPF" "NET_ADMIN" "NET_BIND_SERVICE" "NET_RAW" "PERFMON" "SYS_ADMIN") }}
 appArmorProfile: {type: Unconfined}
 seLinuxOptions: {type: spc_t}
 {{- end }}
 
-{{/* Directories of the node. The plugin finds `run` and `state` under the names that the agent has for them. */}}
+{{/* Directories of the node. `run` and `state` have the same paths in the pod, because the CNI plugin uses them on the host. */}}
 {{- define "cilia.nodeVolumes" -}}
 - {name: run, hostPath: {path: /run/cilia, type: DirectoryOrCreate}}
 - {name: state, hostPath: {path: /var/lib/cilia, type: DirectoryOrCreate}}
@@ -73,7 +73,7 @@ seLinuxOptions: {type: spc_t}
 - {name: cni-programs, hostPath: {path: {{ .Values.agent.paths.cniPrograms | quote }}, type: DirectoryOrCreate}}
 {{- end }}
 
-{{/* Mounts of those directories, but for the plugins'. */}}
+{{/* Mounts of cilia.nodeVolumes, except for the directory of the CNI plugins. */}}
 {{- define "cilia.nodeMounts" -}}
 - {name: run, mountPath: /run/cilia}
 - {name: state, mountPath: /var/lib/cilia}

@@ -19,7 +19,7 @@ imagePullPolicy: {{ (first .).Values.images.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
-{{/* Part of all our pods: they run before there is a network of pods, and on nodes that wait for it. */}}
+{{/* Spec fields shared by all of Cilia's pods, which must run before the pod network works. */}}
 {{- define "cilia.pod" -}}
 hostNetwork: true
 enableServiceLinks: false
@@ -32,7 +32,7 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
-{{/* Part of the control plane's pods; takes (list $ nodes). */}}
+{{/* Spec fields shared by the control plane's pods; takes (list $ nodes). */}}
 {{- define "cilia.controlPod" -}}
 {{ include "cilia.pod" (first .) }}
 priorityClassName: system-cluster-critical
@@ -63,7 +63,7 @@ capabilities: {drop: [ALL], add: {{ toJson . }}}
 {{- slice $nodes 0 (ternary 3 (min 1 (len $nodes)) (ge (len $nodes) 3)) | default list | toJson }}
 {{- end }}
 
-{{/* etcd's members as its --initial-cluster has them. */}}
+{{/* etcd's members in the format of --initial-cluster. */}}
 {{- define "cilia.peers" -}}
 {{- $all := list }}
 {{- range include "cilia.members" . | fromJsonArray }}
@@ -72,20 +72,20 @@ capabilities: {drop: [ALL], add: {{ toJson . }}}
 {{- sortAlpha $all | join "," }}
 {{- end }}
 
-{{/* Addresses of nodes, with commas; takes (list nodes prefix port). */}}
+{{/* Comma-separated addresses of nodes; takes (list nodes prefix port). */}}
 {{- define "cilia.addresses" -}}
 {{- $all := list }}
 {{- range first . }}{{ $all = append $all (printf "%s%s:%d" (index $ 1) .address (int (last $))) }}{{ end }}
 {{- join "," $all }}
 {{- end }}
 
-{{/* Settings of whoever is on the bus, as JSON. */}}
+{{/* Settings of every component that connects to NATS, as JSON. */}}
 {{- define "cilia.busSettings" -}}
 {{- $urls := include "cilia.addresses" (list .Values.controlPlane "nats://" .Values.ports.nats) }}
 {{- dict "cluster" .Values.cluster "nats.urls" $urls "nats.tls" "/tls" | toJson }}
 {{- end }}
 
-{{/* Endpoints of etcd, with commas. */}}
+{{/* Comma-separated endpoints of etcd. */}}
 {{- define "cilia.etcdEndpoints" -}}
 {{ include "cilia.addresses" (list (include "cilia.members" . | fromJsonArray) "" .Values.ports.etcd) }}
 {{- end }}
@@ -98,7 +98,7 @@ capabilities: {drop: [ALL], add: {{ toJson . }}}
 {{- range $settings := . }}
   {{- range $name, $value := $settings }}{{ $_ := set $all ($name | replace "." "_" | upper) $value }}{{ end }}
 {{- end }}
-{{- /* An empty api.tls takes back the chart's own setting. hubble then accepts only a loopback address. */}}
+{{- /* An empty api.tls removes the chart's own setting. hubble then accepts only a loopback address. */}}
 {{- if eq (get $all "API_TLS" | toString) "" }}{{ $_ := unset $all "API_TLS" }}{{ end }}
 {{- range $name, $value := $all }}
 - name: CILIA_{{ $name }}
@@ -111,8 +111,8 @@ capabilities: {drop: [ALL], add: {{ toJson . }}}
 {{- end }}
 
 {{/*
-Probes of one of our processes; takes its port. /healthz fails while the bus or etcd is away, which no restart
-mends; a process is alive as long as its loop answers at all.
+Probes of a component; takes its port. /healthz fails while NATS or etcd is down, and a restart would not fix
+that. The liveness probe therefore uses /metrics, which only needs a responsive event loop.
 */}}
 {{- define "cilia.probes" -}}
 ports: [{name: metrics, containerPort: {{ . }}}]

@@ -27,7 +27,7 @@
     {{- $defaults := include "cilia.hostedSettings" (list (dig $name dict $.special)) | fromJson }}
     {{- range keys $shared }}{{ $_ := unset $defaults . }}{{ end }}
     {{- range $key, $value := include "cilia.hostedSettings" (list $listen $defaults $service.settings) | fromJson }}
-      {{- /* An empty api.tls takes back the chart's own setting, as in cilia.environment. */}}
+      {{- /* An empty api.tls removes the chart's own setting, as in cilia.environment. */}}
       {{- if or $value (ne $key "api_tls") }}{{ $_ := set $settings (printf "%s__%s" $name $key) $value }}{{ end }}
     {{- end }}
   {{- end }}

@@ -1,5 +1,6 @@
 {{- if not .Values.cleanup }}
-# An agent's account may do nothing at the API server: its token only tells the issuer which node asks.
+# This account has no permissions. Its token only proves to the issuer which node requests a
+# certificate.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "cilia.metadata" (list . "agent") | nindent 2 }}
@@ -23,14 +24,15 @@ spec:
       terminationGracePeriodSeconds: 10
       initContainers:
         {{- if .Values.agent.mountBpffs }}
-        # Pins outlive the agent only in a bpffs of the node's.
+        # Pinned maps and links outlive the agent's pod only if bpffs is mounted on the node.
         - name: bpffs
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
           command: [sh, -c, '[ "$(stat -fc %T /sys/fs/bpf)" = bpf_fs ] || mount -t bpf bpf /sys/fs/bpf']
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
           volumeMounts: [{name: bpffs, mountPath: /sys/fs/bpf, mountPropagation: Bidirectional}]
         {{- end }}
-        # The programs only: the agent writes their configuration once it would connect a pod.
+        # Installs only the plugins. The agent writes the CNI configuration when it is ready to
+        # connect pods.
         - name: cni
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
           command:

@@ -1,5 +1,5 @@
 {{- if .Values.cleanup }}
-# A pod is ready once its node is free of us.
+# Each pod removes Cilia from its node, and becomes ready when that is done.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "cilia.metadata" (list . "cleanup") | nindent 2 }}
@@ -12,7 +12,7 @@ spec:
     spec:
       {{- include "cilia.nodePod" . | nindent 6 }}
       terminationGracePeriodSeconds: 1
-      # It waits for the node's agent, proxies and etcd to end.
+      # The pod starts only after the node's agent, proxies and etcd have stopped.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -1,6 +1,7 @@
 {{- if not .Values.cleanup }}
 {{- $members := include "cilia.members" . | fromJsonArray }}
-# A member belongs to its node, by address and by disk: a DaemonSet, which no drain evicts.
+# An etcd member depends on its node's address and disk. It runs in a DaemonSet, so that a drain
+# does not evict it.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "cilia.metadata" (list . "etcd") | nindent 2 }}
@@ -86,7 +87,7 @@ spec:
           ports:
             - {name: clients, containerPort: {{ .Values.ports.etcd }}}
             - {name: peers, containerPort: {{ .Values.ports.etcdPeers }}}
-          # /health fails without a quorum, which no restart mends.
+          # /health fails without a quorum, which a restart does not fix, so liveness uses /metrics.
           readinessProbe:
             httpGet: {host: 127.0.0.1, port: {{ .Values.ports.etcdMetrics }}, path: /health}
             periodSeconds: 3

@@ -103,7 +103,7 @@ spec:
         - {name: config, configMap: {name: cilia-nats}}
         - {name: nats, emptyDir: {medium: Memory}}
         - {name: keeper, emptyDir: {medium: Memory}}
-        # The issuer's alone: with it nats-server could read the authority's key.
+        # Only the issuer mounts this token, because it gives access to the CA's private key.
         - name: account
           projected:
             sources:

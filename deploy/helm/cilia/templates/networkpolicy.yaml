@@ -1,13 +1,13 @@
 {{- if and .Values.networkPolicy (not .Values.cleanup) (.Capabilities.APIVersions.Has "cilium.io/v2/CiliumClusterwideNetworkPolicy") }}
-# A NetworkPolicy can't select pods on the host network, as ours are; so all others may not call them.
-# It denies these ports and decides nothing else.
+# Policies cannot select Cilia's pods, which use the host network. This policy therefore denies
+# egress from all other pods to Cilia's ports. It affects no other traffic.
 apiVersion: cilium.io/v2
 kind: CiliumClusterwideNetworkPolicy
 metadata:
   name: cilia-control-plane
   labels: {{- include "cilia.selector" "control-plane" | nindent 4 }}
 spec:
-  description: No pod talks to Cilia's bus, etcd or issuer.
+  description: Denies pods access to Cilia's NATS, etcd and certificate issuer.
   endpointSelector: {}
   enableDefaultDeny: {egress: false}
   egressDeny:

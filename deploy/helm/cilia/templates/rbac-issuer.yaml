@@ -25,7 +25,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "cilia.metadata" (list . "issuer") | nindent 2 }}
 rules:
-  # RBAC can't limit a creation by name.
+  # RBAC cannot restrict `create` to resource names.
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - apiGroups: [""]
     resources: [secrets]

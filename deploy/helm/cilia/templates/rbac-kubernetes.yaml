@@ -13,9 +13,9 @@ metadata:
   name: cilia-kubernetes
   labels: {{- include "cilia.selector" "kubernetes" | nindent 4 }}
 rules:
-  # tests/kubernetes/installation/test_rbac.py names a check for each verb that fails without it.
+  # tests/kubernetes/installation/test_rbac.py shows that each verb is needed.
   - {apiGroups: [""], resources: [namespaces, pods], verbs: [list, watch]}
-  # Nothing is removed for being absent from a list: it is asked for by its name first.
+  # Before Cilia removes an object that is missing from a list, it confirms that with `get`.
   - {apiGroups: [""], resources: [nodes, services], verbs: [get, list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
   - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [get, list, watch]}
@@ -28,7 +28,7 @@ rules:
     verbs: [patch]
   - {apiGroups: [""], resources: [nodes, nodes/status, services/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
-  # RBAC can't limit a creation by name.
+  # RBAC cannot restrict `create` to resource names.
   - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [create]}
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]

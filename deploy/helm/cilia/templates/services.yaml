@@ -12,7 +12,7 @@
 }}
 {{- with .Values.etcd.quotaBytes }}{{ $_ := set $elected "etcd.quota_bytes" (int64 .) }}{{ end }}
 {{- $wireguard := (.Values.encryption).port | default 51871 | int }}
-{{- /* The setting's own ports, and ours. */}}
+{{- /* Ports that cannot be host ports: the defaults of reserved_ports, and the chart's ports. */}}
 {{- $reserved := concat (list 22 2379 2380 4240 6443 8472 10250 $wireguard (add1 $wireguard)) (values .Values.ports) | sortAlpha }}
 {{- /* Hubble's API listens on all addresses, because a port-forward connects to localhost. */}}
 {{- $special := dict
@@ -44,7 +44,7 @@ spec:
   replicas: {{ $replicas }}
   selector:
     matchLabels: {{- include "cilia.selector" $name | nindent 6 }}
-  # A node has room for one replica: its port is the node's.
+  # Only one replica fits on a node, because it uses the node's ports.
   strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1, maxSurge: 0}}
   minReadySeconds: 3
   template:
