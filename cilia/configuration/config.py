@@ -3,8 +3,8 @@ variables, then flags.
 
 A setting's name follows from the Struct: field ``urls`` of the nested Struct under ``nats`` is
 ``[nats] urls`` in the file, ``CILIA_NATS_URLS`` in the environment and ``--nats-urls`` as a flag.
-Sequences are separated by commas there. A Struct with a field of the type :class:`Sources` tells
-there where its settings are from.
+In variables and flags, lists are separated by commas. If the Struct has a field of the type
+:class:`Sources`, that field records where each value came from.
 
 A Struct lists the old names of its renamed settings in the class variable ``OLD_NAMES``.
 
@@ -39,18 +39,18 @@ from cilia.files.encoding import BadEncoding, decode_text
 C = TypeVar("C")
 
 Secret = NewType("Secret", str)
-"""Text of a setting that is shown to nobody."""
+"""A setting's value that must not appear in output or error messages."""
 
 
 class Sources(Struct, frozen=True):
-    """Sources of those settings that don't have their default."""
+    """The file, variable or flag that each explicitly set value came from."""
 
     by_setting: dict[str, str] = {}
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A leaf of the Struct's tree."""
+    """One setting: a field of the configuration that is not itself a group of settings."""
 
     path: tuple[str, ...]
     type: object
@@ -108,13 +108,13 @@ Values = dict[tuple[str, ...], Value]
 def load(
     config_type: type[C], argv: Sequence[str], environment: Mapping[str, str] | None = None, *, program: str = "cilia"
 ) -> C:
-    """Read the configuration; what comes later wins: defaults, file, environment, flags.
+    """Read the configuration. Flags override variables, which override the file.
 
     The file is named by ``--config`` or ``CILIA_CONFIG``.
 
     Raises:
-        BadConfig: A value is of the wrong type, unknown, or missing; names the setting, its value
-            and its source.
+        BadConfig: A value is of the wrong type, unknown, or missing. The error names the setting,
+            its value and its source.
     """
     environment = os.environ if environment is None else environment
     settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
@@ -158,7 +158,7 @@ def _rename(values: Values, settings: Mapping[tuple[str, ...], Setting]) -> Valu
 
 
 def change(config: C, changes: Mapping[str, str], source: str) -> C:
-    """Return a configuration with other values of some settings, checked as at a start.
+    """Return a copy of a configuration with some settings changed, validated as at startup.
 
     Raises:
         BadConfig: A value is of the wrong type or out of range, or there is no such setting.
@@ -276,7 +276,7 @@ def _walk(
 
 
 def _build(config_type: type[C], path: tuple[str, ...], values: Values, present: object = None) -> C:
-    """Make a Struct of values; what isn't among them is as in ``present``, or else its default."""
+    """Build a Struct from ``values``. Other fields come from ``present`` or their defaults."""
     arguments: dict[str, object] = {}
     for field in msgspec.structs.fields(config_type):  # type: ignore[arg-type]
         here, before = (*path, field.name), getattr(present, field.name, None)

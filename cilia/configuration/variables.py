@@ -74,7 +74,7 @@ _COMMAND_LINE: Final = "BCC_PYTHON CONFIG CONTEXTS NAMESPACE PKI TLS"
 _DEVELOPMENT: Final = "ACCEPT COMMIT CORPUS EXAMPLES LABORATORY PYTHON STEPS TREE"
 
 SETTINGS: Final = frozenset(_PREFIX + name for name in f"{_SETTINGS} {_OLD_SETTINGS}".split())
-"""Variables that are a setting of the agent or of a service."""
+"""Variables that are a setting of any component."""
 KNOWN: Final = SETTINGS | {_PREFIX + name for name in f"{_COMMAND_LINE} {_DEVELOPMENT}".split()}
 
 

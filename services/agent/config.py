@@ -1,4 +1,4 @@
-"""Settings of one agent."""
+"""Defines and validates the agent's settings. Users read the fields' docstrings in ``--help``."""
 
 import os
 import re
@@ -26,13 +26,17 @@ from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from services.agent.proxy_config import ProxyConfig
 
 LARGEST_MAP = 1 << 26
-"""Entries; the kernel counts the bytes of a map in 32 bits."""
+"""Maximum number of entries in a BPF map, because the kernel stores a map's size in bytes in 32
+bits.
+"""
 MAX_PAUSE_SECONDS = 86_400
-"""Pauses are counted in 32 bits, in ticks of a thousandth of a second or more."""
+"""Maximum interval, because the data plane counts time in 32 bits, in ticks of at least 1 ms."""
 MAX_EVENTS = 1_000_000
-"""Reports per second; the programs count seconds of them, times ticks per second, in 32 bits."""
+"""Maximum event rate per second. The BPF rate limiter multiplies it by the burst's seconds and by
+the ticks per second, and the product must fit into 32 bits.
+"""
 MAX_SERIES = 16_384
-"""Series of flow metrics; the agent does nothing else while it writes them for a scrape."""
+"""Maximum number of flow metric series, because rendering them for a scrape blocks the agent."""
 MIN_MTU_BYTES, MAX_MTU_BYTES = 576, 65_535
 _DEVICE_NAME: Final = re.compile(r"[^\s/:]{1,15}\+?")
 MIN_COPY_RATE, MAX_COPY_RATE = 128, 100_000
@@ -43,7 +47,7 @@ OWN_SETTINGS: Final = frozenset(
         *("nats.ca_file", "nats.certificate_file", "nats.key_file"),
     }
 )
-"""Settings that are each node's own; the others are the same on all nodes, as a rule."""
+"""Settings that are expected to differ between nodes. All others should normally be equal."""
 
 
 class RoutingMode(StrEnum):
@@ -184,11 +188,13 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
     """Health probes between nodes."""
 
     period_seconds: float = 60.0
-    """Time in which the agent probes up to ten nodes, 0.1 to 86,400. In this time, the agents
-    together probe every node. 0 turns off the probes and the health endpoint.
+    """Duration of one round of probes, 0.1 to 86,400. In a round, each agent probes up to ten
+    nodes, and the agents together cover every node. 0 turns off the probes and the health endpoint.
     """
     timeout_seconds: float = 1.0
-    """Timeout of one probe, 0.01 to 60. A stall of the agent does not count."""
+    """Timeout of one probe, 0.01 to 60. Time during which the agent itself is stalled does not
+    count towards it.
+    """
     port: int = 4240
     """TCP port that is probed on other nodes and on their health endpoints. It must be equal on all
     nodes.
@@ -238,8 +244,8 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
     ``flows-to-world:syn-only``.
     """
     most_series: int = 2048
-    """Maximum number of series with context labels, 0 to 16,384. As many again may also have a
-    port, a DNS name or an external address.
+    """Maximum number of series with context labels, 0 to 16,384. Series that also have a port, a
+    DNS name or an external address have a separate limit of the same size.
     """
     sweep_seconds: float = 60.0
     """Interval at which the series of deleted pods are removed."""
@@ -320,8 +326,9 @@ class BalancerConfig(Struct, frozen=True, kw_only=True):
     equal on all nodes. An overlay always tunnels them.
     """
     error_copies: int = 5000
-    """Maximum number of ICMP errors per second that the node copies to other nodes because it does
-    not have their flow, 128 to 100,000. Each copy counts. 0 turns off copying.
+    """Maximum number of copies of ICMP errors that the node sends per second, 128 to 100,000. A
+    node that receives an error for an unknown Service flow copies it to the other nodes, because
+    one of them may have that flow. 0 turns off copying.
     """
     entry_networks: tuple[str, ...] = ()
     """IPv4 networks or addresses of the nodes to which routers send Service traffic. Only these get
@@ -351,23 +358,26 @@ class DnsConfig(Struct, frozen=True, kw_only=True):
     denial: DnsDenial = DnsDenial.NXDOMAIN
     """Response to a query that policy denies."""
     grace_seconds: int = 60
-    """Time after the end of its TTL during which an address still allows new connections, up to
-    604,800.
+    """How long a pod may still open connections to a resolved address after its TTL has expired, up
+    to 604,800.
     """
     pod_names: int = 896
-    """Number of names that are kept for one pod under DNS rules, 14 to 229,376. Some are evicted
-    from about half of this number on. A change applies to new pods.
+    """Maximum number of DNS names that are cached for one pod with DNS rules, 14 to 229,376.
+    Evictions can begin when the cache is about half full. A change applies only to new pods.
     """
     pod_addresses: int = 3072
-    """Number of addresses that are kept for one pod under DNS rules, 24 to 786,432. Some are
-    evicted from about half of this number on. A change applies to new pods.
+    """Maximum number of resolved addresses that are cached for one pod with DNS rules, 24 to
+    786,432. Evictions can begin when the cache is about half full. A change applies only to new
+    pods.
     """
     pods: int = 256
-    """Number of pods that can use their whole quota at the same time, 1 to 4,096. It sizes the
-    maps, whose memory is allocated on demand.
+    """Number of pods that can reach ``dns.pod_names`` and ``dns.pod_addresses`` at the same time, 1
+    to 4,096. It sizes the BPF maps, whose memory is allocated on demand.
     """
     visibility: bool = True
-    """Report lookups on UDP port 53, and the names of destinations, also without a DNS rule."""
+    """Show DNS lookups on UDP port 53 and the names of destinations in flows, even for pods without
+    a DNS rule.
+    """
     start_process: bool = True
     """Start ``cilia-dns`` as a detached process when the node needs it. The systemd unit, the Helm
     chart and ``compose.yaml`` turn this off and run it separately, so that it outlives the agent's
@@ -395,8 +405,9 @@ class NamesConfig(Struct, frozen=True, kw_only=True):
     domain: str = "cluster.local"
     """Domain of the cluster, up to 63 characters. It should be equal on all nodes."""
     upstreams: tuple[str, ...] = ()
-    """Up to three servers for all other names, such as ``192.0.2.1`` or ``[2001:db8::1]:5353``. If
-    empty, those of ``names.resolv_conf`` are used. With ``none``, other names are refused.
+    """Up to three DNS servers for names outside the cluster, such as ``192.0.2.1`` or
+    ``[2001:db8::1]:5353``. If empty, the servers in ``names.resolv_conf`` are used. With ``none``,
+    queries for such names are refused.
     """
     resolv_conf: str = "/etc/resolv.conf"
     """File that lists the node's own DNS servers. Changes to it apply within a second."""
@@ -568,9 +579,9 @@ class Config(Struct, frozen=True, kw_only=True):
     earlier check.
     """
     mesh_nodes: int = 2048
-    """Maximum number of nodes in remote clusters up to which the agent subscribes to all of them.
-    In a larger mesh, it subscribes only to the clusters that it needs. Each cluster's node count is
-    rounded up to a power of two. Native routing ignores this limit.
+    """If the remote clusters have at most this many nodes in total, the agent subscribes to the
+    nodes of all clusters. Otherwise it subscribes only to the clusters that it needs. Each
+    cluster's node count is rounded up to a power of two. Native routing ignores this limit.
     """
     vxlan_port: int = 8472
     """UDP port of the VXLAN overlay. It must be equal on all nodes."""
@@ -697,17 +708,17 @@ class Config(Struct, frozen=True, kw_only=True):
 
     @property
     def cni_socket(self) -> str:
-        """Socket of the CNI plugin, beside the API's."""
+        """Path of the CNI plugin's socket, in the same directory as the API's socket."""
         return self.socket.removesuffix(".sock") + ".cni"
 
     @property
     def cni_deletions(self) -> str:
-        """Directory of the deletions that the plugin keeps while no agent answers."""
+        """Directory in which the CNI plugin queues pod deletions while the agent is down."""
         return os.path.join(self.state_directory, "deletions")
 
     @property
     def versions(self) -> tuple[int, ...]:
-        """The families of which pods get an address."""
+        """The IP versions for which pods get an address."""
         return tuple(version for version, pool in ((4, self.pool), (6, self.pool6)) if pool)
 
 

@@ -1,4 +1,6 @@
-"""Settings of the process itself. Each component keeps its own settings."""
+"""Settings of ``cilia-control-plane``, which runs several components in one process. Each of those
+components also has its own settings.
+"""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Settings of hubble."""
+"""Settings of the hubble component, which serves flows through an API and a web page."""
 
 import os
 import socket

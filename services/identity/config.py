@@ -72,12 +72,12 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
 
     @property
     def numbering(self) -> Numbering:
-        """Numbering that the cluster is to have."""
+        """The configured cluster ID and its width in bits."""
         return Numbering(self.cluster_id, self.cluster_id_bits)
 
     @property
     def former_numbering(self) -> Numbering:
-        """Numbering that may be replaced by it."""
+        """The previous cluster ID and width, which the configured values may replace."""
         return Numbering(self.former_cluster_id, self.former_cluster_id_bits)
 
 

@@ -1,4 +1,4 @@
-"""Settings of ipam."""
+"""Settings of the ipam component: pod address pools, node timeouts and encryption."""
 
 from typing import ClassVar, Literal
 

@@ -22,9 +22,9 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     flow_events: bool = False
     """Give pods Kubernetes Events about flows that policy denies."""
     service_forwarding: Forwarding = Forwarding.SNAT
-    """Forwarding mode of the Services that are reachable from outside and do not choose one."""
+    """Default forwarding mode of Services that are reachable from outside the cluster."""
     service_algorithm: Algorithm = Algorithm.RANDOM
-    """Load-balancing algorithm of those Services, unless they choose one."""
+    """Default load-balancing algorithm of Services that are reachable from outside the cluster."""
     bgp_secrets_namespace: str = "kube-system"
     """Namespace of the Secrets that ``authSecretRef`` of a CiliumBGPPeerConfig names."""
     policy_secrets: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""Settings of the loadbalancer."""
+"""Settings of the loadbalancer component: the networks and ports that Services may use."""
 
 from ipaddress import ip_network
 

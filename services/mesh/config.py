@@ -35,13 +35,14 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     Services share only these pods as backends. If empty, all pods match.
     """
     pulse_seconds: float = 1.0
-    """Interval of the pulse, a heartbeat that marks the export as complete."""
+    """Interval of the heartbeat that shows remote clusters that this cluster's export is complete.
+    """
     restore_seconds: float = 15.0
-    """How long the pulse stops after a restore of etcd, so that agents can publish what the backup
-    lacked.
+    """How long the export's heartbeat is suspended after etcd was restored from a backup, so that
+    agents can first republish the state that the backup lacks.
     """
     silent_seconds: float = 10.0
-    """Time without a pulse from a remote cluster after which that cluster is reported as silent."""
+    """Time without a heartbeat after which a remote cluster is reported as silent."""
     most_nodes: int = 5_000
     """Maximum number of nodes that are imported from one remote cluster."""
     most_blocks: int = 40_000

@@ -1,4 +1,4 @@
-"""Settings of the operator."""
+"""Settings of the operator component: how often it checks the cluster, and when it warns."""
 
 from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig

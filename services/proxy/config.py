@@ -1,4 +1,6 @@
-"""Settings of ``cilia-proxy``. The agent's ``proxy.*`` settings reach it through the directory."""
+"""Settings of ``cilia-proxy``. The agent passes its own ``proxy.*`` settings to this process
+through files in a shared directory.
+"""
 
 from msgspec import Struct
 

@@ -1,4 +1,4 @@
-"""Settings of the recorder."""
+"""Settings of the recorder component, which stores a summary of the cluster's flows."""
 
 from cilia.owner.config import OwnerConfig
 

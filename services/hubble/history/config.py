@@ -1,4 +1,4 @@
-"""Settings of history."""
+"""Settings of hubble's history, which stores past flows and cluster state on disk."""
 
 from ipaddress import ip_address
 from typing import Annotated, NamedTuple
@@ -47,5 +47,5 @@ class HistoryConfig(Struct, frozen=True, kw_only=True):
                 raise BadConfig("history.barred", address, source="configuration", reason=str(error)) from error
 
     def retention(self, mebibytes: int) -> Retention:
-        """Return the limits of a database of a size."""
+        """Return the size and age limits for a database of at most ``mebibytes``."""
         return Retention(mebibytes << 20, round(self.hours * 3600e9))

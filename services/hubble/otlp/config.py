@@ -58,7 +58,7 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
 
     @property
     def wanted(self) -> ObserveFlows:
-        """Interest that is announced to agents."""
+        """The request that asks the agents for the flows to export."""
         excluded = () if self.exclude == FlowFilter() else (self.exclude,)
         wanted = ObserveFlows((self.filter,), rate=self.rate, excluded=excluded)
         wanted = wanted.with_http() if self.http else wanted
@@ -68,7 +68,7 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
 def _is_url(text: str) -> bool:
     try:
         url = urlsplit(text)
-        host, port = (url.hostname or "").encode("idna"), url.port  # as the resolver will
+        host, port = (url.hostname or "").encode("idna"), url.port  # the resolver uses IDNA too
     except ValueError:
         return False
     return bool(host and port != 0 and re.fullmatch(r"https?://[^/@\s]+(/\S*)?", text))

@@ -1,4 +1,4 @@
-"""Settings of the web page."""
+"""Settings of hubble's web page: its address, authentication and limit on viewers."""
 
 from pathlib import Path
 

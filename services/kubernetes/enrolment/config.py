@@ -1,4 +1,4 @@
-"""Settings of an issuer."""
+"""Settings of the issuer, which creates and renews Cilia's certificates on Kubernetes."""
 
 from pathlib import Path
 
