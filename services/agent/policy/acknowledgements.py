@@ -16,11 +16,11 @@ log = logging.getLogger(__name__)
 
 
 class Acknowledgements:
-    """Publishes acknowledgements; one that is lost is made good by the next of the same identity.
+    """Publishes acknowledgements. The next one for the same identity supersedes a lost one.
 
     Args:
-        count_endpoints: Returns how many endpoints of an identity live here.
-        capacity: Number of entries that the node's policy map holds at most.
+        count_endpoints: Returns the number of local endpoints with an identity.
+        capacity: Maximum number of entries in the node's policy map.
     """
 
     def __init__(self, bus: Bus, node: NodeName, count_endpoints: Callable[[Identity], int], capacity: int) -> None:
@@ -31,7 +31,7 @@ class Acknowledgements:
         self.listeners: list[Callable[[Mapping[Identity, Revision]], None]] = []
 
     async def publish(self, sequences: Mapping[Identity, Revision]) -> None:
-        """Say at which sequences identities are realised."""
+        """Publish the policy sequence that is now enforced for each identity."""
         if subjects := {each: sequence for each, sequence in sequences.items() if not is_shared_set(each)}:
             for listener in self.listeners:
                 listener(subjects)

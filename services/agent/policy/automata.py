@@ -1,7 +1,8 @@
-"""Keeps the automata that the local policies' name patterns need in the kernel.
+"""Compiles the name patterns of local policies, such as ``*.example.com``, into finite automata,
+and keeps them in BPF maps.
 
 A policy is activated only after its automata are written. They are compiled in a thread, so other
-identities do not wait. An automaton is deleted one grace period after its last use.
+identities do not wait. An automaton is deleted one RCU grace period after its last use.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ _Source = NamePatterns | PackedAutomaton
 
 
 class Automata:
-    """The automata of a node. ``run`` goes to the supervisor."""
+    """The automata of a node. The supervisor runs ``run``."""
 
     def __init__(self, maps: AutomatonMaps, synchronize_rcu: Callable[[], Awaitable[None]]) -> None:
         self._maps = maps
@@ -53,7 +54,7 @@ class Automata:
             self.review()
 
     def review(self) -> None:
-        """Have missing automata written, and unused ones deleted."""
+        """Wake the loop that writes missing automata and deletes unused ones."""
         self._wakeup.set()
 
     def are_settled(self, identity: Identity) -> bool:
@@ -66,12 +67,12 @@ class Automata:
         return PatternsDoNotFit(identity, self._failures[min(failed)]) if failed else None
 
     def describe(self, identity: Identity, entry: PolicyEntry) -> PolicyEntry:
-        """Return a kernel entry about names with its patterns, if they are known."""
+        """Add the name patterns, if known, to a name rule's entry that was read from the kernel."""
         names = _patterns_of(self._wanted.get(identity, {}).get(automaton_of(entry), ()))
         return replace(entry, precedence=PolicyPrecedence.ALLOW.value, cookie=names[0][1] if names else 0, names=names)
 
     async def look(self) -> list[Drift]:
-        """Check that no other process has changed the maps, and have them repaired."""
+        """Check the maps for external changes, and schedule their repair."""
         if not self._maps.ids() or not await asyncio.to_thread(self._maps.may_have_drifted):
             return []
         damaged = tuple(f"automaton {number:x} was changed" for number in sorted(self._maps.find_damaged()))

@@ -1,4 +1,7 @@
-"""Stores the automata of name patterns in their maps (bpf/maps/dns_pattern.h)."""
+"""Stores the automata that match DNS names against policy patterns in BPF maps.
+
+bpf/maps/dns_pattern.h describes the layout.
+"""
 
 import sys
 from collections import defaultdict
@@ -96,7 +99,7 @@ class AutomatonMaps:
         self._patterns.close()
 
     def ids(self) -> set[int]:
-        """Return the automata that take room."""
+        """Return the IDs of all stored automata, including incomplete ones."""
         return set(self._stored)
 
     def is_complete(self, automaton: int) -> bool:

@@ -16,14 +16,14 @@ from services.agent.policy.maps import PolicyMaps
 @dataclass(frozen=True, slots=True)
 class _Cleanup:
     phases: tuple[tuple[Instruction, ...], ...]
-    """Instructions; between two phases lies a grace period."""
+    """Groups of instructions, separated by RCU grace periods."""
     slots: frozenset[int]
     entries: int
     done: Callable[[], None]
 
 
 class Cleanups:
-    """Performs the second part of plans. ``run`` goes to the supervisor."""
+    """Executes the ``cleanup`` instructions of plans. The supervisor runs ``run``."""
 
     def __init__(self, maps: PolicyMaps, synchronize_rcu: Callable[[], Awaitable[None]]) -> None:
         self._maps = maps
@@ -33,10 +33,10 @@ class Cleanups:
         self.busy: set[int] = set()
         """Slots for which nothing may be planned yet."""
         self.entries = 0
-        """Entries that still take room and will go."""
+        """Number of obsolete entries that still occupy the map."""
 
     def add(self, slots: Iterable[int], instructions: Sequence[Instruction], done: Callable[[], None]) -> None:
-        """Take over what a plan left to do for ``slots``; ``done`` is called after it."""
+        """Queue a plan's cleanup for ``slots``. ``done`` is called when it has finished."""
         phases, slots = split_at_grace_periods(instructions), frozenset(slots)
         entries = sum(len(step.keys) for phase in phases for step in phase if isinstance(step, DeleteEntries))
         self.busy |= slots
@@ -45,7 +45,7 @@ class Cleanups:
         self._wakeup.set()
 
     async def run(self) -> None:
-        """Clean up until cancelled; what is left then, the next agent finds."""
+        """Run cleanups until cancelled. The next agent removes any entries that remain."""
         while True:
             await self._wakeup.wait()
             batch, self._pending = self._pending, []

@@ -9,7 +9,7 @@ from cilia.diagnostics.telemetry import traceparent
 
 
 class Delays:
-    """Arrivals of changes that are not in force yet, and the histogram of those that are."""
+    """The arrival times of pending policy changes, and a histogram of their delays."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -17,14 +17,14 @@ class Delays:
         self.histogram = Histogram()
 
     def begin(self, identity: Identity) -> None:
-        """Note a change of an identity's policy; of several that wait, the first counts."""
+        """Record the arrival of a policy change, unless an earlier one is still pending."""
         self._arrivals.setdefault(identity, self._clock())
 
     def end(self, identities: Iterable[Identity]) -> None:
-        """Observe one hand-over, by its oldest change; the current span is its exemplar."""
+        """Record the delay of a batch's oldest change, with the current span as the exemplar."""
         if arrivals := [self._arrivals.pop(each) for each in identities if each in self._arrivals]:
             self.histogram.observe(self._clock() - min(arrivals), traceparent())
 
     def forget(self, identity: Identity) -> None:
-        """Forget an identity that lives here no longer."""
+        """Forget an identity that no longer has local endpoints."""
         self._arrivals.pop(identity, None)

@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Repair:
-    """Instructions that make a slot right again, and in words what was wrong with it."""
+    """The instructions that repair a slot, and descriptions of its differences."""
 
     realised: RealisedPolicy
     instructions: tuple[Instruction, ...]
@@ -42,10 +42,10 @@ class Repair:
 
 
 class PolicyDrift:
-    """Looks at the policy maps, and mends what differs.
+    """Checks the policy maps for drift, and repairs them.
 
     Args:
-        in_thread: Runs a function that reads in a thread of its own.
+        in_thread: Runs a function in a worker thread.
     """
 
     def __init__(
@@ -54,21 +54,21 @@ class PolicyDrift:
         self._maps = maps
         self._reconciler = reconciler
         self._in_thread = in_thread
-        self._well: tuple[int, int] | None = None
-        """Our writes, and the digest of the entries, as of a look that found nothing wrong."""
+        self._last_intact: tuple[int, int] | None = None
+        """The write counter and the entries' digest at the last check that found no drift."""
         self._digests: dict[int, tuple[RealisedPolicy, int]] = {}
         self.error = ""
-        """Why the latest look could not repair a slot; empty if it repaired all."""
+        """Why the latest check could not repair a slot; empty if it repaired all."""
 
     async def look(self) -> list[Drift]:
-        """Compare once; return what was wrong, by slot."""
+        """Check and repair the maps once, and return the differences of each slot."""
         reconciler = self._reconciler
         state = self._maps.writes, await self._in_thread(self._maps.read_digest)
-        is_intact = state == self._well or state[1] == await self._in_thread(
+        is_intact = state == self._last_intact or state[1] == await self._in_thread(
             self._expected_digest, reconciler.slot_policies()
         )
-        if is_intact and self._slots_are_well():
-            self._well, self.error = state, ""
+        if is_intact and self._slots_are_intact():
+            self._last_intact, self.error = state, ""
             return []
         before, busy = reconciler.slot_policies(), set(reconciler.cleanups.busy)
         sets: Sets = await self._in_thread(self._maps.read_sets)
@@ -82,7 +82,7 @@ class PolicyDrift:
                     slot, realised, self._maps.read_slot(slot), sets, owner=owners.get(slot, Identity(0))
                 )
                 found += self._repair(slot, repair)
-        self._well = state if not (found or busy or self.error) and self._maps.writes == state[0] else None
+        self._last_intact = state if not (found or busy or self.error) and self._maps.writes == state[0] else None
         return found
 
     def _expected_digest(self, policies: dict[int, RealisedPolicy]) -> int:
@@ -92,8 +92,8 @@ class PolicyDrift:
                 self._digests[slot] = policy, self._maps.digest_of(slot, policy)
         return sum(digest for _, digest in self._digests.values()) % (1 << 64)
 
-    def _slots_are_well(self) -> bool:
-        """Tell whether the words of all slots are as they were written."""
+    def _slots_are_intact(self) -> bool:
+        """Return True if every slot has the version and identity that the agent wrote."""
         policies, owners = self._reconciler.slot_policies(), self._reconciler.owners()
         for slot in policies.keys() | owners.keys():
             found, realised = self._maps.read_slot(slot), policies.get(slot, UNREALISED)
@@ -106,7 +106,7 @@ class PolicyDrift:
             return []
         try:
             self._maps.perform(repair.instructions)
-        except MapFull as full:  # foreign entries fill it; those of the next slots go first then
+        except MapFull as full:  # external entries fill the map; repairing the other slots removes them
             log.error("failed to repair the policy of slot %d, will retry: %s", slot, full)
             self.error = f"failed to repair the policy of slot {slot}, will retry: {full}"
             return []
@@ -115,13 +115,13 @@ class PolicyDrift:
 
 
 def plan_repair(slot: int, realised: RealisedPolicy, slot_words: PolicySlot, sets: Sets, *, owner: Identity) -> Repair:
-    """Plan how a slot gets back to the policy that was realised in it.
+    """Plan the instructions that restore a slot to the policy that the agent wrote.
 
-    Its revision grows, so that flows that were decided by the wrong entries are decided anew.
+    The revision is incremented, so that flows allowed by wrong entries are re-evaluated.
 
     Args:
-        slot_words: The slot in the kernel; no switch of ours is under way in it.
-        owner: Identity whose slot it is; 0: nobody's.
+        slot_words: The slot as read from the kernel. No switch may be in progress for it.
+        owner: The identity that owns the slot; 0 if it is free.
     """
     version = slot_words.current
     found, other = sets.get((slot, realised.version.set), {}), sets.get((slot, realised.version.set ^ 1), {})
@@ -144,7 +144,7 @@ def plan_repair(slot: int, realised: RealisedPolicy, slot_words: PolicySlot, set
         realised.version.revision, version.revision, slot_words.next.revision if slot_words.policy_epoch else 0
     )
     revision = newest + 1
-    mended = RealisedPolicy(replace(realised.version, revision=revision), realised.entries, realised.leftover)
+    repaired = RealisedPolicy(replace(realised.version, revision=revision), realised.entries, realised.leftover)
     steps: list[Instruction] = []
     if foreign:
         steps.append(DeleteEntries(slot, realised.version.set, foreign))
@@ -152,8 +152,8 @@ def plan_repair(slot: int, realised: RealisedPolicy, slot_words: PolicySlot, set
         steps.append(DeleteEntries(slot, realised.version.set ^ 1, stray))
     if wrong:
         steps.append(PutEntries(slot, realised.version.set, wrong))
-    steps += [StoreVersion(slot, mended.version), ClearNextVersion(slot), StoreIdentity(slot, owner)]
-    return Repair(mended, tuple(steps), tuple(differences))
+    steps += [StoreVersion(slot, repaired.version), ClearNextVersion(slot), StoreIdentity(slot, owner)]
+    return Repair(repaired, tuple(steps), tuple(differences))
 
 
 def _described(key: PolicyKey, found: PolicyEntry | None, wanted: PolicyEntry | None) -> str:

@@ -17,31 +17,31 @@ Entries = Mapping[PolicyKey, PolicyEntry]
 
 
 class Version(Struct, frozen=True):
-    """Version, ``struct policy_version``: the set of entries in force, and its revision."""
+    """Mirror of ``struct policy_version``: the active entry set of a slot, and its revision."""
 
     revision: int = 0
     set: int = 0
     shapes: int = 0
-    """Bit set of the shapes of keys in use; 0: all is denied, and nothing looked up."""
+    """Bit set of the key shapes in use (:func:`shape_of`). 0 denies everything without a lookup."""
     audit: bool = False
     """Mode that lets denials through; unused, since resolved policy marks the entries."""
     named_only: int = 0
-    """Bit 0 for ingress, 1 for egress: no entry is for any peer, so none is looked for."""
+    """Bit 0 for ingress, 1 for egress: there is no wildcard-peer entry, so skip that lookup."""
     every_pod: int = 0
     """Bit 0 for ingress, 1 for egress: pods without entries have those of EVERY_POD."""
     has_names: bool = False
-    """Some entries are about names."""
+    """Some entries are rules on DNS names."""
     proxied: int = 0
     """Bit 0 for ingress, 1 for egress: some entries are HTTP or TLS rules."""
 
 
 class RealisedPolicy(Struct, frozen=True):
-    """Policy that the kernel holds for one slot.
+    """The policy that the kernel holds for one slot.
 
     Attributes:
-        version: Version in force.
-        entries: Entries in force.
-        leftover: Keys that are left over in the other set.
+        version: The active version.
+        entries: The entries of the active set.
+        leftover: Keys that remain in the inactive set.
     """
 
     version: Version
@@ -69,14 +69,14 @@ class DeleteEntries(Struct, frozen=True):
 
 
 class StoreVersion(Struct, frozen=True):
-    """Store the word of the version in force."""
+    """Atomically store a slot's current version."""
 
     slot: int
     version: Version
 
 
 class StoreNextVersion(Struct, frozen=True):
-    """Store the word of the next version, then the epoch from which it is in force."""
+    """Store a slot's next version, and then the epoch at which it becomes active."""
 
     slot: int
     version: Version
@@ -84,23 +84,23 @@ class StoreNextVersion(Struct, frozen=True):
 
 
 class StorePolicyEpoch(Struct, frozen=True):
-    """Store cilia_policy_epoch: every prepared version is in force."""
+    """Store cilia_policy_epoch, which activates all prepared versions atomically."""
 
     policy_epoch: int
 
 
 class ClearNextVersion(Struct, frozen=True):
-    """Clear a slot's epoch: its current word is in force."""
+    """Clear a slot's epoch, so that the programs use its current version again."""
 
     slot: int
 
 
 class AwaitGracePeriod(Struct, frozen=True):
-    """Wait for a grace period, until no program still works with what it read before."""
+    """Wait for an RCU grace period, after which no program still uses the old state."""
 
 
 class StoreIdentity(Struct, frozen=True):
-    """Store the identity whose slot it is."""
+    """Store the identity that owns a slot."""
 
     slot: int
     identity: Identity
@@ -132,7 +132,7 @@ def shapes_of(keys: Iterable[PolicyKey]) -> int:
 
 
 def named_only_of(keys: Iterable[PolicyKey]) -> int:
-    """Return the bit set of the directions without an entry for any peer."""
+    """Return the bit set of the directions that have no wildcard-peer entry."""
     return 0b11 & ~_directions_of(keys, 0)
 
 

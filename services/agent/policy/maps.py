@@ -39,14 +39,17 @@ from services.agent.policy.instructions import (
 CURRENT, NEXT = PolicySlotOffset.CURRENT, PolicySlotOffset.NEXT
 EPOCH, IDENTITY = PolicySlotOffset.EPOCH, PolicySlotOffset.IDENTITY
 DIRECTION = PolicyKeyOffset.DIRECTION
-"""Offset of the first member of a packed key that doesn't tell the slot and its set."""
+"""Offset in a packed key of the first field after the slot and set."""
 Sets = Mapping[tuple[int, int], Mapping[PolicyKey, PolicyEntry]]
 """Entries of cilia_policy by slot and set."""
 
 
 @dataclass(frozen=True, slots=True)
 class FoundSlot:
-    """Policy that a former agent left in a slot; identity 0: it is free, its revision counts."""
+    """The policy that a previous agent left in a slot.
+
+    With identity 0 the slot is free, but its revision must be continued.
+    """
 
     identity: Identity
     realised: RealisedPolicy
@@ -54,7 +57,7 @@ class FoundSlot:
 
 @dataclass(frozen=True, slots=True)
 class PolicySlot:
-    """Slot in the kernel, ``struct policy_slot``; ``next`` counts unless ``policy_epoch`` is 0."""
+    """Mirror of ``struct policy_slot``. ``next`` is valid only if ``policy_epoch`` is not 0."""
 
     current: Version
     next: Version
@@ -72,10 +75,10 @@ class PolicyMaps:
         self.capacity = self._entries.info.max_entries
         self._change = ChangeWord(objects)
         self.writes = 0
-        """Number of times that something was written."""
+        """Counter of the agent's own writes."""
 
     def close(self) -> None:
-        """Give maps and memory back."""
+        """Close the maps."""
         self._entries.close()
         self._read_map.close()
         self._slot_words.close()
@@ -88,16 +91,16 @@ class PolicyMaps:
         return self._policy_epoch.load_u32(0)
 
     def read(self) -> dict[int, FoundSlot]:
-        """Return the slots that a former agent left, each with one version in force.
+        """Return the slots that a previous agent left, resolving any interrupted switch.
 
-        An agent that died between a switch and its cleanup leaves ``next`` in force; that is made
-        ``current``. One that died before the switch leaves a ``next`` that a later epoch would
-        bring into force; it is forgotten. The caller waits for readers before it changes anything.
+        If that agent died between a switch and its cleanup, ``next`` is active and becomes
+        ``current``. If it died before the switch, ``next`` is discarded, because a later epoch
+        would activate it. The caller must wait for an RCU grace period before it changes anything.
         """
         sets = self.read_sets()
         slots = {}
         used = {*self._slot_words.written(), *(slot for slot, _ in sets)}
-        for slot in sorted(used - {0}):  # slot 0 is nobody's
+        for slot in sorted(used - {0}):  # slot 0 is never assigned
             identity = self._slot_words.load_u32(slot, IDENTITY)
             version = self._finish_switch(slot)
             entries = sets.get((slot, version.set), {})
@@ -113,7 +116,7 @@ class PolicyMaps:
         return slots
 
     def read_sets(self) -> Sets:
-        """Return all entries; for one thread at a time, which may be another than the writer's."""
+        """Return all entries. May run outside the writer's thread, but in one thread at a time."""
         sets: dict[tuple[int, int], dict[PolicyKey, PolicyEntry]] = {}
         for key, value in self._read_map.items():
             sets.setdefault((key.slot, key.set), {})[_key_of(key)] = _entry_of(value)
@@ -149,14 +152,16 @@ class PolicyMaps:
         return _version(word)
 
     def store_identity(self, slot: int, identity: Identity) -> None:
-        """Store the identity whose slot it is."""
+        """Store the identity that owns a slot."""
         self._slot_words.store_u32(slot, identity, IDENTITY)
 
     def perform(self, instructions: Sequence[Instruction]) -> None:
-        """Carry instructions out, in order; AwaitGracePeriod isn't among them. None is no change.
+        """Execute instructions in order. They must not include AwaitGracePeriod.
+
+        An empty sequence invalidates no cached verdict.
 
         Raises:
-            MapFull: The forecast was wrong: an entry found no room.
+            MapFull: The map had less free space than the plan assumed.
         """
         if not instructions:
             return
@@ -199,14 +204,14 @@ class PolicyMaps:
                 raise ValueError(f"{instruction} blocks: it belongs in a worker thread")
 
     def read_entries(self, slot: int) -> dict[PolicyKey, PolicyEntry]:
-        """Return the entries in force for one slot, as the kernel holds them."""
+        """Read the enforced entries of one slot from the kernel."""
         policy_epoch = self._slot_words.load_u32(slot, EPOCH)
         word = self._slot_words.load_u64(slot, NEXT if policy_epoch and self.policy_epoch >= policy_epoch else CURRENT)
-        in_force = PolicyVersion.unpack(word.to_bytes(8, "little")).set
+        active_set = PolicyVersion.unpack(word.to_bytes(8, "little")).set
         return {
             _key_of(key): _entry_of(value)
             for key, value in self._entries.items()
-            if key.slot == slot and key.set == in_force
+            if key.slot == slot and key.set == active_set
         }
 
 

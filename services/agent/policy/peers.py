@@ -17,26 +17,26 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.tables import EVERY_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
 
 RESERVED_PODS: Final = (Identity(Reserved.INIT), Identity(Reserved.HEALTH))
-"""Identities of pods that bear no label of their own: policy for every pod may pass them by."""
+"""Reserved identities of pods without their own labels. Rules for all pods may not match them."""
 
 
 class PeerAddresses(Protocol):
     """Addresses of peers in the kernel (services.agent.ipcache.peers)."""
 
     async def prepare(self) -> None:
-        """Have the ipcache ready for policy that is newer than what a former agent left."""
+        """Prepare the ipcache for policy that changed while the agent was down."""
         ...
 
     def announce(self, subject: Identity, peers: Set[Identity], /) -> None:
-        """Take the peers that a subject's next policy tells apart."""
+        """Subscribe to the peers that a subject's next policy selects."""
         ...
 
     def are_known(self, subject: Identity, /) -> bool:
-        """Tell whether the kernel has the addresses that a subject's next policy needs."""
+        """Return True if the kernel has the addresses that a subject's next policy needs."""
         ...
 
     def settle(self, subject: Identity, /) -> None:
-        """Note that a subject's next policy is in force."""
+        """Record that a subject's next policy is now enforced."""
         ...
 
     def forget(self, subject: Identity, /) -> None:
@@ -45,18 +45,18 @@ class PeerAddresses(Protocol):
 
 
 def peers_told_apart(entries: Iterable[tuple[PolicyKey, PolicyEntry]]) -> frozenset[Identity]:
-    """Return the identities of pods for which a subject's entries aren't those for any pod."""
-    said: dict[int, set[tuple[bool, int, int, int, PolicyEntry]]] = {Reserved.POD: set(), EVERY_POD: set()}
-    said.update((identity, set()) for identity in RESERVED_PODS)
+    """Return the pod identities that a subject's entries treat differently from other pods."""
+    by_peer: dict[int, set[tuple[bool, int, int, int, PolicyEntry]]] = {Reserved.POD: set(), EVERY_POD: set()}
+    by_peer.update((identity, set()) for identity in RESERVED_PODS)
     for key, entry in entries:
         if entry.peer_set and entry.precedence == UNKNOWN_PODS:
             continue
-        if FIRST_ALLOCATED <= key.identity < PREFIX_SCOPE or key.identity in said:
-            about = said.setdefault(key.identity, set())
+        if FIRST_ALLOCATED <= key.identity < PREFIX_SCOPE or key.identity in by_peer:
+            about = by_peer.setdefault(key.identity, set())
             about.add((key.egress, key.protocol, key.port, key.port_bits, entry))
-    beside, once = said.pop(Reserved.POD), said.pop(EVERY_POD)
+    beside, once = by_peer.pop(Reserved.POD), by_peer.pop(EVERY_POD)
     return frozenset(
         Identity(identity)
-        for identity, about in said.items()
+        for identity, about in by_peer.items()
         if about != (beside | once if identity in RESERVED_PODS else beside)
     )

@@ -7,7 +7,7 @@ from cilia.contracts.shared_sets import is_shared_set
 
 
 class PendingGroups:
-    """Groups of identities, each handed over whole: a flow between two sees all or nothing."""
+    """Groups of identities. Each is activated atomically, so no flow sees half of a change."""
 
     def __init__(self) -> None:
         self._groups: list[set[Identity]] = []
@@ -34,7 +34,7 @@ class PendingGroups:
             self._groups = [*apart, group]
 
     def names_any(self, identities: Iterable[Identity]) -> bool:
-        """Tell whether one of these identities is pending."""
+        """Return True if any of these identities is pending."""
         asked = set(identities)
         return not all(asked.isdisjoint(group) for group in self._groups)
 

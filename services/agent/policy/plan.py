@@ -48,7 +48,7 @@ CHURN_LIMIT: Final = 256
 
 
 class Change(Struct, frozen=True):
-    """Slot, its realised policy, and the entries desired for it."""
+    """A slot with its current policy and its desired entries."""
 
     slot: int
     identity: Identity
@@ -59,15 +59,15 @@ class Change(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """Instructions for some slots.
+    """The instructions that update some slots.
 
     Attributes:
-        visible: After these the new policy is in force.
-        cleanup: These remove what is in force no more; nothing may be planned for the same slots
-            before they are done.
-        after: Policy that the kernel holds then, by slot.
-        policy_epoch: Value of cilia_policy_epoch then.
-        refused: Identities whose policy doesn't fit; they keep what they have.
+        visible: Instructions that activate the new policy.
+        cleanup: Instructions that remove obsolete entries. The same slots must not be planned again
+            until these have run.
+        after: The resulting policy of each slot.
+        policy_epoch: The resulting value of cilia_policy_epoch.
+        refused: Identities whose policy does not fit. They keep their previous policy.
     """
 
     visible: tuple[Instruction, ...]
@@ -78,10 +78,10 @@ class Plan(Struct, frozen=True):
 
 
 def inherit(entries: Entries, heirs: Mapping[Identity, Identity]) -> dict[PolicyKey, PolicyEntry]:
-    """Return entries that give identities unknown to ``entries`` the verdicts of others.
+    """Return copies of entries for new identities that ``entries`` does not mention yet.
 
     Args:
-        heirs: Such an identity -> the one whose verdicts it shall have.
+        heirs: New identity -> the identity whose verdicts it inherits.
     """
     known = {key.identity for key in entries}
     of: dict[Identity, list[Identity]] = {}
@@ -92,14 +92,15 @@ def inherit(entries: Entries, heirs: Mapping[Identity, Identity]) -> dict[Policy
 
 
 def is_churn(old: Entries, new: Entries) -> bool:
-    """Tell whether ``new`` can be reached from ``old`` in place.
+    """Return True if ``old`` can be changed into ``new`` in place.
 
-    That is so if each changed entry is a plain allow of an identity that is wholly new to the
-    slot or leaves it wholly, and no entry for any peer in that direction denies or audits: then
-    the longest match of such an identity can only add an allow, whichever of its entries are there
-    already. A member of a set counts as what the set holds. Where entries hold for every pod, of
-    ours or of a remote cluster, one store has to exchange these for a peer's own, so its set must
-    be there, and stay.
+    Each changed entry must be a plain allow for an identity that is added to or removed from the
+    slot entirely, and no wildcard-peer entry may deny or audit. Any subset of that identity's
+    entries can then only add an allow. A member of a peer set is checked by the entries of that
+    set.
+
+    If there are entries for all pods of the local or a remote cluster, a single write must replace
+    them with a peer's own. The peer's set must then exist both before and after the change.
     """
     changed = [key for key in old.keys() | new.keys() if old.get(key) != new.get(key)]
     if len(changed) > CHURN_LIMIT or any(
@@ -121,14 +122,14 @@ def is_churn(old: Entries, new: Entries) -> bool:
 
 
 def plan(changes: Sequence[Change], *, policy_epoch: int, free: int, reserve: int = 0) -> Plan:
-    """Plan the way from what the kernel holds to what is desired.
+    """Plan the instructions that change the kernel's policies into the desired ones.
 
     Args:
         changes: At most one for each slot.
-        epoch: The value of cilia_policy_epoch.
-        free: Entries for which cilia_policy has room.
-        reserve: Those of them that no further remote pods get. Else another cluster could fill the
-            map, and leave no room for any change, not even for their removal.
+        policy_epoch: The current value of cilia_policy_epoch.
+        free: Number of free entries in cilia_policy.
+        reserve: Free entries that additional pods of remote clusters may not use. Otherwise another
+            cluster could fill the map and block every change, including the removal of its pods.
     """
     visible: list[Instruction] = []
     cleanup: list[Instruction] = []
@@ -174,7 +175,7 @@ def _remote_pods(entries: Entries) -> int:
 
 
 def plan_release(slot: int, realised: RealisedPolicy) -> Plan:
-    """Plan to leave a slot without entries; its revision grows, so that no flow mistakes it."""
+    """Plan to empty a slot. Its revision is incremented to invalidate the verdicts of its flows."""
     empty = Version(realised.version.revision + 1, realised.version.set, 0)
     removes = _removes(slot, realised.version.set, realised.entries.keys()) + _removes(
         slot, empty.set ^ 1, realised.leftover
@@ -221,7 +222,7 @@ def _sweep(change: Change) -> list[Instruction]:
 
 
 def _first(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
-    """Realise a slot that has denied all: nothing of it can be in use by a program."""
+    """Program a slot that has denied everything, so no program can be reading its entries."""
     version = _next_version(change)
     steps: list[Instruction] = [*_write_other(change, version), StoreVersion(change.slot, version)]
     return steps, RealisedPolicy(version, change.desired)
@@ -249,10 +250,10 @@ def _switch_together(
     cleanup: list[Instruction],
     after: dict[int, RealisedPolicy],
 ) -> int:
-    """Switch by epoch.
+    """Switch several slots atomically by incrementing the policy epoch.
 
-    The second grace period keeps a program that still reads ``next`` from meeting that of a later
-    plan.
+    The second grace period ensures that a program that still reads ``next`` cannot see the value of
+    a later plan.
     """
     policy_epoch += 1
     versions = {change.slot: _next_version(change) for change in changes}

@@ -1,4 +1,7 @@
-"""What the policy reconciler needs from Envoy's side of the agent (services.agent.proxy)."""
+"""The interface through which the policy reconciler passes HTTP and TLS rules to Envoy.
+
+services.agent.proxy implements it.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -23,7 +26,7 @@ class ProxyRules(Protocol):
     """Gives Envoy the HTTP and TLS rules of the local subjects."""
 
     def announce(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
-        """Take the proxied entries of a subject's next policy."""
+        """Record the HTTP and TLS entries of a subject's next policy."""
 
     def redirects(self, subject: Identity, /) -> Redirects | None:
         """Return what to write to the kernel, or None while that must wait for Envoy."""

@@ -45,12 +45,12 @@ from services.agent.policy.slots import Slots
 log = logging.getLogger(__name__)
 
 REACH_PAUSE_SECONDS: Final = 0.2
-"""Longest wait for one shard, after which its identity may have ceased to live here."""
+"""How long to wait for a shard before checking that its identity is still needed."""
 RESERVE: Final = 1 / 8
-"""Part of cilia_policy that identities of remote clusters leave free."""
+"""Fraction of cilia_policy that identities of remote clusters must leave free."""
 
 Acknowledge = Callable[[Mapping[Identity, Revision]], Awaitable[None]]
-"""Function that tells the cluster which sequences are in force."""
+"""Publishes the policy sequences that are now enforced."""
 Refusal = PolicyDoesNotFit | PatternsDoNotFit | NoSlot
 SynchronizeRcu = Callable[[], Awaitable[None]]
 """Function that waits for a grace period, without blocking the loop."""
@@ -66,7 +66,7 @@ class PolicyCounters:
 
 
 class PolicyReconciler:
-    """Keeps the policy of the local identities in force. ``run`` goes to the supervisor."""
+    """Programs the policy of the local identities into the kernel. The supervisor runs ``run``."""
 
     _peers: PeerAddresses
 
@@ -103,7 +103,7 @@ class PolicyReconciler:
         self._wakeup = Wakeup()
         self._progress = Broadcast()
         self.realised: dict[Identity, Revision] = {}
-        """Sequence of each identity's shard that is in force."""
+        """The enforced sequence of each identity's shard."""
         self.refused: dict[Identity, Refusal] = {}
         """Identities that keep an older policy since the newer one doesn't fit."""
         self.proxy: ProxyRules = NoProxy()
@@ -114,11 +114,11 @@ class PolicyReconciler:
         self.listeners: list[Callable[[], None]] = []
         """Called after a policy with rules about names has been activated or replaced."""
 
-    # calls of others
+    # Called by other subsystems
 
     @property
     def wanted(self) -> int:
-        """Number of identities that live here."""
+        """Number of local identities."""
         return sum(not is_shared_set(each) for each in self._wanted)
 
     @property
@@ -137,10 +137,10 @@ class PolicyReconciler:
         return len(self._slots.items())
 
     def ensure(self, identity: Identity) -> int:
-        """Return the identity's slot, and begin to keep its policy in force.
+        """Return the identity's slot, and start maintaining its policy.
 
         Raises:
-            NoSlot: Too many identities live here.
+            NoSlot: The node has too many identities.
         """
         slot = self._slots.assign(identity)
         if identity not in self._wanted:
@@ -151,7 +151,7 @@ class PolicyReconciler:
         return slot
 
     def release(self, identity: Identity) -> None:
-        """Cease to keep the policy of an identity that lives here no longer."""
+        """Stop maintaining the policy of an identity that no longer has local endpoints."""
         if identity in self._wanted:
             self._wanted.discard(identity)
             self._resolved.drop_shard(str(identity))
@@ -162,12 +162,12 @@ class PolicyReconciler:
         return self._slots.get(identity)
 
     def in_force(self, identity: Identity) -> bool:
-        """Tell whether some policy of the identity is in force."""
+        """Return True if any revision of the identity's policy is enforced."""
         realised = self._slot_policies.get(self._slots.get(identity), UNREALISED)
         return realised.version.revision > 0 and (identity in self.realised or bool(realised.version.shapes))
 
     def read(self, identity: Identity) -> dict[PolicyKey, PolicyEntry]:
-        """Return an identity's entries in force, read from the kernel."""
+        """Read an identity's enforced entries from the kernel."""
         slot = self._slots.get(identity)
         entries = self._maps.read_entries(slot) if slot else {}
         rows = self._resolved.rows(str(identity)) if identity in self._wanted else {}
@@ -184,12 +184,13 @@ class PolicyReconciler:
         return frozenset(key.port for key, _ in entries if key.protocol == DNS_PROTOCOLS[IPPROTO_TCP])
 
     async def wait_realised(self, identity: Identity, revision: Revision) -> None:
-        """Wait until an identity's policy of ``revision`` is in force; bound it with a timeout.
+        """Wait until an identity's policy is enforced. The caller must set a timeout.
 
-        An identity that policy hasn't met yet has an empty shard; one with rows is known to it.
+        An empty shard must first reach ``revision``, because the policy component may not have seen
+        the identity yet. A shard with rows shows that it has.
 
         Raises:
-            PolicyDoesNotFit: The policy finds no room, and no older one is in force.
+            PolicyDoesNotFit: The policy does not fit, and no older policy is enforced.
         """
         shard = str(identity)
         if not (self._resolved.shard_complete(shard) and self._resolved.rows(shard)):
@@ -204,7 +205,7 @@ class PolicyReconciler:
             raise self.refused[identity]
 
     async def wait_reached(self, revision: Revision) -> None:
-        """Wait until all identities that live here have ``revision`` in force, or refused."""
+        """Wait until the policy of ``revision`` is enforced or refused for every local identity."""
         for identity in tuple(self._wanted):
             while identity in self._wanted and self._resolved.sequence(str(identity)) < revision:
                 with suppress(TimeoutError):  # it may cease to be wanted meanwhile
@@ -217,10 +218,10 @@ class PolicyReconciler:
             await self._progress.wait()
 
     def inherit(self, heirs: Mapping[Identity, Identity]) -> None:
-        """Give identities that no packet has yet the verdicts of others, in all slots.
+        """Copy verdicts to new identities in all slots, before any packet has those identities.
 
         Args:
-            heirs: Such an identity -> the one whose verdicts it shall have.
+            heirs: New identity -> the identity whose verdicts it inherits.
         """
         for slot, realised in self._slot_policies.items():
             added = inherit(realised.entries, heirs)
@@ -230,7 +231,7 @@ class PolicyReconciler:
                 self._slot_policies[slot] = replace(realised, entries={**realised.entries, **added})
 
     def peers_known(self) -> None:
-        """Note that the kernel knows addresses that policy may wait for."""
+        """Wake the loop, because the ipcache has addresses that a policy may be waiting for."""
         self._wakeup.set()
 
     def proxy_changed(self) -> None:
@@ -246,13 +247,13 @@ class PolicyReconciler:
         return dict(self._slot_policies)
 
     def repaired(self, slot: int, realised: RealisedPolicy) -> None:
-        """Note the policy of a slot after a repair; its entries are as many as they ought to be."""
+        """Record the policy of a slot after a repair, which does not change the entry count."""
         self._slot_policies[slot] = realised
 
     # the loops
 
     async def watch(self) -> None:
-        """Take changes of resolved policy, until cancelled."""
+        """Queue changes of the resolved policy table, until cancelled."""
         async for changes in self._resolved.changes():
             self._causes.update((Identity(int(each.shard)), each.traceparent) for each in changes if each.traceparent)
             for change in changes:
@@ -261,13 +262,13 @@ class PolicyReconciler:
             self._touch(Identity(int(change.shard)) for change in changes)
 
     async def run(self, peers: PeerAddresses) -> None:
-        """Realise what changed, until cancelled.
+        """Program queued policy changes until cancelled.
 
         Args:
-            peers: Addresses that have to be known before policy that names them is in force.
+            peers: Puts peers' addresses into the ipcache before their policy is activated.
         """
         self._peers = peers
-        await self._synchronize_rcu()  # a former agent may have died before it waited
+        await self._synchronize_rcu()  # a previous agent may have died before it waited
         self._ensure_sets(self._sets.needed())
         self._wakeup.set()
         while True:
@@ -292,12 +293,12 @@ class PolicyReconciler:
         )
 
     def _traced(self, identities: Iterable[Identity]) -> AbstractContextManager[None]:
-        """Return a span under the change that caused this hand-over, or one of several."""
+        """Return a tracing span whose parent is one of the changes that caused this batch."""
         causes = {self._causes.pop(identity, "") for identity in identities} - {""}
         return span("realise", parent=min(causes)) if causes else nullcontext()
 
     def _is_ready(self, identity: Identity) -> bool:
-        """Tell whether an identity's slot may be written now, and its newest policy be in force."""
+        """Return True if an identity's slot can be written and its newest policy activated."""
         is_prepared = identity not in self._wanted or is_shared_set(identity) or self._prepare(identity)
         return is_prepared and self._slots.get(identity) not in self.cleanups.busy
 
@@ -341,7 +342,7 @@ class PolicyReconciler:
         self._wakeup.set()
 
     async def _hand_over(self, identities: Iterable[Identity]) -> None:
-        """Bring the policy of identities into force, as far as it is known and fits."""
+        """Activate the policies of a batch of identities, if they are complete and fit."""
         changes = [self._change(each) for each in sorted(identities) if self._resolved.shard_complete(str(each))]
         if not changes:
             return
@@ -441,7 +442,7 @@ class PolicyReconciler:
         self.counters.refused += len(refused)
 
     def _give_up(self, identity: Identity) -> None:
-        """Leave an identity's slot without entries; it is free once they are gone."""
+        """Empty an identity's slot. The slot is freed once its entries have been deleted."""
         slot = self._slots.get(identity)
         if not slot:
             self._forget_peers(identity)
@@ -475,7 +476,7 @@ class PolicyReconciler:
         self.proxy.settle(identity)
 
     def _retry_refused(self) -> None:
-        """Try policy again that found no room: entries of others have gone."""
+        """Retry the policies that did not fit, because other entries may have been freed."""
         for identity in self.refused:
             self._touch([identity])
         self._wakeup.set()

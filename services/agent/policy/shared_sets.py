@@ -1,7 +1,8 @@
-"""Tracks which shared peer sets (:mod:`cilia.contracts.shared_sets`) local policies use. No I/O.
+"""Tracks which shared peer sets local policies use. No I/O.
 
-The reconciler gives each set a policy slot, like an identity. It writes the set before the first
-policy that refers to it, and deletes it after the last.
+A shared set is a list of peer identities that is stored once for all policies that select it
+(:mod:`cilia.contracts.shared_sets`). The reconciler gives each set a policy slot, like an identity.
+It writes the set before the first policy that refers to it, and deletes it after the last.
 """
 
 from collections.abc import Iterator, Mapping, Set

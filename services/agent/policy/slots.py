@@ -12,11 +12,11 @@ from services.agent.errors import NoSlot
 
 
 class Slots:
-    """Slots by identity. Slot 0 means "not realised" in cilia_endpoints and is never given out.
+    """Slots by identity. Slot 0 means "no policy yet" in cilia_endpoints and is never assigned.
 
     Args:
-        limit: Slots in cilia_policy_slots, 0 included.
-        taken: Slots that a former agent assigned.
+        limit: Number of slots in cilia_policy_slots, including slot 0.
+        taken: Slots that a previous agent assigned.
     """
 
     def __init__(self, limit: int, taken: Mapping[Identity, int] | None = None) -> None:

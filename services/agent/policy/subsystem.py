@@ -25,10 +25,10 @@ from services.agent.subsystem import Entries, Subsystem
 
 
 class PolicySubsystem(Subsystem):
-    """Subsystem of cilia_policy, its slots and the word that switches them.
+    """Manages cilia_policy, its slots and the policy epoch.
 
     Attributes:
-        peers: Addresses that policy waits for; the ipcache, which needs policy itself, gives them.
+        peers: Set after construction, because the ipcache that provides it depends on policy.
     """
 
     peers: PeerAddresses
@@ -59,7 +59,7 @@ class PolicySubsystem(Subsystem):
         }
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at the maps of policy."""
+        """Return the drift checks of the policy maps."""
         return {"policy maps": self._drift.look, "name patterns": self._automata.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -69,11 +69,11 @@ class PolicySubsystem(Subsystem):
         return (LoopStatus(LoopName.POLICY, policy.wanted, len(policy.refused), policy.counters.refused, refused),)
 
     def errors(self) -> Iterable[str]:
-        """Return which policies find no room, or cannot be repaired."""
+        """Return the errors of policies that do not fit or cannot be repaired."""
         return *map(str, self.reconciler.refused.values()), self._drift.error
 
     def measure(self, metrics: Metrics) -> None:
-        """Show counters, delays, the revision in force and the entries of cilia_policy."""
+        """Register the metrics of policy updates, delays, revisions and map entries."""
         policy = self.reconciler
         metrics.count("policy_reconciler", policy.counters)
         metrics.gauge("policy_entries", "entries in the map cilia_policy", lambda: policy.entries)
@@ -82,7 +82,7 @@ class PolicySubsystem(Subsystem):
             "identities whose policy currently does not fit in the BPF maps",
             lambda: len(policy.refused),
         )
-        text = "states that the automata of DNS name patterns occupy"
+        text = "automaton states allocated in BPF maps for matching DNS name patterns"
         metrics.gauges(
             "cilia_dns_pattern_states", text, lambda: [({}, self._automaton_maps.pages() * AutomatonLimit.PAGE_STATES)]
         )
@@ -92,7 +92,7 @@ class PolicySubsystem(Subsystem):
         metrics.gauges("cilium_policy_max_revision", text, lambda: [({}, max(policy.realised.values(), default=0))])
 
     def map_entries(self) -> Entries:
-        """Return the entries that the reconciler keeps count of."""
+        """Return functions that count the entries of the policy maps."""
         policy = self.reconciler
         return {
             maps.POLICY.name: lambda: policy.entries,
@@ -102,6 +102,6 @@ class PolicySubsystem(Subsystem):
         }
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self._maps.close()
         self._automaton_maps.close()
