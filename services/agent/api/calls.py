@@ -42,7 +42,7 @@ from services.agent.policy.reconciler import PolicyReconciler
 
 
 class Api:
-    """Answers to calls. Raises Refused with the field at fault."""
+    """The handlers of API calls. A handler that fails raises Refused with the offending field."""
 
     def __init__(
         self,
@@ -55,10 +55,10 @@ class Api:
         status: Status,
         readers: Worker,
     ) -> None:
-        """Answer for a node.
+        """Create the handlers for a node.
 
         Args:
-            readers: Thread that reads maps: a large array takes longer than the loop may be busy.
+            readers: Thread that reads maps, because a large map would block the event loop.
         """
         self._node = node
         self._endpoints = endpoints.endpoints

@@ -13,11 +13,11 @@ Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 class Listener:
-    """Listener at a path. ``run`` goes to the supervisor.
+    """A server on a unix socket. The supervisor runs ``run``.
 
     Args:
-        serve: Serves one caller; the connection is closed after it.
-        line_limit: Most bytes of a line that a caller may send.
+        serve: Handles one client. The connection is closed when it returns.
+        line_limit: Maximum length of a client's line, in bytes.
     """
 
     def __init__(self, path: Path, serve: Serve, line_limit: int) -> None:
@@ -28,12 +28,13 @@ class Listener:
 
     @property
     def callers(self) -> int:
-        """Number of callers at the moment."""
+        """Number of connected clients."""
         return len(self._callers)
 
     async def run(self) -> None:
-        """Serve until cancelled; a socket that a former agent left is replaced. What has taken the
-        place of ours meanwhile stays.
+        """Serve until cancelled, replacing any socket that a previous agent left.
+
+        On exit, the socket file is removed unless another process has replaced it.
         """
         self._path.parent.mkdir(0o700, parents=True, exist_ok=True)
         self._path.unlink(missing_ok=True)
@@ -61,8 +62,9 @@ class Listener:
 
 
 def private_socket(path: Path) -> socket.socket:
-    """Socket bound to a path that its owner alone may open, from its first moment. Linux gives the
-    path the mode of the socket; a umask would hold for the whole process.
+    """Bind a unix socket whose file has mode 0600 from the moment it is created.
+
+    Linux copies the socket's mode to the file. A umask would affect the whole process.
     """
     bound = socket.socket(socket.AF_UNIX)
     try:

@@ -17,11 +17,11 @@ NAMES: Final = sorted(each.name for each in vars(maps).values() if isinstance(ea
 LAYOUTS: Final[Mapping[str, MapLayout[Any, Any]]] = {
     each.name: each for each in vars(maps).values() if isinstance(each, MapLayout) and not each.name.endswith(INDEX)
 }
-"""Maps that have entries to show. The index of a table has none, but the secret of its hash."""
+"""Maps whose entries can be shown. Index maps are left out: they hold a table's hash secret."""
 PLAIN: Final = frozenset({MapKind.ARRAY, MapKind.PERCPU_ARRAY})
 ADDRESS_FIELDS: Final = frozenset({"tunnel", "address", "source", "destination"})
 DIGEST_FIELDS: Final = frozenset({"set", "ranges"})
-"""Names of 64 bits, which as numbers jq would round."""
+"""Fields with 64-bit digests. They are shown in hex, because jq would round them as numbers."""
 
 Fields = dict[str, int | str]
 
@@ -32,10 +32,10 @@ def summarise(objects: LoadedObject) -> tuple[MapSummary, ...]:
 
 
 def contents(objects: LoadedObject, name: str, limit: int) -> MapContents:
-    """Return up to ``limit`` entries of a map; of an array those that aren't zero.
+    """Return up to ``limit`` entries of a map, skipping the zero elements of an array.
 
     Raises:
-        KeyError: There is no such map, or it holds no entries (a ring buffer, an index).
+        KeyError: The map does not exist, or is a ring buffer or an index.
     """
     entries = list(islice(_entries(objects, LAYOUTS[name]), limit + 1))
     return MapContents(name, tuple(entries[:limit]), truncated=len(entries) > limit)
@@ -57,7 +57,7 @@ def _summary(objects: LoadedObject, name: str) -> MapSummary:
 
 
 def _count(objects: LoadedObject, layout: MapLayout[Any, Any]) -> int:
-    """Count the entries of a map; of an array those that aren't zero."""
+    """Count the entries of a map, skipping the zero elements of an array."""
     opener = objects.per_cpu_map if layout.kind in PER_CPU else objects.map
     with opener(layout) as opened:
         if layout.kind in PLAIN:

@@ -73,7 +73,7 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
 
 
 def refusing(answer: Callable[[Any], Awaitable[M]]) -> Callable[[Any], Awaitable[M]]:
-    """Return a call that refuses with a problem where ``answer`` raises an error of the agent."""
+    """Wrap a handler so that the agent's exceptions are raised as Refused."""
 
     async def call(request: Any) -> M:
         try:

@@ -23,7 +23,7 @@ CALLERS: Final = 128
 
 
 class Socket:
-    """Server of the calls. ``run`` goes to the supervisor.
+    """The API server on the unix socket. The supervisor runs ``run``.
 
     Args:
         sinks: The receivers of the node's flows. Each caller of ``monitor`` joins this list.
@@ -65,7 +65,7 @@ class Socket:
             return Reply(problem=refused.problem)
         except Unavailable as error:
             return Reply(problem=Problem(ProblemCode.UNAVAILABLE, str(error)))
-        except Exception as error:  # a caller's border: one bad request must not end the agent
+        except Exception as error:  # one bad request must not end the agent
             log.exception("failed to handle an API request")
             return Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
 

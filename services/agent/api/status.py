@@ -20,19 +20,21 @@ from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Subsystem
 
 MAX_NAMED: Final = 50
-"""Most containers without policy that are named; the metric has the number of all."""
+"""Maximum length of each list of problems in the status. The metric of unprotected containers
+counts all of them.
+"""
 STARTING_SECONDS: Final = 10.0
-"""Time for which a missing answer of a service counts as a start; after that, as a degradation."""
+"""Time after startup in which a problem is reported as "starting" instead of "degraded"."""
 
 
 class Status:
-    """Collector of what the subsystems say of themselves; it changes none.
+    """Collects the status of the subsystems without changing them.
 
     Args:
-        missing_features: Kernel features that the agent does without.
-        defences_off: Defences that the kernel has no means for.
+        missing_features: Optional features that this kernel lacks.
+        defences_off: Protections that are off because the kernel does not support them.
         unprotected: Returns the machine's containers that have no policy.
-        health: Returns what the node's probes of the others find.
+        health: Returns the results of this node's health probes to other nodes.
     """
 
     def __init__(
@@ -66,15 +68,15 @@ class Status:
         self._started = clock()
 
     def certificate(self) -> OwnCertificate:
-        """Return the certificate by which the agent connects to the bus."""
+        """Return the agent's client certificate for NATS."""
         return own_certificate(self._config.nats.credentials)
 
     def degraded(self) -> str:
-        """Return why the agent can't do all of its work, or an empty text."""
+        """Return why the agent is degraded, or an empty string."""
         return "; ".join(error for subsystem in self._subsystems for error in subsystem.errors() if error)
 
     def status(self) -> AgentStatus:
-        """Return all of it."""
+        """Return the agent's complete status."""
         uptime = self._clock() - self._started
         tables = self._node.table_statuses()
         return AgentStatus(
@@ -105,7 +107,7 @@ class Status:
         )
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the subsystems' counters and gauges, and those of the process."""
+        """Register the metrics of all subsystems and of the process."""
         for subsystem in self._subsystems:
             subsystem.measure(metrics)
         measure_process(metrics)
@@ -113,10 +115,10 @@ class Status:
 
 
 def state_of(degraded: str, uptime_seconds: float, tables: Sequence[TableStatus]) -> AgentState:
-    """Return the agent's state.
+    """Return whether the agent is starting, degraded or ready.
 
     Args:
-        degraded: Why it can't do all of its work, or an empty text.
+        degraded: Why the agent is degraded, or an empty string.
     """
     is_young = uptime_seconds < STARTING_SECONDS
     if is_young and (degraded or not all(table.complete for table in tables)):

@@ -24,7 +24,7 @@ from services.agent.subsystem import Subsystem
 
 
 class ApiSubsystem(Subsystem):
-    """The ways in which the agent is asked."""
+    """The agent's servers: unix socket, NATS and HTTP."""
 
     def __init__(
         self,
@@ -39,10 +39,10 @@ class ApiSubsystem(Subsystem):
         others: Calls,
         sinks: list[Sink],
     ) -> None:
-        """Open the ways.
+        """Collect the handlers of all calls.
 
         Args:
-            others: Calls of subsystems above this one.
+            others: Handlers that other subsystems provide.
             sinks: The receivers of the node's flows.
         """
         self._config = config
@@ -64,7 +64,7 @@ class ApiSubsystem(Subsystem):
         node.registration.summarize = partial(summarize, self._calls, lambda: len(node.tables.nodes.rows(ONE_SHARD)))
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that serve."""
+        """Return one loop for each server."""
         listen = self._config.telemetry.listen
         return {
             "socket": self._socket.run,

@@ -1,4 +1,7 @@
-"""Builds the summaries that the agent's heartbeats carry in a large cluster."""
+"""Builds the status summaries that the agent adds to its heartbeats in a large cluster.
+
+They let a client show the status of the cluster without sending a request to every agent.
+"""
 
 import logging
 from collections.abc import Callable

@@ -20,10 +20,10 @@ _ATTACHMENT: Final = re.compile(r"[^/\s]+/[^/\s]+/[^/\s]+")
 
 
 def check_endpoint(request: CreateEndpoint) -> None:
-    """Make sure that an endpoint may be called so.
+    """Validate a request to create an endpoint.
 
     Raises:
-        BadField: Names the field, its value, and what would be right.
+        BadField: A field is invalid. The message gives its value and what is expected.
     """
     _check_names(request)
     if not _INTERFACE.fullmatch(request.interface) or request.interface in (".", "..", "lo"):
@@ -93,7 +93,7 @@ def _check_addresses(texts: Sequence[str]) -> None:
 
 
 def _check_port_names(ports: Sequence[NamedPort]) -> None:
-    """Make sure that each name means one port, as Kubernetes demands of a pod."""
+    """Check that each port name is valid and refers to only one port, as Kubernetes requires."""
     numbers: dict[tuple[str, str], int] = {}
     for name, protocol, port in ports:
         if not _PORT_NAME.fullmatch(name):
