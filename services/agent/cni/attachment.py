@@ -26,10 +26,10 @@ ANY: Final = {4: "0.0.0.0/0", 6: "::/0"}
 
 
 def endpoint_of(request: Request) -> CreateEndpoint:
-    """Return the endpoint that a runtime wants.
+    """Build the endpoint request for a container that is not a Kubernetes pod.
 
     Raises:
-        CniError: It wants what there isn't, or gives a label two values.
+        CniError: The runtime requests an unsupported feature, or gives a label two values.
     """
     return replace(
         _attached(request),
@@ -47,11 +47,11 @@ def _aliases(request: Request) -> tuple[str, ...]:
 
 
 async def endpoint_of_pod(request: Request, pods: KubernetesPods) -> CreateEndpoint:
-    """Return the endpoint of a pod of Kubernetes; no label is taken from the runtime.
+    """Build the endpoint request for a Kubernetes pod. Labels from the runtime are ignored.
 
     Raises:
-        CniError: It doesn't say which pod it is, or wants what there isn't.
-        Unavailable: Kubernetes hasn't told of that pod in time.
+        CniError: The request does not identify the pod, or uses an unsupported feature.
+        Unavailable: The agent did not receive the pod from Kubernetes in time.
     """
     for key in OF_POD:
         if not request.arguments.get(key):
@@ -68,7 +68,7 @@ def _host_port(mapping: Mapping[str, int | str]) -> HostPort:
 
 
 def _attached(request: Request) -> CreateEndpoint:
-    """Return the endpoint that a runtime wants, without labels."""
+    """Build the endpoint request for a CNI request, without labels."""
     network, arguments = request.network, request.arguments
     _refuse_mac(request)
     rates = _rates(network.runtime_config.bandwidth or network.bandwidth)
@@ -85,33 +85,33 @@ def _attached(request: Request) -> CreateEndpoint:
 
 
 def name_of(given: str, container: str) -> str:
-    """Return an endpoint's name: the runtime's for pod or container, written as a pod's."""
+    """Convert the runtime's name, or else the container ID, into a valid pod name."""
     if is_subdomain(given):
         return given
     return re.sub(r"[^a-z0-9]+", "-", (given or container).lower())[:63].strip("-") or "container"
 
 
 def _labels(request: Request) -> dict[str, str]:
-    """Return the labels that a pod has of its network and of its owner."""
+    """Return the network's labels merged with the container's own labels."""
     return join_labels(request.network.labels, _given(request))
 
 
 def join_labels(known: Mapping[str, str], given: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Return a pod's labels and those that it is given besides.
+    """Merge additional labels into a pod's labels.
 
     Raises:
-        CniError: One would get a second value.
+        CniError: A label would have two different values.
     """
     labels = dict(known)
     for key, value in given:
         if labels.setdefault(key, value) != value:
-            said = f"label {key}={value}: the pod already has {key}={labels[key]}"
-            raise CniError(Code.INVALID_CONFIGURATION, said)
+            message = f"label {key}={value}: the pod already has {key}={labels[key]}"
+            raise CniError(Code.INVALID_CONFIGURATION, message)
     return labels
 
 
 def _given(request: Request) -> Iterator[tuple[str, str]]:
-    """Yield the labels that are given to one container alone."""
+    """Yield the container's own labels, from ``args.cni``, ``CNI_ARGS`` and its annotations."""
     for label in request.network.args.cni.labels:
         yield label.key, label.value
     for key, value in request.arguments.items():
@@ -121,21 +121,21 @@ def _given(request: Request) -> Iterator[tuple[str, str]]:
 
 
 def annotated_labels(annotations: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield the labels that stand in a container's annotations."""
+    """Yield the labels in a container's ``cilia.io/labels`` annotation."""
     for text in filter(None, map(str.strip, annotations.get(LABELS, "").split(","))):
         key, _, value = text.partition("=")
         yield key, value
 
 
 def _addresses(request: Request) -> tuple[str, ...]:
-    """Return the addresses that a container must have, each once; a prefix length says nothing."""
+    """Return the requested static addresses without duplicates. Prefix lengths are ignored."""
     given, conventional = request.network.runtime_config, request.network.args.cni
     texts = (*request.arguments.get("IP", "").split(","), *(given.ips or ()), *conventional.ips)
     return tuple(dict.fromkeys(text.partition("/")[0] for text in texts if text))
 
 
 def _rates(bandwidth: Mapping[str, int]) -> dict[str, int]:
-    """Return the limits of a container, by their names in small letters."""
+    """Return a container's bandwidth limits, keyed by lowercase field name."""
     rates = dict.fromkeys(("ingressrate", "egressrate", "ingressburst", "egressburst"), 0)
     for name, rate in bandwidth.items():
         if name.lower() not in rates:
@@ -147,7 +147,7 @@ def _rates(bandwidth: Mapping[str, int]) -> dict[str, int]:
 
 
 def _refuse_mac(request: Request) -> None:
-    """Refuse a wish for a certain MAC address, rather than give another one."""
+    """Reject a request for a specific MAC address, instead of silently assigning another."""
     given, conventional = request.network.runtime_config, request.network.args.cni
     for value in filter(None, (request.arguments.get("MAC"), given.mac, conventional.mac)):
         raise CniError(
@@ -156,12 +156,12 @@ def _refuse_mac(request: Request) -> None:
 
 
 def result_of(pod: Pod, request: Request, resolver: ResolvConf | None = None) -> bytes:
-    """Return the result in the shape of its version, behind those of the plugins before us.
+    """Encode the CNI result in the requested version, appended to the result of earlier plugins.
 
     ``resolver`` applies unless the network or an earlier plugin has DNS settings.
     """
-    version, former = request.network.cni_version, request.network.prev_result or Result()
-    own = len(former.interfaces or ()) + 1
+    version, previous = request.network.cni_version, request.network.prev_result or Result()
+    own = len(previous.interfaces or ()) + 1
     names_family = version.startswith("0.")
     interfaces = [
         {"name": pod.host_interface, "mac": defaults.GATEWAY_MAC.hex(":")},
@@ -175,12 +175,12 @@ def result_of(pod: Pod, request: Request, resolver: ResolvConf | None = None) ->
         bits = 128 if family == 6 else 32
         ips.append({**version_of_address, "address": f"{address}/{bits}", "gateway": gateway, "interface": own})
         routes.append({"dst": ANY[family], "gw": gateway})
-    dns = former.dns if request.network.prev_result else request.network.dns
+    dns = previous.dns if request.network.prev_result else request.network.dns
     result = {
         "cniVersion": version,
-        "interfaces": [*(former.interfaces or ()), *interfaces],
-        "ips": [*(former.ips or ()), *ips],
-        "routes": [*(former.routes or ()), *routes],
+        "interfaces": [*(previous.interfaces or ()), *interfaces],
+        "ips": [*(previous.ips or ()), *ips],
+        "routes": [*(previous.routes or ()), *routes],
         "dns": resolver if resolver and not msgspec.json.decode(dns) else dns,
     }
     return msgspec.json.encode(result)

@@ -1,7 +1,7 @@
 """Replays the CNI DEL requests that the plugin saved to disk while the agent was unreachable.
 
 They are replayed before every ADD, because a container ID can be reused. They are also replayed
-every few seconds, in case the agent was only hung and did not restart.
+when the directory changes, in case the agent was only hung and did not restart.
 """
 
 import asyncio
@@ -24,25 +24,27 @@ from services.agent.endpoint.store import Endpoints
 log = logging.getLogger(__name__)
 
 ABANDONED_SECONDS: Final = 60.0
-"""Age of a file that a plugin was writing when it was killed."""
+"""Age after which a partial file, left by a killed plugin, is deleted."""
 
 
 class Deletions:
-    """Kept deletions of a directory. ``run`` goes to the supervisor."""
+    """The DEL requests that are saved in a directory. The supervisor runs ``run``."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._turn = asyncio.Lock()
 
     def mark(self, endpoints: Endpoints) -> None:
-        """Have endpoints that are to go not restored first."""
+        """Mark endpoints with a saved DEL as disconnecting, so that startup does not restore
+        them.
+        """
         for _, request in self._read():
             for pod in tuple(endpoints):
                 if pod.attachment.endswith(f"/{request.container}/{request.interface}"):
                     endpoints.put(replace(pod, disconnecting=True))
 
     async def carry_out(self, delete: Callable[[Request], Awaitable[None]]) -> None:
-        """Carry out what is there."""
+        """Execute all saved requests and delete their files."""
         async with self._turn:
             for path, request in self._read():
                 await delete(request)
@@ -50,7 +52,7 @@ class Deletions:
                 log.info("completed the deferred CNI DEL of container %s", request.container)
 
     async def run(self, delete: Callable[[Request], Awaitable[None]]) -> None:
-        """Carry out what comes, until cancelled."""
+        """Execute saved requests as they appear, until cancelled."""
         with DirectoryWatch(self._directory) as watch:
             while True:
                 await self.carry_out(delete)

@@ -15,7 +15,7 @@ from services.agent.errors import AgentError
 
 
 class Code(IntEnum):
-    """Codes of the specification ("Well-known Error Codes"); from 100 on they are the plugin's."""
+    """The specification's "Well-known Error Codes". Codes from 100 up are specific to Cilia."""
 
     INCOMPATIBLE_VERSION = 1
     UNSUPPORTED_FIELD = 2
@@ -27,9 +27,9 @@ class Code(IntEnum):
     TRY_AGAIN_LATER = 11
     NOT_AVAILABLE = 50
     CONFLICT = 101
-    """The pod, or somebody else, has what is asked for."""
+    """The request conflicts with existing state, such as a name or address that is in use."""
     CHANGED = 102
-    """A pod's link isn't as it was made."""
+    """A pod's link has changed since it was created."""
     INTERNAL = 999
 
 
@@ -44,11 +44,11 @@ OF_PROBLEMS: Final = {
     ProblemCode.INTERNAL: Code.INTERNAL,
 }
 ENVIRONMENT: Final = frozenset({"namespace", "name", "netns", "interface"})
-"""Fields of a request for an endpoint that are from the plugin's environment."""
+"""Fields of an endpoint request that come from the plugin's environment variables."""
 
 
 class CniError(Exception):
-    """Refusal of what a runtime asks."""
+    """An error that is returned to the container runtime."""
 
     def __init__(self, code: Code, message: str, details: str = "") -> None:
         super().__init__(message)
@@ -57,7 +57,7 @@ class CniError(Exception):
 
 
 def error_of(problem: Problem) -> CniError:
-    """Return a problem of the agent as a runtime hears it."""
+    """Convert an API problem into a CNI error."""
     code = OF_PROBLEMS[problem.code]
     if problem.code is ProblemCode.INVALID and problem.field in ENVIRONMENT:
         code = Code.INVALID_ENVIRONMENT
@@ -66,10 +66,10 @@ def error_of(problem: Problem) -> CniError:
 
 @contextmanager
 def told_to_runtimes() -> Iterator[None]:
-    """Have what a call of the agent raises raised as a runtime hears it.
+    """Convert the agent's exceptions in the block into CNI errors.
 
     Raises:
-        CniError: Something was refused.
+        CniError: The block failed.
     """
     try:
         yield

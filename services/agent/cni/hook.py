@@ -35,17 +35,17 @@ log = logging.getLogger(__name__)
 OURS: Final = "cilia.io/"
 NAMESPACE: Final = "cilia.io/namespace"
 NAME: Final = "cilia.io/name"
-"""Annotations of a container with its namespace and, where no runtime gives it one, its name."""
+"""Annotations that set a container's namespace and, if the runtime provides none, its name."""
 OWNER: Final = "cilia.io/owner"
 """Annotation with ``Kind/name`` of a container's workload, which podman itself does not pass on."""
 DEFAULT: Final = "default"
 SHORT_ID: Final = 12
 NO_NETWORK: Final = "-"
-"""Network in the attachment of a container that has none; no network can be called so."""
+"""Placeholder in the attachment of a container without a network. It is not a valid name."""
 
 
 class State(Struct, frozen=True):
-    """State of a container that is being made."""
+    """The OCI state of a container that is being created."""
 
     id: str
     pid: int
@@ -54,7 +54,7 @@ class State(Struct, frozen=True):
 
 
 class Hook:
-    """Connects containers by their annotations."""
+    """Connects and labels containers according to their annotations."""
 
     def __init__(self, endpoints: Endpoints, lifecycle: EndpointLifecycle, names: NamesConfig | None) -> None:
         self._names = names
@@ -62,11 +62,11 @@ class Hook:
         self._lifecycle = lifecycle
 
     async def connect(self, text: bytes) -> None:
-        """Have a container's endpoint as its annotations say.
+        """Create or update a container's endpoint from the annotations in its OCI state.
 
         Raises:
-            CniError: They contradict what it has, or can't be read.
-            AgentError, NoNetworkNamespace, BadLabel, Refused, Unavailable: See the lifecycle.
+            CniError: The annotations are unreadable, or conflict with the existing endpoint.
+            AgentError, NoNetworkNamespace, BadLabel, Refused, Unavailable: See EndpointLifecycle.
         """
         try:
             state = msgspec.json.decode(without_nulls(text), type=State)
@@ -95,14 +95,14 @@ class Hook:
         try:
             return await self._lifecycle.create(request)
         except InterfaceTaken as error:
-            said = "the container is already on a non-Cilia network: use '--network none' or a Cilia network"
-            raise CniError(Code.CONFLICT, said, str(error)) from error
+            message = "the container is already on a non-Cilia network: use '--network none' or a Cilia network"
+            raise CniError(Code.CONFLICT, message, str(error)) from error
 
     async def _add_labels(self, pod: Pod, request: CreateEndpoint) -> Pod:
-        """Give a pod labels besides those of its network, and a namespace if that names none."""
+        """Add labels to a connected pod. Also set its namespace, if that is still the default."""
         if request.namespace not in (DEFAULT, pod.namespace) and pod.namespace != DEFAULT:
-            said = f"{NAMESPACE}={request.namespace}: the container is already in namespace {pod.namespace!r}"
-            raise CniError(Code.INVALID_CONFIGURATION, said)
+            message = f"{NAMESPACE}={request.namespace}: the container is already in namespace {pod.namespace!r}"
+            raise CniError(Code.INVALID_CONFIGURATION, message)
         namespace = pod.namespace if request.namespace == DEFAULT else request.namespace
         known = [Label.parse(text) for text in pod.labels]
         own = {label.key: label.value for label in known if not is_platform_key(label.key)}
@@ -118,17 +118,17 @@ class Hook:
 
 
 def refuse_claims(state: State, of_image: Mapping[str, str]) -> None:
-    """Refuse a container whose image says who it is, unless its owner says otherwise.
+    """Reject a container that inherits a ``cilia.io/`` annotation unchanged from its image.
 
     Raises:
-        CniError: It names the annotation.
+        CniError: The message names the annotation.
     """
     for key, value in of_image.items():
         if key.startswith(OURS) and state.annotations.get(key) == value:
-            said = (
+            message = (
                 f"annotation {key}={value} comes from the image, which may not set a container's identity: override it"
             )
-            raise CniError(Code.INVALID_CONFIGURATION, said)
+            raise CniError(Code.INVALID_CONFIGURATION, message)
 
 
 def endpoint_of(state: State) -> CreateEndpoint:

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 OF_CONTAINERS: Final = "-containers"
 OF_IMAGES: Final = "-images"
-"""Ends of the directories of a storage driver, such as ``overlay-containers``."""
+"""Suffixes of a storage driver's directories, as in ``overlay-containers``."""
 
 
 class Stored(Struct, frozen=True):
@@ -32,14 +32,14 @@ class Manifest(Struct, frozen=True):
 def read_image_annotations(container: str, bundle: Path) -> Mapping[str, str]:
     """Return the annotations of a container's image.
 
-    None where the store lacks container or image: podman from 4.5 on keeps some elsewhere, and so
-    does an administrator whose images are in a store that is only read.
+    The result is empty if the store lacks the container or the image. Podman 4.5 and later keep
+    some of them elsewhere, and images may be in an additional read-only store.
 
     Args:
-        bundle: Directory of the container in the store, two below that of its driver.
+        bundle: The container's directory, two levels below that of the storage driver.
 
     Raises:
-        OSError, msgspec.DecodeError: The store can't be read.
+        OSError, msgspec.DecodeError: The store cannot be read.
     """
     containers = bundle.parents[1]
     images = containers.with_name(containers.name.removesuffix(OF_CONTAINERS) + OF_IMAGES)

@@ -21,12 +21,12 @@ log = logging.getLogger(__name__)
 
 PROGRAM: Final = Path(cilia.__file__).parent / "cni" / PLUGIN
 OLDEST_VERSION: Final = "0.4.0"
-"""Version that all runtimes speak which we know of, down to Debian 11's."""
+"""The CNI version that all known runtimes support, including those of Debian 11."""
 HOOK_FILE: Final = "cilia.json"
 CHAINED: Final[dict[str, dict[str, Any]]] = {
     "portmap": {"capabilities": {"portMappings": True}},
 }
-"""Plugins that may follow, with what runtimes tell them."""
+"""Extra configuration for plugins that are chained after Cilia's."""
 
 
 class Named(Struct, frozen=True):
@@ -42,15 +42,16 @@ class Hooked(Struct, frozen=True):
 
 
 class Listed(Struct, frozen=True):
-    """A configuration of plugins, or a hook's, as far as it says whose it is."""
+    """The fields of a CNI configuration or hook file that show whether Cilia wrote it."""
 
     plugins: tuple[Named, ...] = ()
     hook: Hooked = Hooked()
 
 
 def configuration(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes: bool) -> bytes:
-    """Return the list of plugins that runtimes read; for Kubernetes we serve the host ports, unless
-    ``portmap`` follows.
+    """Return the contents of the CNI configuration list.
+
+    On Kubernetes, Cilia implements host ports itself unless ``portmap`` is chained.
     """
     capabilities = {ANNOTATIONS: True, "bandwidth": True}
     if for_kubernetes and "portmap" not in config.chained:
@@ -59,17 +60,17 @@ def configuration(config: CniConfig, socket: Path, deletions: Path, *, for_kuber
         capabilities["aliases"] = True
     own = {"type": PLUGIN, "capabilities": capabilities, "socket": str(socket), "deletions": str(deletions)}
     network: dict[str, Any] = {"cniVersion": OLDEST_VERSION, "name": config.network}
-    if not config.chained:  # others may not speak all of them
+    if not config.chained:  # chained plugins may not support all versions
         network["cniVersions"] = [each for each in VERSIONS if each >= OLDEST_VERSION]
     network["plugins"] = [own, *({"type": name, **CHAINED.get(name, {})} for name in config.chained)]
     return msgspec.json.format(msgspec.json.encode(network), indent=2) + b"\n"
 
 
 def hook(config: CniConfig, socket: Path) -> bytes:
-    """Return the file by which podman calls the program as a hook, for containers with annotations
-    of ours.
+    """Return the OCI hook file that makes podman call Cilia for annotated containers.
 
-    Other runtimes that read such files tell the plugin itself what their pods' owners may say.
+    The hook matches only podman. Other runtimes that read hook files pass the permitted annotations
+    to the CNI plugin.
     """
     found = {
         "version": "1.0.0",
@@ -85,14 +86,15 @@ def hook(config: CniConfig, socket: Path) -> bytes:
 
 
 def places(config: CniConfig) -> dict[str, Path]:
-    """Return the files by which runtimes call the program, by the setting that wants each."""
+    """Return the paths of the enabled CNI configuration and hook file, keyed by setting."""
     wanted = {"configuration": config.configuration, "hooks": config.hooks and f"{config.hooks}/{HOOK_FILE}"}
     return {setting: Path(path) for setting, path in wanted.items() if path}
 
 
 def install(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes: bool = False) -> str:
-    """Have the program in place, and then what has runtimes call it; return why that can't be, or
-    an empty text. Blocks until the disk has them.
+    """Install the binary and then its configuration files. Return an error or an empty string.
+
+    Blocks until the files are synced to disk.
     """
     listed = configuration(config, socket, deletions, for_kubernetes=for_kubernetes)
     contents = {"configuration": listed, "hooks": hook(config, socket)}
@@ -108,7 +110,7 @@ def install(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes:
 
 
 def uninstall(config: CniConfig) -> None:
-    """Remove what is installed, if it is ours. Runtimes take another network then."""
+    """Remove the files that Cilia installed. Runtimes then fall back to another network."""
     for path in places(config).values():
         if path.exists() and is_ours(path):
             path.unlink(missing_ok=True)
@@ -117,9 +119,9 @@ def uninstall(config: CniConfig) -> None:
 
 
 def is_ours(path: Path) -> bool:
-    """Tell whether a configuration is ours to write: it calls our plugin, or there is none.
+    """Return True if Cilia may write a configuration file: it is missing or calls Cilia's plugin.
 
-    One that can't be read is set aside.
+    A file that cannot be decoded is set aside and counts as missing.
     """
     try:
         listed = msgspec.json.decode(path.read_bytes(), type=Listed)
@@ -132,7 +134,7 @@ def is_ours(path: Path) -> bool:
 
 
 def _install(path: Path, data: bytes, mode: int) -> None:
-    """Put a file in place of the one before, which may be running; it is whole at any time."""
+    """Replace a file atomically. This also works for a binary that is running."""
     if path.exists() and path.read_bytes() == data and path.stat().st_mode & 0o777 == mode:
         return
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -29,7 +29,7 @@ def problem_of_link(pod: Pod) -> str:
 
 
 def has_process(pod: Pod) -> bool:
-    """Tell whether anything runs in a pod's network namespace. Blocks."""
+    """Return True if any process runs in a pod's network namespace. Blocks."""
     try:
         return os.stat(pod.netns).st_ino in oldest_processes()
     except OSError:

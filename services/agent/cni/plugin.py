@@ -32,23 +32,23 @@ log = logging.getLogger(__name__)
 CheckLink = Callable[[Pod], Awaitable[str]]
 """Returns what is wrong with a pod's link, or an empty text."""
 HasProcess = Callable[[Pod], Awaitable[bool]]
-"""Tells whether anything runs in a pod's network namespace."""
+"""Returns True if any process runs in a pod's network namespace."""
 
 
 class Version(Struct, rename="camel"):
-    """Version that a configuration wants, whatever else is wrong with it."""
+    """Only the version of a configuration, so that it can be read from an invalid one."""
 
     cni_version: str = VERSIONS[-1]
 
 
 class Plugin:
-    """Carries out what runtimes ask.
+    """Executes the CNI requests of container runtimes.
 
     Args:
         check_link: See :data:`CheckLink`.
         has_process: See :data:`HasProcess`.
-        pods: What Kubernetes says of its pods; None: runtimes say who their containers are.
-        names: Settings of the node's resolver; None if it has none.
+        pods: Pod metadata from Kubernetes. If None, labels come from the runtime.
+        names: Settings of the node's resolver; None if it is disabled.
     """
 
     def __init__(
@@ -83,9 +83,9 @@ class Plugin:
                 return 0, b""
             return 0, await self._carry_out(read_request(environment, configuration))
         except CniError as error:
-            log.info("%s refused: %s (%s)", environment.get("CNI_COMMAND"), error, error.details)
+            log.info("rejected a CNI %s request: %s (%s)", environment.get("CNI_COMMAND"), error, error.details)
             return 1, _document(error, configuration)
-        except Exception as error:  # a runtime's border: it hears of a bug, too
+        except Exception as error:  # the runtime needs a response even after a bug
             log.exception("failed to handle a CNI request")
             return 1, _document(CniError(Code.INTERNAL, f"{type(error).__name__}: {error}"), configuration)
 
@@ -114,13 +114,13 @@ class Plugin:
         with told_to_runtimes():
             endpoint = endpoint_of(request) if self._pods is None else await endpoint_of_pod(request, self._pods)
             check_endpoint(endpoint)
-            for pod in self._endpoints:  # its device may have the name that is wanted now
+            for pod in self._endpoints:  # its device may have the requested name
                 if pod.disconnecting and pod.netns == request.netns:
                     await self._lifecycle.finish(pod.id)
             return await self._lifecycle.create(endpoint)
 
     async def delete(self, request: Request) -> None:
-        """Cut a container off; its link and address go behind the answer. None is fine, too."""
+        """Stop a container's traffic, if it exists. Its link and address are removed later."""
         async with self._turn(request):
             pod = self._find(request)
             if pod is not None:
@@ -137,20 +137,20 @@ class Plugin:
             raise CniError(
                 Code.UNKNOWN_CONTAINER, f"container {request.container} has no Cilia interface {request.interface}"
             )
-        former = request.network.prev_result
-        if former is None:
+        previous = request.network.prev_result
+        if previous is None:
             raise CniError(Code.INVALID_CONFIGURATION, "prevResult is missing: CHECK requires it")
-        told = {msgspec.json.decode(each).get("address", "").partition("/")[0] for each in former.ips or ()}
+        told = {msgspec.json.decode(each).get("address", "").partition("/")[0] for each in previous.ips or ()}
         lacking = set(filter(None, pod.addresses)) - told
         wrong = f"prevResult lacks {', '.join(sorted(lacking))}" if lacking else await self._check_link(pod)
         if wrong:
             raise CniError(Code.CHANGED, f"container {request.container}, {request.interface}: {wrong}")
 
     async def _collect(self, request: Request) -> None:
-        """Remove a network's attachments that its runtime doesn't have any more.
+        """Remove the attachments of a network that the runtime no longer lists (CNI GC).
 
-        One in which something runs stays: it is of another runtime that has the same configuration
-        (containernetworking/cni#1086).
+        An attachment with a running process is kept, because it belongs to another runtime with the
+        same configuration (containernetworking/cni#1086).
         """
         network = request.network
         valid = network.attachments if network.valid_attachments is None else network.valid_attachments
@@ -172,7 +172,7 @@ class Plugin:
 
 
 def _document(error: CniError, configuration: bytes) -> bytes:
-    """Return the one document that stdout has in failure."""
+    """Encode the error that the plugin prints on stdout."""
     try:
         version = msgspec.json.decode(configuration, type=Version).cni_version
     except (msgspec.DecodeError, UnicodeDecodeError):

@@ -16,7 +16,7 @@ from services.agent.cni.errors import CniError, Code
 VERSIONS: Final = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
 PLUGIN: Final = "cilia-cni"
 ANNOTATIONS: Final = "io.kubernetes.cri.pod-annotations"
-"""Capability by which containerd and CRI-O tell the annotations of a pod."""
+"""The capability through which containerd and CRI-O pass a pod's annotations."""
 VALID_ATTACHMENTS: Final = "cni.dev/valid-attachments"
 _ATTACHMENTS: Final = "cni.dev/attachments"
 """Other name of ``VALID_ATTACHMENTS``, from a mistake in the specification; libcni sends both."""
@@ -27,7 +27,7 @@ _INTERFACE: Final = re.compile(r"[^/\s:]{1,15}")
 
 
 HOOK: Final = "HOOK"
-"""Command of the hook, which is no plugin's (:mod:`~.hook`)."""
+"""Value of CNI_COMMAND when the binary runs as an OCI hook (:mod:`~.hook`)."""
 
 
 class Command(StrEnum):
@@ -45,14 +45,14 @@ OF_CONTAINER: Final = frozenset({Command.ADD, Command.DEL, Command.CHECK})
 
 
 class Label(Struct, frozen=True):
-    """A label as the conventions have it."""
+    """A label in the format of the CNI conventions."""
 
     key: str
     value: str
 
 
 class ConventionalArguments(Struct, frozen=True):
-    """``args.cni`` of the conventions, as far as it concerns us."""
+    """The fields of ``args.cni`` that Cilia uses."""
 
     labels: tuple[Label, ...] = ()
     ips: tuple[str, ...] = ()
@@ -66,23 +66,26 @@ class Arguments(Struct, frozen=True):
 
 
 class RuntimeConfig(Struct, frozen=True):
-    """Facts about one container, by the capabilities that the configuration names; Go says null
-    where there is nothing.
+    """Per-container values that the runtime passes for the configured capabilities.
+
+    Go encodes an absent value as null.
     """
 
     annotations: dict[str, str] | None = field(name=ANNOTATIONS, default=None)
     ips: tuple[str, ...] | None = None
     mac: str = ""
     bandwidth: dict[str, int] | None = None
-    """See :class:`Network`; containerd begins the names with capitals."""
+    """See :class:`Network`. containerd capitalises the keys."""
     port_mappings: tuple[dict[str, int | str], ...] | None = field(name="portMappings", default=None)
-    """Each with ``hostPort``, ``containerPort``, ``protocol`` and ``hostIP``; likewise."""
+    """Each has ``hostPort``, ``containerPort``, ``protocol`` and ``hostIP``, possibly
+    capitalised.
+    """
     aliases: dict[str, tuple[str, ...] | None] | tuple[str, ...] | None = None
     """DNS names. podman lists them by network; the CNI conventions have a plain list."""
 
 
 class Ipam(Struct, frozen=True):
-    """Address management of another plugin, which we don't call."""
+    """The ``ipam`` section. It is parsed only to reject it, because Cilia calls no IPAM plugin."""
 
     type: str = ""
 
@@ -95,7 +98,9 @@ class ValidAttachment(Struct, frozen=True):
 
 
 class Result(Struct, frozen=True, kw_only=True):
-    """Result of the plugins before us, or of all; what we don't know of is passed on as it came."""
+    """The ``prevResult`` of earlier plugins or of the whole chain. Items are passed on
+    unchanged.
+    """
 
     interfaces: tuple[Raw, ...] | None = None
     ips: tuple[Raw, ...] | None = None
@@ -104,20 +109,21 @@ class Result(Struct, frozen=True, kw_only=True):
 
 
 class Network(Struct, frozen=True, kw_only=True, rename="camel"):
-    """Configuration of our plugin in a network."""
+    """The section for Cilia's plugin in a network configuration."""
 
     cni_version: str = "0.1.0"
     name: str = ""
     type: str = ""
     namespace: str = "default"
-    """Namespace of pods whose runtime doesn't tell any."""
+    """Namespace of pods for which the runtime specifies none."""
     labels: dict[str, str] = {}
-    """Labels of all pods of the network; their owners can't give them others of the same keys."""
+    """Labels of all pods on the network. A container cannot override them."""
     namespace_labels: dict[str, str] = {}
-    """Labels of the pods' namespace, for which the platform vouches."""
+    """Labels of the pods' namespace. They are trusted, because a container cannot set them."""
     bandwidth: dict[str, int] = {}
-    """``ingressRate`` and ``egressRate`` in bits per second, of each pod whose runtime tells none.
-    How large bursts may be is for us to say.
+    """Default ``ingressRate`` and ``egressRate`` of each pod, in bits per second.
+
+    Burst sizes are ignored, because Cilia chooses them.
     """
     dns: Raw = Raw(b"{}")
     ipam: Ipam = Ipam()
@@ -129,7 +135,7 @@ class Network(Struct, frozen=True, kw_only=True, rename="camel"):
 
 
 class Request(NamedTuple):
-    """A request that makes sense."""
+    """A validated CNI request."""
 
     command: Command
     network: Network
@@ -141,7 +147,7 @@ class Request(NamedTuple):
 
     @property
     def attachment(self) -> str:
-        """The attachment that it is about, as endpoints are known by."""
+        """The key of the request's endpoint: ``network/container/interface``."""
         return f"{self.network.name}/{self.container}/{self.interface}"
 
 
@@ -149,10 +155,10 @@ _decoder: Final = msgspec.json.Decoder(Network)
 
 
 def read_request(environment: Mapping[str, str], configuration: bytes) -> Request:
-    """Read what a runtime asks.
+    """Parse and validate a CNI request.
 
     Raises:
-        CniError: It makes no sense; says which field or variable, and what it holds.
+        CniError: The request is invalid. The message names the field or variable and its value.
     """
     command = _read_command(environment.get("CNI_COMMAND", ""))
     network = read_network(configuration)
@@ -171,10 +177,10 @@ def read_request(environment: Mapping[str, str], configuration: bytes) -> Reques
 
 
 def read_network(configuration: bytes) -> Network:
-    """Read a configuration.
+    """Parse and validate a network configuration.
 
     Raises:
-        CniError: It can't be read, or asks for what there isn't.
+        CniError: It is malformed, or uses an unsupported feature.
     """
     try:
         network = _decoder.decode(without_nulls(configuration))
@@ -185,14 +191,14 @@ def read_network(configuration: bytes) -> Network:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CniError(Code.DECODING_FAILURE, "the network configuration is not valid JSON", str(error)) from error
     if network.cni_version not in VERSIONS:
-        said = f"cniVersion {network.cni_version!r} is not supported"
-        raise CniError(Code.INCOMPATIBLE_VERSION, said, f"supported versions: {', '.join(VERSIONS)}")
+        message = f"cniVersion {network.cni_version!r} is not supported"
+        raise CniError(Code.INCOMPATIBLE_VERSION, message, f"supported versions: {', '.join(VERSIONS)}")
     if not _NAME.fullmatch(network.name):
-        said = f"name {network.name!r}: a network name may contain only letters, digits, '_', '.' and '-'"
-        raise CniError(Code.INVALID_CONFIGURATION, said)
+        message = f"name {network.name!r}: a network name may contain only letters, digits, '_', '.' and '-'"
+        raise CniError(Code.INVALID_CONFIGURATION, message)
     if network.ipam.type:
-        said = f"ipam.type {network.ipam.type!r}: addresses come from the cluster's pools; remove 'ipam'"
-        raise CniError(Code.UNSUPPORTED_FIELD, said)
+        message = f"ipam.type {network.ipam.type!r}: addresses come from the cluster's pools; remove 'ipam'"
+        raise CniError(Code.UNSUPPORTED_FIELD, message)
     return network
 
 

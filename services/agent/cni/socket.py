@@ -13,28 +13,28 @@ log = logging.getLogger(__name__)
 MAX_BYTES: Final = 4 << 20
 LINE_LIMIT: Final = 1 << 16
 FINISHED_ALONE: Final = frozenset({"DEL", "GC"})
-"""Commands that are carried out though nobody waits for them any more."""
+"""Commands that run to completion even if the client disconnects."""
 
 Answer = Callable[[Mapping[str, str], bytes], Awaitable[tuple[int, bytes]]]
 
 
 class Message(NamedTuple):
-    """Call of the plugin: its variables, and the configuration as it came."""
+    """A request from the plugin: its environment variables and the raw configuration."""
 
     environment: Mapping[str, str]
     configuration: bytes
 
     @property
     def is_finished_alone(self) -> bool:
-        """Tell whether it is carried out though its caller has gone."""
+        """Whether the request runs to completion even if the client disconnects."""
         return self.environment.get("CNI_COMMAND") in FINISHED_ALONE
 
 
 def sizes_of(line: bytes) -> tuple[int, int]:
-    """Return the bytes of environment and configuration that a call's first line announces.
+    """Parse a request's first line: the sizes of the environment and configuration, in bytes.
 
     Raises:
-        ValueError: It is none, or they are too many.
+        ValueError: The line is malformed, or the request is too large.
     """
     environment, configuration = map(int, line.split())
     if min(environment, configuration) < 0 or environment + configuration > MAX_BYTES:
@@ -45,10 +45,10 @@ def sizes_of(line: bytes) -> tuple[int, int]:
 
 
 def read_message(data: bytes) -> Message:
-    """Read a call as it was kept on disk.
+    """Parse a request that the plugin saved to disk.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The data is malformed.
     """
     line, _, rest = data.partition(b"\n")
     environment, configuration = sizes_of(line)
@@ -65,7 +65,7 @@ def _variables(data: bytes) -> dict[str, str]:
 
 
 class PluginSocket:
-    """Server of the plugin. ``run`` goes to the supervisor."""
+    """The server that the CNI plugin connects to. The supervisor runs ``run``."""
 
     def __init__(self, path: Path, answer: Answer) -> None:
         self._answer = answer
@@ -83,10 +83,10 @@ class PluginSocket:
             log.info("failed to serve a client of the CNI socket: %s", error)
 
     async def _answer_while_awaited(self, message: Message, reader: asyncio.StreamReader) -> tuple[int, bytes]:
-        """Answer a call; what nobody waits for any more is undone.
+        """Handle a request. Except for DEL and GC, cancel it if the client disconnects.
 
         Raises:
-            ConnectionError: The caller has gone.
+            ConnectionError: The client disconnected.
         """
         answering = asyncio.ensure_future(self._answer(*message))
         leaving = asyncio.ensure_future(reader.read(1))

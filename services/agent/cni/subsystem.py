@@ -22,7 +22,7 @@ from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Subsystem
 from services.agent.workloads.pods import KubernetesPods
 
-LOOK_SECONDS: Final = 0.2
+POLL_SECONDS: Final = 0.2
 RETRY_SECONDS: Final = 30.0
 
 
@@ -58,7 +58,7 @@ class CniSubsystem(Subsystem):
         self._socket = PluginSocket(Path(config.cni_socket), self._plugin.answer)
 
     def missing(self) -> str:
-        """Return what a new pod would have to wait for, or an empty text."""
+        """Return why a new pod cannot be connected now, or an empty string."""
         if unready := self._unready():
             return unready
         if self._node.registration.draining:
@@ -66,7 +66,7 @@ class CniSubsystem(Subsystem):
         return "no pod address is free" if self._node.pool.lacking() else ""
 
     def _unready(self) -> str:
-        """Return what the node lacks to connect pods at all, or an empty text."""
+        """Return why the node is not ready to connect any pod, or an empty string."""
         registration, tables = self._node.registration, self._node.table_statuses()
         if not self._node.bus.connected:
             return "not connected to NATS"
@@ -77,8 +77,8 @@ class CniSubsystem(Subsystem):
         return ""
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that serve, carry out kept deletions, install the plugin, and find
-        containers whose runtimes ought to call it.
+        """Return the loops that serve requests, replay deletions, install the plugin, and find
+        containers on other networks.
         """
         loops: dict[str, Loop] = {
             "cni socket": self._socket.run,
@@ -97,7 +97,7 @@ class CniSubsystem(Subsystem):
         return self._unprotected.descriptions()
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many they are."""
+        """Register the gauge of containers without policy."""
         metrics.gauge(
             "unprotected_containers",
             "containers on non-Cilia networks, where no policy is enforced",
@@ -105,24 +105,26 @@ class CniSubsystem(Subsystem):
         )
 
     def close(self) -> None:
-        """Give the socket of notices back."""
+        """Close the netlink socket."""
         self._unprotected.close()
 
     def errors(self) -> Iterable[str]:
-        """Return why runtimes don't find the plugin; for Kubernetes, which sends pods to a node as
-        soon as its agent is ready, also what they would wait for.
+        """Yield why the plugin could not be installed.
+
+        On Kubernetes, also yield why pods cannot be connected yet, because pods are scheduled to a
+        node as soon as its agent is ready.
         """
         yield self._installation_error
         if self._config.kubernetes.enabled and not (self._installation_error or any(self._node.errors())):
             yield self._unready() or ("" if self._is_installed else "the CNI plugin is not installed yet")
 
     async def _install(self) -> None:
-        """Install the plugin once a pod would be connected, and then wait until cancelled."""
+        """Install the plugin as soon as pods can be connected, and then wait until cancelled."""
         config = self._config
         missing = self._unready if config.kubernetes.enabled else self.missing  # a full node is ready
         while not self._is_installed:
             if missing():
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
                 continue
             self._installation_error = await asyncio.to_thread(
                 install,

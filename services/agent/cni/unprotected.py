@@ -25,15 +25,15 @@ from services.agent.netlink.worker import Worker
 log = logging.getLogger(__name__)
 
 PAUSE_SECONDS: Final = 1.0
-"""Pause before a look, in which more changes come."""
+"""Delay before a scan, so that several link changes are handled together."""
 RETRY_SECONDS: Final = 5.0
 MAX_RETRY_SECONDS: Final = 600.0
-"""First and longest time after which a link is followed again that led to no process yet."""
+"""First and maximum delay before rescanning a link for which no process was found."""
 _OURS: Final = re.compile(r"lxc\d+")
 _CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
-"""Id of a container, which all runtimes write into the name of its cgroup."""
+"""A container ID. All runtimes put it into the name of the container's cgroup."""
 _STARTING: Final = re.compile(r"runc:\[.*|crun")
-"""Names of a container's first process until it is what the container runs."""
+"""Names of a container's first process before it executes the container's command."""
 SHORT_ID: Final = 12
 NOT_NUMBERED: Final = -1
 
@@ -43,7 +43,7 @@ class Container(NamedTuple):
 
     device: str
     process: str
-    """Its first process; empty: none has been found."""
+    """Description of its first process; empty if none was found."""
 
 
 Containers = Mapping[int, Container]
@@ -51,12 +51,12 @@ Containers = Mapping[int, Container]
 
 
 class UnprotectedContainers:
-    """Containers that aren't ours, as of the last look. ``watch`` and ``run`` go to the supervisor.
+    """Tracks containers on other networks. The supervisor runs ``watch`` and ``run``.
 
     Args:
-        notices: Notices of links; closed with this.
+        notices: Netlink notifications about links. :meth:`close` closes them.
         worker: Thread in the node's network namespace.
-        uplinks: Indices of devices that lead to other nodes, though these may be on this machine.
+        uplinks: Devices to ignore, because they lead to other nodes, possibly on this machine.
     """
 
     def __init__(self, notices: Notices, worker: Worker, uplinks: Collection[int]) -> None:
@@ -67,41 +67,41 @@ class UnprotectedContainers:
         self._found: Containers = {}
 
     def close(self) -> None:
-        """Give the socket back."""
+        """Close the netlink socket."""
         self._notices.close()
 
     def descriptions(self) -> tuple[str, ...]:
-        """Return one of each, such as ``container 0123456789ab (nginx) by veth3``."""
+        """Describe each container, as in ``container 0123456789ab (nginx) by veth3``."""
         return tuple(f"{each.process} by {each.device}" for each in self._found.values() if each.process)
 
     async def watch(self) -> None:
-        """Hear of links that change, until cancelled."""
+        """Receive link notifications until cancelled."""
         await self._notices.watch(self._changed.set)
 
     async def run(self) -> None:
-        """Look after each change, until cancelled."""
-        patience = RETRY_SECONDS
+        """Scan after each link change, until cancelled."""
+        retry_seconds = RETRY_SECONDS
         while True:
             is_complete = await self._look()
-            has_changed = await self._changed.wait(None if is_complete else patience)
-            patience = RETRY_SECONDS if has_changed else min(2 * patience, MAX_RETRY_SECONDS)
+            has_changed = await self._changed.wait(None if is_complete else retry_seconds)
+            retry_seconds = RETRY_SECONDS if has_changed else min(2 * retry_seconds, MAX_RETRY_SECONDS)
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _look(self) -> bool:
-        """Look once; return whether all is known that there is."""
+        """Scan once. Return True if a process was found for every link."""
         try:
             self._found = await self._worker.run(read_containers, self._uplinks, self._found)
-        except OSError as error:  # such as of a list that changed all the while
+        except OSError as error:  # for example, link changes kept interrupting the dump
             log.info("failed to list containers on non-Cilia networks, will retry: %s", error)
             return False
         return all(each.process for each in self._found.values())
 
 
 def read_containers(uplinks: Collection[int], known: Containers) -> Containers:
-    """Return the containers of others. Blocks, in the node's namespace.
+    """Return the containers on other networks. Blocks, and must run in the node's namespace.
 
     Args:
-        known: Those of the last look; they aren't searched for again.
+        known: The result of the previous scan. Its processes are not searched for again.
     """
     with RtNetlink() as netlink:
         links = {
@@ -126,7 +126,7 @@ def oldest_processes() -> dict[int, int]:
 
 
 def _first_processes(netlink: RtNetlink) -> dict[int | None, int]:
-    """Return the oldest process of each network namespace, as this one numbers them."""
+    """Return the oldest process of each network namespace, keyed by netlink namespace ID."""
     found: dict[int | None, int] = {}
     for pid in oldest_processes().values():
         with suppress(NoNetworkNamespace), open_netns(f"/proc/{pid}/ns/net") as netns:
@@ -136,9 +136,10 @@ def _first_processes(netlink: RtNetlink) -> dict[int | None, int]:
 
 
 def describe_process(pid: int) -> str:
-    """Return a process, and the container that it is of; empty if there is none yet.
+    """Describe a process and its container. The result is empty if it is missing or starting.
 
-    It names itself, with any bytes that it likes; a terminal may show what we return.
+    Unprintable characters are replaced, because a process chooses its own name and the result may
+    be shown on a terminal.
     """
     try:
         given = Path(f"/proc/{pid}/comm").read_text(errors="replace").strip()
