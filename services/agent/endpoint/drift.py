@@ -1,4 +1,6 @@
-"""Detects endpoint drift: modified entries of cilia_endpoints, and missing pod links."""
+"""Detects and repairs external changes to endpoints: modified entries in the BPF map
+cilia_endpoints, and deleted pod links.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable
 from socket import if_nameindex
@@ -23,7 +25,7 @@ class EndpointTable(Protocol):
 
     @property
     def writes(self) -> int:
-        """Number that grows with each change by ourselves."""
+        """Counter of the agent's own writes."""
         ...
 
     def read(self) -> dict[int, EndpointValue]:
@@ -39,15 +41,15 @@ class EndpointTable(Protocol):
         ...
 
     def renew(self, address: int, /) -> None:
-        """Have the flows of an address decided anew."""
+        """Make the data plane re-evaluate the flows of an address."""
         ...
 
 
 class EndpointDrift:
-    """Looks at cilia_endpoints, and mends what differs.
+    """Checks cilia_endpoints for drift, and repairs it.
 
     Args:
-        in_thread: Runs a function that reads in a thread of its own.
+        in_thread: Runs a function in a worker thread.
     """
 
     def __init__(self, table: EndpointTable, in_thread: Callable[..., Awaitable[Any]]) -> None:
@@ -55,7 +57,7 @@ class EndpointDrift:
         self._in_thread = in_thread
 
     async def look(self) -> list[Drift]:
-        """Compare once; return what was wrong."""
+        """Check and repair the map once, and return the differences."""
         table = self._table
         found = await read_undisturbed(lambda: self._in_thread(table.read), lambda: table.writes)
         wrong = {} if found is None else differences(found, _expected(table.entries, found))
@@ -73,12 +75,11 @@ class EndpointDrift:
 
 
 class LinkDrift:
-    """Looks for pods whose link is gone, by itself or with their network namespace.
+    """Finds pods whose link was deleted, either alone or with their network namespace.
 
     Args:
-        recover: Makes a pod's link anew, or takes the pod down; tells whether something was wrong.
-        in_thread: Runs a function that reads in a thread of its own: the kernel may be at work on
-            links, and have who asks for them wait.
+        recover: Recreates a pod's link or removes the pod. Returns True if the link was missing.
+        in_thread: Runs a function in a worker thread, because listing links can block on RTNL.
         devices: Returns the devices of the node, as (index, name).
     """
 
@@ -113,5 +114,5 @@ def _expected(written: dict[int, EndpointValue], found: dict[int, EndpointValue]
 
 
 def is_linked(pod: Pod) -> bool:
-    """Tell whether a pod is to have a link."""
+    """Return True if a pod should have a link."""
     return bool(pod.ifindex) and not pod.disconnecting

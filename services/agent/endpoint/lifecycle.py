@@ -38,10 +38,12 @@ log = logging.getLogger(__name__)
 
 RELABEL_SECONDS: Final = 5.0
 KNOWN_SECONDS: Final = 1.0
-"""Longest wait for the nodes whose policy names a pod's identity; then the answer names the others.
+"""Maximum wait for the nodes whose policy selects a pod's identity to apply that identity.
+
+After this time, the response lists the nodes that have not.
 """
 WITHDRAWAL_SECONDS: Final = 2.0
-"""Longest wait of a deletion for identity's answer; after that it goes on in the background."""
+"""How long a deletion waits for the identity component before it continues in the background."""
 
 
 class EndpointLifecycle:
@@ -51,19 +53,19 @@ class EndpointLifecycle:
         self._parts = parts
         self._turns = Turns()
         self._forgotten = Broadcast()
-        """Says that a pod's addresses are free again."""
+        """Notified when a pod's addresses have been released."""
         self.before_deletion: list[Callable[[Pod], Awaitable[None]]] = []
         """Called while the pod is still connected."""
 
     async def create(self, request: CreateEndpoint) -> Pod:
-        """Connect a pod; return once its policy is in force.
+        """Connect a pod, and return once its policy is enforced. A failure is rolled back.
 
         Raises:
-            AgentError, NoNetworkNamespace: It can't be; nothing is left of it.
-            MapFull: The programs can't know another pod; nothing is left of it.
-            BadLabel: A label is none.
-            Refused, Unavailable: The identity service said no, or nothing; nothing is left of it.
-            TooSlow: ``request.timeout_seconds`` passed; nothing is left of it.
+            AgentError, NoNetworkNamespace: The pod cannot be connected.
+            MapFull: A BPF map has no space for another pod.
+            BadLabel: A label is invalid.
+            Refused, Unavailable: The identity component rejected the pod or did not respond.
+            TooSlow: ``request.timeout_seconds`` passed.
         """
         labels = security_labels(request.namespace, request.labels, request.namespace_labels, request.service_account)
         async with self._turns.of(key_of(request)):
@@ -86,10 +88,7 @@ class EndpointLifecycle:
                 raise
 
     async def delete(self, reference: EndpointReference) -> None:
-        """Disconnect a pod; one that is gone changes nothing.
-
-        Returns once the kernel is clean of it.
-        """
+        """Disconnect a pod, if it exists, and return once its kernel state is removed."""
         try:
             pod = self._parts.endpoints.find(reference)
         except UnknownEndpoint:
@@ -101,9 +100,10 @@ class EndpointLifecycle:
                 await self._undo(current)
 
     async def cut_off(self, reference: EndpointReference) -> EndpointId | None:
-        """Have a pod talk to nobody from its next packet on; return its id, if there is one.
+        """Drop all further traffic of a pod. Return its ID, or None if it does not exist.
 
-        :meth:`finish` does the rest, if need be in the next agent: the record says so.
+        :meth:`finish` completes the removal. The record on disk is marked, so a restarted agent
+        completes it too.
         """
         try:
             pod = self._parts.endpoints.find(reference)
@@ -123,10 +123,10 @@ class EndpointLifecycle:
             await listener(pod)
 
     async def finish(self, endpoint: EndpointId) -> None:
-        """Remove what is left of a pod that was cut off; its row and address go when they can.
+        """Complete a removal that :meth:`cut_off` began. The row and addresses are released later.
 
         Raises:
-            AgentError: Its link is still there.
+            AgentError: The pod's link could not be deleted.
         """
         pod = self._parts.endpoints.get(endpoint)
         if pod is None:
@@ -137,7 +137,7 @@ class EndpointLifecycle:
                 await self.disconnect(pod)
 
     async def relabel(self, request: RelabelEndpoint) -> Pod:
-        """Give a pod other labels; return once the policy of its new identity is in force for it.
+        """Replace a pod's labels, and return once the policy of its new identity is enforced.
 
         Raises:
             UnknownEndpoint, BadLabel, BadField, Refused, Unavailable: Nothing has changed.
@@ -147,17 +147,18 @@ class EndpointLifecycle:
         return await self.describe(pod.id, pod.namespace, labels)
 
     async def label(self, request: LabelEndpoint) -> Pod:
-        """Change some labels of a pod, like :meth:`relabel`; of changes at once none is lost."""
+        """Patch a pod's labels and wait for its new policy. Concurrent patches are all applied."""
         return await self._change(request.endpoint, lambda pod: replace(pod, labels=patch_labels(pod, request)))
 
     async def describe(
         self, endpoint: EndpointId, namespace: str, labels: tuple[str, ...], uid: str = "", *, owner: str = ""
     ) -> Pod:
-        """Give a pod other security labels, like :meth:`relabel`; one that has an attachment may
-        change its namespace.
+        """Set a pod's security labels, and return once its new policy is enforced.
+
+        A pod with a CNI attachment may also change its namespace.
 
         Args:
-            uid: Pod of Kubernetes whose labels they are; its endpoints take no others.
+            uid: UID of the Kubernetes pod that the labels come from. It must match the endpoint's.
             owner: New ``Kind/name`` of its workload; empty keeps the current one.
         """
         reference = EndpointReference(endpoint)
@@ -180,10 +181,10 @@ class EndpointLifecycle:
             return await self._adopt_identity(known, pod, published)
 
     async def audit(self, request: AuditEndpoint) -> Pod:
-        """Begin or end the audit of a pod; its flows are decided anew with their next packet.
+        """Turn audit mode on or off for a pod. Each flow is re-evaluated on its next packet.
 
         Raises:
-            UnknownEndpoint: There is none.
+            UnknownEndpoint: The pod does not exist.
         """
         pod = self._parts.endpoints.find(request.endpoint)
         async with self._turns.of(pod.key):
@@ -196,10 +197,10 @@ class EndpointLifecycle:
             return pod
 
     async def republish(self, endpoint: EndpointId) -> bool:
-        """Write a pod's row again, for the node's present incarnation.
+        """Publish a pod's row again, under the node's current registration.
 
         Returns:
-            Whether that is done with, also since the pod has gone.
+            True if the row was published or the pod is gone; False if a retry is needed.
         """
         pod = self._parts.endpoints.get(endpoint)
         if pod is None:
@@ -217,9 +218,9 @@ class EndpointLifecycle:
             return True
 
     async def drop_lost(self, endpoint: EndpointId) -> None:
-        """Disconnect a pod that has an address of a block that is another node's now.
+        """Disconnect a pod if its address now belongs to another node or to this node's gateway.
 
-        Others reach that node's pod under the address, so ours talks to nobody any more.
+        Traffic for that address no longer reaches the pod.
         """
         pod = self._parts.endpoints.get(endpoint)
         if pod is None or pod.disconnecting or not self._parts.pool.is_lost(pod.addresses):
@@ -227,20 +228,20 @@ class EndpointLifecycle:
         async with self._turns.of(pod.key):
             addresses = ", ".join(filter(None, pod.addresses))
             reason = "now belongs to another node, or has become this node's gateway"
-            log.error("disconnecting endpoint %s: %s %s", pod.full_name, addresses, reason)
+            log.error("disconnecting endpoint %s: its address %s %s", pod.full_name, addresses, reason)
             await self.disconnect(pod)
 
     def keep(self, pod: Pod) -> None:
-        """Know a pod, in memory and on disk."""
+        """Store a pod on disk and in memory."""
         self._parts.records.save(pod)
         self._parts.endpoints.put(pod)
 
     async def link(self, pod: Pod, staging_netns: str = "") -> Pod:
-        """Make a pod's link.
+        """Create a pod's link.
 
         Raises:
-            LinkFailed, InterfaceTaken: The kernel refused it.
-            NoNetworkNamespace: The pod's is gone, or another one has its path.
+            LinkFailed, InterfaceTaken: The link could not be created.
+            NoNetworkNamespace: The pod's namespace is gone, or its path refers to another one.
         """
         if not staging_netns and pod.netns_cookie not in (0, netns_cookie(pod.netns)):
             raise NoNetworkNamespace(pod.netns, "the path now refers to a different namespace")
@@ -248,13 +249,17 @@ class EndpointLifecycle:
         return replace(pod, ifindex=await self._parts.links.connect(link))
 
     def enter(self, pod: Pod) -> None:
-        """Make a pod known to the programs, and where it is."""
+        """Allocate a pod's policy slot, and add the pod to cilia_endpoints and the ipcache."""
         slot = self._parts.policy.ensure(pod.identity)
         self._parts.table.put_pod(pod, slot)
         self._parts.ipcache.set_local(pod.numbers, pod.identity)
 
     async def disconnect(self, pod: Pod) -> asyncio.Event:
-        """Clean the kernel of a pod; the event is set once row, address and record are gone."""
+        """Remove a pod's kernel state.
+
+        Returns:
+            An event that is set once its row, addresses and record have been released too.
+        """
         parts = self._parts
         pod = self._cut(pod)
         await parts.links.disconnect(pod.host_interface)
@@ -264,7 +269,7 @@ class EndpointLifecycle:
         return parts.publisher.withdraw(pod.id, lambda: self._forget(pod))
 
     def _cut(self, pod: Pod) -> Pod:
-        """Make a pod unknown to the programs, and note that it goes."""
+        """Mark a pod as disconnecting, and remove it from cilia_endpoints and the ipcache."""
         pod = replace(self._parts.endpoints.get(pod.id) or pod, disconnecting=True)
         self.keep(pod)
         for address in pod.numbers:
@@ -273,7 +278,7 @@ class EndpointLifecycle:
         return pod
 
     async def _repeat(self, pod: Pod, request: CreateEndpoint, cookie: int) -> Pod:
-        """Answer the same request once more."""
+        """Handle a repeated request to create an endpoint that already exists."""
         check_repeated(pod, request)
         if cookie and not pod.netns_cookie:  # the namespace of a staged pod exists now
             self.keep(pod := replace(pod, netns_cookie=cookie))
@@ -288,11 +293,13 @@ class EndpointLifecycle:
         return pod
 
     async def _is_replaced(self, known: Pod, request: CreateEndpoint, cookie: int) -> bool:
-        """Tell whether a pod's namespace or link is gone, so that who asks is its successor; then
-        nothing is left of it.
+        """Remove an existing endpoint if it is disconnecting, or its namespace or link is gone.
+
+        Returns:
+            True if it was removed, so that the request must create a new endpoint.
 
         Raises:
-            Unavailable: Its row isn't withdrawn within ``request.timeout_seconds``.
+            Unavailable: Its row was not withdrawn within ``request.timeout_seconds``.
         """
         if known.disconnecting or (known.netns == request.netns and known.netns_cookie not in (0, cookie)):
             pass
@@ -308,10 +315,10 @@ class EndpointLifecycle:
         return await self._parts.links.ifindex(pod.host_interface) == pod.ifindex
 
     async def recover(self, endpoint: EndpointId) -> bool:
-        """Make a link anew that is gone, or disconnect its pod if the namespace went with it.
+        """Recreate a pod's missing link, or remove the pod if that fails.
 
         Returns:
-            Whether something was wrong with the link.
+            True if the link was missing.
         """
         pod = self._parts.endpoints.get(endpoint)
         if pod is None:
@@ -354,10 +361,10 @@ class EndpointLifecycle:
         return pod
 
     async def _await_release(self, request: CreateEndpoint) -> None:
-        """Wait until a former pod that is going has given back the addresses that a request names.
+        """Wait until no disconnecting pod still has one of the requested addresses.
 
         Raises:
-            TooSlow: It hasn't in time.
+            TooSlow: The addresses were not released in time.
         """
         wanted = set(request.addresses)
         try:
@@ -369,10 +376,10 @@ class EndpointLifecycle:
             raise TooSlow(f"the release of {', '.join(wanted)}", request.timeout_seconds) from error
 
     async def _incarnation(self, seconds: float) -> Incarnation:
-        """Return the node's incarnation.
+        """Return the ID of the node's current registration.
 
         Raises:
-            Unavailable: The node isn't registered, and wasn't within ``seconds``.
+            Unavailable: The node did not register within ``seconds``.
         """
         try:
             async with asyncio.timeout(seconds):
@@ -381,7 +388,7 @@ class EndpointLifecycle:
             raise Unavailable("ipam", f"the node is not registered ({self._parts.registrar.last_error})") from error
 
     async def _connect(self, pod: Pod, incarnation: Incarnation, staging_netns: str) -> Pod:
-        """Make a pod's link and publish its row, side by side; then have its policy in force."""
+        """Create a pod's link and publish its row concurrently, then wait for its policy."""
         parts = self._parts
         linked, published = await asyncio.gather(
             self.link(pod, staging_netns), parts.publisher.publish(pod, incarnation), return_exceptions=True
@@ -397,7 +404,7 @@ class EndpointLifecycle:
         return pod
 
     async def _wait_realised(self, pod: Pod, revision: Revision) -> None:
-        """Wait for the policy of an identity, and, bounded, for the policies that name it."""
+        """Wait for a pod's own policy and, for a limited time, for the nodes that select it."""
         waits = (
             self._parts.policy.wait_realised(pod.identity, revision),
             self._parts.publisher.wait_known(pod, revision, seconds=KNOWN_SECONDS),
@@ -407,9 +414,9 @@ class EndpointLifecycle:
                 raise outcome
 
     async def _adopt_identity(self, known: Pod, pod: Pod, published: Published) -> Pod:
-        """Move a pod to the identity of its row, once the policy of that is in force.
+        """Switch a pod to its published identity, once that identity's policy is enforced.
 
-        If that is given up or fails, it stays as it was known, and its row is written anew.
+        On failure or cancellation, the pod keeps its previous state and its row is republished.
         """
         pod = replace(pod, identity=published.endpoint.identity)
         self.keep(pod)
@@ -426,7 +433,7 @@ class EndpointLifecycle:
         return pod
 
     async def _undo(self, pod: Pod, *, seconds: float = WITHDRAWAL_SECONDS) -> None:
-        """Disconnect a pod and wait, for a while, until nothing is left of it."""
+        """Disconnect a pod, and wait up to ``seconds`` for its removal to complete."""
         done = await self.disconnect(pod)
         try:
             async with asyncio.timeout(seconds):

@@ -7,10 +7,10 @@ from services.agent.netlink.notices import Notices
 
 
 class LinkWatch:
-    """Looks at links, and when to look again. ``run`` goes to the supervisor.
+    """Triggers the check of pod links. The supervisor runs ``run``.
 
     Args:
-        notices: Notices of devices that go; closed with this.
+        notices: Netlink notifications about deleted devices. :meth:`close` closes them.
     """
 
     def __init__(self, drift: LinkDrift, notices: Notices) -> None:
@@ -19,17 +19,17 @@ class LinkWatch:
         self._gone = Wakeup()
 
     def close(self) -> None:
-        """Give the socket back."""
+        """Close the netlink socket."""
         self._notices.close()
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at links."""
+        """Return the drift check of pod links."""
         return {"links of endpoints": self._drift.look}
 
     async def pause(self, seconds: float) -> None:
-        """Wait for so long, or until a device has gone."""
+        """Wait for ``seconds``, or until a device is deleted."""
         await self._gone.wait(seconds)
 
     async def run(self) -> None:
-        """Hear of devices that go, until cancelled."""
+        """Receive notifications about deleted devices until cancelled."""
         await self._notices.watch(self._gone.set)

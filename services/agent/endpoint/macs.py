@@ -1,4 +1,7 @@
-"""MAC addresses that the programs have learnt from pods (bpf/lib/emit/pod_mac.h)."""
+"""Preserves a pod's changed MAC address when the agent rewrites its entry in cilia_endpoints.
+
+The BPF programs learn such an address from the pod's packets (bpf/lib/emit/pod_mac.h).
+"""
 
 from cilia.abi.enums import EndpointFlag
 from cilia.abi.structs import Endpoint

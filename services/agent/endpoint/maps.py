@@ -24,12 +24,12 @@ class EndpointMap:
         self._map, self._read_map = objects.map(maps.ENDPOINTS), objects.map(maps.ENDPOINTS)
         self._revisions = revisions
         self.entries: Final = self.read()
-        """Entries that we read at first and have written since, by address."""
+        """The expected entries by address: those read at startup, updated by the agent's writes."""
         self.writes = 0
-        """Number that grows with each change by ourselves."""
+        """Counter of the agent's own writes."""
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map's file descriptors."""
         self._map.close()
         self._read_map.close()
 
@@ -38,10 +38,10 @@ class EndpointMap:
         return {unpacked(key.address): value for key, value in self._read_map.items()}
 
     def put_pod(self, pod: Pod, slot: int) -> None:
-        """Make a pod known to the programs; slot 0: all of its packets are dropped.
+        """Write an entry for each address of a pod. With slot 0, all of its packets are dropped.
 
         Raises:
-            MapFull: No room.
+            MapFull: The map is full.
         """
         mac = bytes.fromhex(pod.mac.replace(":", ""))
         flags = (EndpointFlag.AUDIT if pod.audit else 0) | (EndpointFlag.QUEUED if pod.ingress_rate else 0)
@@ -50,28 +50,29 @@ class EndpointMap:
             self.put(address, value)
 
     def put(self, address: int, value: EndpointValue) -> None:
-        """Write the entry of an address of a pod. With another link its flows are decided anew, as
-        they remember where packets go. A MAC address that the programs have learnt is kept.
+        """Write the entry of a pod address, keeping any MAC address that the programs have learnt.
+
+        If the link has changed, the pod's flows are re-evaluated, because they cache the next hop.
 
         Raises:
-            MapFull: No room.
+            MapFull: The map is full.
         """
-        former, key = self.entries.get(address), EndpointKey(packed(address))
+        previous, key = self.entries.get(address), EndpointKey(packed(address))
         value = with_learnt_mac(value, self._map.lookup(key))
         self._map.update(key, value)
         self._revisions.note_change()
-        if former is not None and (former.ifindex, former.mac) != (value.ifindex, value.mac):
+        if previous is not None and (previous.ifindex, previous.mac) != (value.ifindex, value.mac):
             self._revisions.renew(Prefix(address))
         self.entries[address] = value
         self.writes += 1
 
     def remove(self, address: int) -> None:
-        """Make an address of a pod unknown to the programs."""
+        """Delete the entry of a pod address."""
         self._map.delete(EndpointKey(packed(address)))
         self._revisions.note_change()
         self.entries.pop(address, None)
         self.writes += 1
 
     def renew(self, address: int) -> None:
-        """Have the flows of an address decided anew with their next packet."""
+        """Make the data plane re-evaluate each flow of an address on its next packet."""
         self._revisions.renew(Prefix(address))

@@ -48,7 +48,7 @@ class EndpointTable(Protocol):
 
 
 class LocalAddresses(Protocol):
-    """The ipcache, as far as it knows this node's pods."""
+    """The part of the ipcache that holds local pods."""
 
     def set_local(self, addresses: Iterable[int], identity: Identity | None) -> None: ...
 
@@ -90,7 +90,7 @@ class Registrar(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """All of them."""
+    """The dependencies of the endpoint lifecycle."""
 
     endpoints: Endpoints
     records: Records
@@ -102,15 +102,15 @@ class Parts:
     publisher: Publisher
     registrar: Registrar
     renew_flows: Callable[[int], None]
-    """Has the flows of an address decided anew."""
+    """Makes the data plane re-evaluate the flows of an address."""
     purge_flows: Callable[[int], None]
-    """Forgets the flows of an address."""
+    """Deletes the conntrack entries of an address."""
     mtu_bytes: Callable[[], int]
     """Returns the MTU of a new pod."""
 
 
 class WorkerLinks:
-    """Pods' links, in the thread that made them."""
+    """Runs the blocking calls of PodLinks in its worker thread."""
 
     def __init__(self, links: PodLinks, worker: Worker) -> None:
         self._links = links
@@ -122,7 +122,7 @@ class WorkerLinks:
         return await self._worker.run(self._links.connect, link)
 
     async def disconnect(self, host_interface: str) -> None:
-        """Remove a pod's link; those that leave at a time go together: the kernel waits once."""
+        """Delete a pod's link. Concurrent deletions are batched, so the kernel waits only once."""
         self._leaving.append(host_interface)
         await self._worker.run(self._disconnect_leaving, host_interface)
 
@@ -132,7 +132,7 @@ class WorkerLinks:
             leaving.append(self._leaving.popleft())
         if leaving:
             self._links.disconnect(*leaving)
-        if self._links.ifindex(host_interface):  # it went with others, and that failed
+        if self._links.ifindex(host_interface):  # it was in an earlier batch, which failed
             raise LinkFailed("removal", host_interface, "", "the device still exists")
 
     async def ifindex(self, interface: str) -> int:

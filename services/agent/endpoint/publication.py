@@ -25,22 +25,23 @@ log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 5
 ATTEMPT_SECONDS: Final = 1.5
-"""Wait for an answer: a replica that hangs is asked no more before all attempts are over."""
+"""Timeout of one attempt. A hung replica stops receiving requests before the last attempt."""
 PAUSE_SECONDS: Final = 0.1
 MAX_PAUSE_SECONDS: Final = 0.5
-"""Full length of the first and the longest pause between attempts."""
-ANSWER_SECONDS: Final = 0.2
-"""Time that whoever waits for us has to answer in the end."""
+"""First and maximum delay between attempts, before jitter."""
+RESPONSE_MARGIN_SECONDS: Final = 0.2
+"""Part of a timeout that is reserved for the response to arrive."""
 MAX_REQUESTED: Final = 64
-"""Nodes that are asked for a pod's addresses; of an identity that more of them name, whose policies
-are for all, each hears by itself.
+"""Maximum number of nodes from which a new pod's addresses are confirmed.
+
+If more nodes select the identity, they still receive the addresses, but the agent does not wait.
 """
 RETRY_SECONDS: Final = 2.0
 MAX_RETRY_SECONDS: Final = 5.0
 
 
 class NotKnown(Exception):
-    """Error of nodes that don't know an identity yet."""
+    """Some nodes have not applied an identity yet."""
 
     def __init__(self, nodes: tuple[NodeName, ...]) -> None:
         super().__init__(", ".join(nodes))
@@ -48,7 +49,7 @@ class NotKnown(Exception):
 
 
 class Publication:
-    """Publisher of rows. ``run`` goes to the supervisor."""
+    """Publishes and withdraws the rows of local pods. The supervisor runs ``run``."""
 
     def __init__(self, bus: Bus, node: NodeName, *, with_names: bool = False) -> None:
         self._with_names = with_names
@@ -56,21 +57,21 @@ class Publication:
         self._node = node
         self._withdrawn: dict[EndpointId, tuple[asyncio.Event, Callable[[], None]]] = {}
         self._aware: dict[Identity, tuple[NodeName, ...]] = {}
-        """Identity -> nodes whose policy names it, which have that in force."""
+        """Identity -> nodes whose policy selects it and that have applied it."""
         self._unaware: dict[Identity, tuple[NodeName, ...]] = {}
         self._wake = Wakeup()
         self._backoff = Backoff(RETRY_SECONDS, MAX_RETRY_SECONDS)
 
     @property
     def pending(self) -> int:
-        """Withdrawals that identity hasn't answered yet."""
+        """Number of withdrawals that the identity component has not confirmed yet."""
         return len(self._withdrawn)
 
     async def publish(self, pod: Pod, incarnation: Incarnation) -> Published:
         """Write a pod's row and return it with its identity.
 
         Raises:
-            Refused, Unavailable: See the identity service.
+            Refused, Unavailable: The identity component rejected the row or did not respond.
         """
         row = row_of(self._node, pod, with_names=self._with_names)
         subject = self._bus.subjects.request("identity", "publish")
@@ -88,17 +89,17 @@ class Publication:
 
     @property
     def unaware(self) -> Mapping[Identity, tuple[NodeName, ...]]:
-        """Identity -> nodes that didn't have it in force in time; none are named where the policy
-        service didn't tell. An identity that all know isn't there.
+        """Identity -> nodes that did not apply it in time.
+
+        The tuple is empty if the check itself failed. An identity that all nodes applied is absent.
         """
         return self._unaware
 
     async def wait_known(self, pod: Pod, revision: Revision, *, seconds: float) -> None:
-        """Wait until all nodes whose policy names a pod's identity know it, and its addresses, for
-        ``seconds`` at most.
+        """Wait up to ``seconds`` until all nodes that select a pod have its identity and addresses.
 
         Args:
-            revision: That of the pod's row.
+            revision: Revision of the pod's row.
         """
         try:
             async with asyncio.timeout(seconds):
@@ -115,32 +116,32 @@ class Publication:
             self._unaware[pod.identity] = ()
 
     async def _wait_identity(self, identity: Identity, revision: Revision, seconds: float) -> tuple[NodeName, ...]:
-        request = WaitKnown(identity, revision, seconds - ANSWER_SECONDS)
+        request = WaitKnown(identity, revision, seconds - RESPONSE_MARGIN_SECONDS)
         answer = await self._bus.request(self._bus.subjects.request("policy", "known"), request, Realised)
         if not answer.complete:
             raise NotKnown(answer.stragglers)
         return tuple(each.node for each in answer.nodes if each.node != self._node)
 
     async def _wait_addresses(self, node: NodeName, pod: Pod, seconds: float) -> None:
-        request = AwaitAddresses(tuple(filter(None, pod.addresses)), pod.identity, seconds - ANSWER_SECONDS)
+        request = AwaitAddresses(tuple(filter(None, pod.addresses)), pod.identity, seconds - RESPONSE_MARGIN_SECONDS)
         try:
             await self._bus.request(self._bus.subjects.node(node, "addresses-wait"), request, Empty)
         except (Refused, Unavailable) as error:
             raise NotKnown((node,)) from error
 
     def forget_known(self, identity: Identity) -> None:
-        """Forget who knows an identity that has no pod here any more."""
+        """Forget which nodes have applied an identity, after its last local pod is gone."""
         self._aware.pop(identity, None)
         self._unaware.pop(identity, None)
 
     def withdraw(self, endpoint: EndpointId, finished: Callable[[], None]) -> asyncio.Event:
-        """Have a pod's row removed; then ``finished`` is called, and the event set."""
+        """Queue the removal of a pod's row. Afterwards, call ``finished`` and set the event."""
         done, _ = self._withdrawn.setdefault(endpoint, (asyncio.Event(), finished))
         self._wake.set()
         return done
 
     async def run(self) -> None:
-        """Withdraw what is pending, until cancelled."""
+        """Send queued withdrawals, with retries, until cancelled."""
         while True:
             await self._wake.wait()
             pending = list(self._withdrawn)

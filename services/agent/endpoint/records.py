@@ -38,29 +38,27 @@ class RecordCounters:
 
 
 class PodRecords:
-    """Records of the pods in a directory. ``run`` goes to the supervisor."""
+    """The pod records in a directory. The supervisor runs ``run``."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._unwritten: dict[EndpointId, Pod | None] = {}
-        """Pods that the disk didn't take, and None for those that it still has."""
+        """Failed writes to retry. None means that the record must be deleted."""
         self._unsynced: set[Path] = set()
         self._wake = Wakeup()
         self.counters = RecordCounters()
         self.last_error = ""
-        """Reason why the disk takes nothing; empty if it does."""
+        """Why records cannot be written; empty if they can."""
         self.lost: set[EndpointId] = set()
-        """Pods of which no record was whole."""
+        """Pods for which no intact copy of the record was found."""
 
     @property
     def pending(self) -> int:
-        """Number of pods of which the disk has a former record."""
+        """Number of pods whose record on disk is out of date."""
         return len(self._unwritten)
 
     def load(self) -> list[Pod]:
-        """Return all pods that are kept; what is damaged is set aside, and what a former agent that
-        was killed had begun to write goes.
-        """
+        """Return all stored pods. Set corrupt files aside, and delete partly written ones."""
         for path in self._directory.glob("*.new"):
             path.unlink(missing_ok=True)
         names = {path.stem for path in self._directory.glob("[0-9]*") if path.suffix in (".json", ".copy")}
@@ -68,10 +66,10 @@ class PodRecords:
         return [pod for number in numbers if (pod := self._read(number)) is not None]
 
     def save(self, pod: Pod) -> None:
-        """Keep a pod, instead of what was kept of it before.
+        """Write a pod's record. For an existing pod, a failed write is retried in the background.
 
         Raises:
-            NotRecorded: It is new, and the disk doesn't take it; nothing is kept of it.
+            NotRecorded: The pod is new and the write failed. No file is left behind.
         """
         is_known = any(path.exists() for path in self._paths(pod.id)) or pod.id in self._unwritten
         try:
@@ -87,7 +85,7 @@ class PodRecords:
             self._unwritten.pop(pod.id, None)
 
     def remove(self, endpoint: EndpointId) -> None:
-        """Keep a pod no longer."""
+        """Delete a pod's record. A failure is retried in the background."""
         self._unwritten.pop(endpoint, None)
         try:
             self._unlink(endpoint)
@@ -97,7 +95,7 @@ class PodRecords:
             self._unwritten[endpoint] = None
 
     async def run(self) -> None:
-        """Have the disk take what is written, and what it refused before, until cancelled."""
+        """Sync written files and retry failed writes, until cancelled."""
         while True:
             await self._wake.wait()
             paths, self._unsynced = self._unsynced, set()
@@ -119,14 +117,14 @@ class PodRecords:
             else:
                 self._write(pod)
             del self._unwritten[endpoint]
-        if self.last_error:  # new records were refused: see whether there is room now
+        if self.last_error:  # new records were refused: check whether the disk is writable now
             probe = self._directory / "probe"
             replace_file(probe, PROBE)
             probe.unlink()
             log.warning("endpoint state can be written again")
 
     def _read(self, endpoint: EndpointId) -> Pod | None:
-        """Return a pod by the first of its files that is whole."""
+        """Read a pod from the first intact copy of its record."""
         for path in self._paths(endpoint):
             try:
                 pod = read_pod(endpoint, path.read_bytes())
@@ -165,10 +163,10 @@ class PodRecords:
 
 
 def read_pod(endpoint: EndpointId, data: bytes) -> Pod:
-    """Read the record of a pod.
+    """Decode the record of a pod.
 
     Raises:
-        ValueError, msgspec.DecodeError: It is none, or another pod's.
+        ValueError, msgspec.DecodeError: The record is invalid, or belongs to another pod.
     """
     pod = msgspec.json.decode(data, type=Pod)
     if pod.id != endpoint:

@@ -17,10 +17,10 @@ MAX_RETRY_SECONDS: Final = 30.0
 
 
 class Removals:
-    """Pods whose links are still to go. ``run`` goes to the supervisor.
+    """Queue of pods whose links must still be deleted. The supervisor runs ``run``.
 
     Args:
-        finish: Removes what is left of a pod (services.agent.endpoint.lifecycle).
+        finish: Completes the removal of a pod (services.agent.endpoint.lifecycle).
     """
 
     def __init__(self, finish: Callable[[EndpointId], Awaitable[None]]) -> None:
@@ -35,12 +35,12 @@ class Removals:
         return len(self._pending)
 
     def add(self, endpoint: EndpointId) -> None:
-        """Have a pod removed that was cut off."""
+        """Queue the removal of a pod whose traffic has been stopped."""
         self._pending.add(endpoint)
         self._wake.set()
 
     async def run(self) -> None:
-        """Remove what is pending, until cancelled."""
+        """Remove queued pods, with retries, until cancelled."""
         while True:
             await self._wake.wait()
             removed = await asyncio.gather(*map(self._remove, tuple(self._pending)))

@@ -29,29 +29,29 @@ from services.agent.endpoint.store import Pod
 log = logging.getLogger(__name__)
 
 AT_ONCE: Final = 32
-"""Rows that are under way at a time."""
+"""Maximum number of rows that are published concurrently."""
 RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 1.0
-"""Time for which a row must differ, with no change of it or its pod: an answer may be under way."""
+"""How long a difference must persist before it is repaired. A response may be in flight."""
 ROWS_PER_SECOND: Final = 40
 """Rate of comparisons while nothing differs. In a busy cluster the sequence always advances."""
 OWNER_RETRY_SECONDS: Final = 300.0
-"""Interval for rewriting rows that lack only their owner, which an older identity discards."""
+"""Retry interval for rows that lack only ``owner``, which an older identity component discards."""
 
 Difference = tuple[EndpointId, Endpoint | None, Pod | None]
-"""A row of the cluster and the pod of its number, which don't belong together."""
+"""An endpoint ID whose published row and local pod do not match."""
 
 
 class Rows(Protocol):
-    """Rows that the cluster has of this node's pods."""
+    """The published rows of this node's pods."""
 
     async def at_least(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
-        """Return them as of a revision or later; wait for it."""
+        """Wait until the table has reached ``revision``, and return the rows."""
         ...
 
     async def next(self, revision: Revision) -> Revision:
-        """Wait until they may be others than at a revision; return the one that they are at."""
+        """Wait until the table is newer than ``revision``, and return its revision."""
         ...
 
 
@@ -63,18 +63,18 @@ class OwnRows:
         self._shard = ENDPOINTS.shard(EndpointKey(node, EndpointId(0)))
 
     async def at_least(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
-        """Return them as of a revision or later; wait for it."""
+        """Wait until the table has reached ``revision``, and return the rows."""
         await self._table.wait_sequence(self._shard, revision)
         return {key.id: row for key, row in self._table.rows(self._shard).items()}
 
     async def next(self, revision: Revision) -> Revision:
-        """Wait until they may be others than at a revision; return the one that they are at."""
+        """Wait until the table is newer than ``revision``, and return its revision."""
         await self._table.wait_sequence(self._shard, revision + 1)
         return Revision(self._table.sequence(self._shard))
 
 
 class Lifecycle(Protocol):
-    """Lives of pods (services.agent.endpoint.lifecycle)."""
+    """The operations that this module needs from services.agent.endpoint.lifecycle."""
 
     async def republish(self, endpoint: EndpointId) -> bool: ...
 
@@ -82,7 +82,7 @@ class Lifecycle(Protocol):
 
 
 class Republication:
-    """Keeper of the node's rows. ``run`` and ``watch`` go to the supervisor."""
+    """Keeps the node's rows in sync with its pods. The supervisor runs ``run`` and ``watch``."""
 
     def __init__(
         self, parts: Parts, lifecycle: Lifecycle, rows: Rows, node: NodeName, *, with_names: bool = False
@@ -104,7 +104,7 @@ class Republication:
         return sum(pod is not None and not pod.disconnecting for pod in pods)
 
     def compare(self, revision: Revision) -> None:
-        """Have the pods of now compared with the rows as of a registration."""
+        """Schedule a comparison of the current pods with the rows at a registration's revision."""
         self._unchecked = {pod.id for pod in self._parts.endpoints if not pod.disconnecting}
         self._registered_at = revision
         self._wake.set()
@@ -167,7 +167,7 @@ class Republication:
         for endpoint in list(self._unchecked):
             await self._lifecycle.drop_lost(endpoint)
         rows = await self._rows.at_least(revision)
-        if self._registered_at != revision:  # registered anew meanwhile: what was read may be of before
+        if self._registered_at != revision:  # the node re-registered, so the rows may be stale
             self._wake.set()
             return
         self._registered_at = None

@@ -14,8 +14,9 @@ log = logging.getLogger(__name__)
 
 
 async def restore(parts: Parts, lifecycle: EndpointLifecycle) -> None:
-    """Keep what is in force, make anew links that are gone, remove what no record names, and what a
-    reboot took.
+    """Keep intact endpoints, and recreate missing links.
+
+    Remove map entries that have no record, and endpoints from before a reboot.
     """
     for endpoint in parts.records.lost:
         log.error("removing endpoint %d: all its state files are corrupt", endpoint)
@@ -39,7 +40,7 @@ async def restore(parts: Parts, lifecycle: EndpointLifecycle) -> None:
 
 
 async def _connected(pod: Pod, parts: Parts, lifecycle: EndpointLifecycle) -> Pod | None:
-    """Return a recorded pod with its link; None: it has to go."""
+    """Return a recorded pod, recreating its link if needed; None if it must be removed."""
     match restoration(pod, await parts.links.ifindex(pod.host_interface), boot_id()):
         case Restoration.KEEP:
             return pod

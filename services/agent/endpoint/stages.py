@@ -27,21 +27,22 @@ class Restoration(Enum):
     """Treatment of a recorded endpoint by a restarted agent."""
 
     KEEP = auto()
-    """The link is there: what is in force stays in force."""
+    """The link exists, so the endpoint is kept as it is."""
     CONNECT = auto()
-    """The link is gone: make it anew if the pod is still there."""
+    """The link is gone. Recreate it if the pod still exists."""
     DISCONNECT = auto()
-    """A former agent had begun to disconnect it, or its namespace went with a reboot: what has its
-    path now is another pod's.
+    """A previous agent began to disconnect the pod, or the machine has rebooted.
+
+    After a reboot, any namespace at the pod's path belongs to another pod.
     """
 
 
 def restoration(pod: Pod, ifindex: int, boot: str) -> Restoration:
-    """Decide what becomes of a recorded endpoint.
+    """Decide how to restore a recorded endpoint.
 
     Args:
-        ifindex: Index of the device that has the name of its host's end; 0: none.
-        boot: The machine's present boot.
+        ifindex: Current index of the device named ``pod.host_interface``; 0 if it is missing.
+        boot: The machine's current boot ID.
     """
     if pod.disconnecting or pod.boot not in ("", boot):
         return Restoration.DISCONNECT
@@ -52,7 +53,7 @@ def state_of(pod: Pod, *, in_force: bool) -> EndpointState:
     """Return an endpoint's state.
 
     Args:
-        in_force: Some policy of its identity is in force.
+        in_force: Whether any revision of its identity's policy is enforced.
     """
     if pod.disconnecting:
         return EndpointState.DISCONNECTING
@@ -67,7 +68,7 @@ def security_labels(
     """Return the security labels of a pod, sorted.
 
     Raises:
-        BadLabel: A label is none.
+        BadLabel: A label is invalid.
     """
     account = {Label(DEFAULT_SOURCE, SERVICE_ACCOUNT, service_account)} if service_account else set()
     found = tuple(sorted(map(str, workload(namespace, labels, namespace_labels) | account)))
@@ -76,10 +77,10 @@ def security_labels(
 
 
 def patch_labels(pod: Pod, request: LabelEndpoint) -> tuple[str, ...]:
-    """Return the security labels of a pod after a change of some.
+    """Return the security labels of a pod after applying a patch.
 
     Raises:
-        BadLabel: A label is none.
+        BadLabel: A label is invalid.
     """
     own, of_namespace = split_workload(pod.labels)
     own = _merge({} if request.replace else own, request.labels)
@@ -106,7 +107,7 @@ def new_pod(
     netns_cookie: int,
     boot: str,
 ) -> Pod:
-    """Return the record of an endpoint that is to be."""
+    """Build the record of a new endpoint."""
     return Pod(
         id=endpoint,
         namespace=request.namespace,
@@ -134,17 +135,17 @@ def new_pod(
 
 
 def key_of(request: CreateEndpoint) -> str:
-    """Return the key of the endpoint that a request wants."""
+    """Return the key of the requested endpoint."""
     return request.attachment or f"{request.namespace}/{request.name}"
 
 
 def check_repeated(pod: Pod, request: CreateEndpoint) -> None:
-    """Make sure that a request means an endpoint that has its name already.
+    """Check that a creation request matches the existing endpoint with the same key.
 
     Raises:
-        Unavailable: The former one of that name isn't gone yet.
-        NameTaken: It is another pod.
-        ExistsOtherwise: It is this pod, which isn't as the request wants it.
+        Unavailable: The existing endpoint is still being removed.
+        NameTaken: The existing endpoint belongs to another pod.
+        ExistsOtherwise: The pod is the same, but its addresses or labels differ.
     """
     if pod.disconnecting:
         raise Unavailable("identity", f"the previous endpoint {pod.full_name} is still being removed")
@@ -153,18 +154,18 @@ def check_repeated(pod: Pod, request: CreateEndpoint) -> None:
     if not set(request.addresses) <= set(pod.addresses):
         raise ExistsOtherwise(pod.key, "addresses", ",".join(filter(None, pod.addresses)))
     wanted = security_labels(request.namespace, request.labels, request.namespace_labels)
-    if wanted != pod.labels and not pod.attachment:  # a runtime tells its container's labels afterwards
+    if wanted != pod.labels and not pod.attachment:  # a container can get more labels after creation
         own, _ = split_workload(pod.labels)
         raise ExistsOtherwise(pod.key, "labels", ",".join(map("=".join, own.items())))
 
 
 def pending_step(pod: Pod) -> str:
-    """Name the step that a creation which gave up was waiting for."""
+    """Describe the step at which the creation of an endpoint timed out."""
     return f"applying the policy of identity {pod.identity}" if pod.identity else "setting up the link and identity"
 
 
 def link_of(pod: Pod, mtu_bytes: int, staging_netns: str = "") -> PodLink:
-    """Return how a pod is connected."""
+    """Return the desired configuration of a pod's link."""
     return PodLink(
         netns=pod.netns,
         interface=pod.interface,

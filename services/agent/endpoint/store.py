@@ -41,21 +41,21 @@ class Pod(Struct, frozen=True, kw_only=True):
     """Index of the host's end of the link; 0 until the link exists."""
     disconnecting: bool = False
     audit: bool = False
-    """Would-be drops by policy are let through and reported."""
+    """Whether traffic that policy would drop is allowed and reported instead."""
     ipv6: str = ""
     """IPv6 address; this or ``ipv4`` is empty where the pod has none of that family."""
     gateway_ipv6: str = ""
     netns_cookie: int = 0
-    """Number of its network namespace; 0: not known."""
+    """Cookie of the pod's network namespace; 0 if unknown."""
     boot: str = ""
-    """Boot of the machine in which that namespace was made; empty: not known."""
+    """Boot ID of the machine when the namespace was created; empty if unknown."""
     attachment: str = ""
-    """Attachment of a container runtime, ``network/container/interface``; empty: there is none."""
+    """The runtime's attachment, ``network/container/interface``; empty if there is none."""
     ingress_rate: int = 0
     egress_rate: int = 0
-    """Most that it gets, and sends, in bits per second; 0: no limit."""
+    """Ingress and egress rate limits in bits per second; 0 means no limit."""
     uid: str = ""
-    """UID of its pod in Kubernetes; empty: it is none's."""
+    """UID of the Kubernetes pod; empty for other endpoints."""
     host_ports: tuple[HostPort, ...] = ()
     aliases: tuple[str, ...] = ()
     owner: str = ""
@@ -73,13 +73,13 @@ class Pod(Struct, frozen=True, kw_only=True):
 
     @property
     def gateways(self) -> tuple[tuple[str, str], ...]:
-        """(its address, the gateway) of each family that it has."""
+        """The pair (address, gateway) for each of the pod's address families."""
         both = (self.ipv4, self.gateway), (self.ipv6, self.gateway_ipv6)
         return tuple((address, gateway) for address, gateway in both if address)
 
     @property
     def numbers(self) -> tuple[int, ...]:
-        """The pod's addresses as the maps have them."""
+        """The pod's addresses as 128-bit integers, the form used for BPF maps."""
         return tuple(number(address) for address in self.addresses if address)
 
     @property
@@ -97,7 +97,7 @@ class Endpoints:
     """All pods of this node, in memory.
 
     Args:
-        last_id: Id after which new pods get theirs; by default the greatest of ``pods``.
+        last_id: New IDs are allocated after this one. Defaults to the highest in ``pods``.
     """
 
     def __init__(self, pods: Iterable[Pod] = (), last_id: int = 0) -> None:
@@ -106,7 +106,7 @@ class Endpoints:
         self._last_id = last_id or max(self._pods, default=0)
         self._reserved: set[EndpointId] = set()
         self.listeners: list[Callable[[Pod | None, Pod], None]] = []
-        """Listeners to :meth:`put`: they get what was known of the pod, and what is."""
+        """Called by :meth:`put` with the pod's previous and new state."""
 
     def __len__(self) -> int:
         return len(self._pods)
@@ -124,15 +124,15 @@ class Endpoints:
         return None if number is None else self._pods[number]
 
     def named(self, full_name: str) -> Pod | None:
-        """Return the pod of this name; of several containers of a pod, one that stays."""
+        """Return the pod with this name, preferring an endpoint that is not disconnecting."""
         found = [pod for pod in self if pod.full_name == full_name]
         return max(found, key=lambda pod: (not pod.disconnecting, not pod.attachment, pod.id), default=None)
 
     def find(self, reference: EndpointReference) -> Pod:
-        """Return the pod that a request means.
+        """Look up a pod by ID, attachment or name.
 
         Raises:
-            UnknownEndpoint: There is none.
+            UnknownEndpoint: No pod matches.
         """
         if reference.id:
             pod, field, value = self.get(reference.id), "id", str(reference.id)
@@ -150,7 +150,7 @@ class Endpoints:
         return tuple(pod for pod in self._pods.values() if pod.identity == identity)
 
     def identities(self) -> frozenset[Identity]:
-        """Return the identities that live here."""
+        """Return the identities of local pods."""
         return frozenset(pod.identity for pod in self._pods.values() if pod.identity)
 
     def devices(self) -> dict[int, str]:
@@ -158,10 +158,10 @@ class Endpoints:
         return {pod.ifindex: pod.host_interface for pod in self if pod.ifindex and not pod.disconnecting}
 
     def next_id(self) -> EndpointId:
-        """Return an id that has been unused for long.
+        """Return the next free ID in round-robin order, so that IDs are reused late.
 
         Raises:
-            NoEndpointId: All are in use.
+            NoEndpointId: All IDs are in use.
         """
         for step in range(1, LAST_ID + 1):
             number = EndpointId((self._last_id + step - 1) % LAST_ID + 1)
@@ -171,22 +171,22 @@ class Endpoints:
         raise NoEndpointId(LAST_ID)
 
     def reserve(self, endpoint: EndpointId) -> None:
-        """Keep an id from new pods: the cluster still has a row of it."""
+        """Prevent the reuse of an ID that still has a row in the endpoints table."""
         self._reserved.add(endpoint)
 
     def is_reserved(self, endpoint: EndpointId) -> bool:
-        """Tell whether an id is kept from new pods."""
+        """Return True if an ID is reserved."""
         return endpoint in self._reserved
 
     def free(self, endpoint: EndpointId) -> None:
-        """Let new pods have a reserved id."""
+        """Release a reserved ID."""
         self._reserved.discard(endpoint)
 
     def put(self, pod: Pod) -> None:
-        """Add a pod, or replace what is known of it.
+        """Add or replace a pod.
 
         Raises:
-            NameTaken: Another pod has its key.
+            NameTaken: Another pod has the same key.
         """
         other = self._ids.get(pod.key)
         if other is not None and other != pod.id:

@@ -1,4 +1,6 @@
-"""Endpoint subsystem: manages the records, links and published rows of local pods."""
+"""Endpoint subsystem: connects local pods, saves their state to disk, and publishes them to the
+cluster.
+"""
 
 import random
 from collections.abc import Callable, Iterable
@@ -35,15 +37,16 @@ from services.agent.subsystem import Subsystem
 
 
 class PodStore:
-    """Records of the node's pods, and the pods in memory; opened before all that knows pods."""
+    """The node's pods, on disk and in memory. Opened before the subsystems that use them."""
 
     def __init__(self, config: Config) -> None:
         self.records = PodRecords(Path(config.state_directory) / "endpoints")
-        # Flows and mappings of pods that a former agent removed may still be charged to their ids.
+        # Start at a random ID, because conntrack and NAT entries of pods that a previous agent
+        # removed may still count against the quotas of their IDs.
         self.endpoints = Endpoints(self.records.load(), last_id=random.randint(1, LAST_ID))
 
     def gateways(self) -> set[int]:
-        """Return the gateways that pods have, as the maps have addresses."""
+        """Return the pods' gateway addresses as 128-bit integers."""
         return {number(gateway) for pod in self.endpoints for _, gateway in pod.gateways}
 
     def count(self, identity: Identity) -> int:
@@ -89,10 +92,10 @@ class EndpointSubsystem(Subsystem):
         ipcache: IpcacheSubsystem,
         purge_flows: Callable[[int], None],
     ) -> Self:
-        """Open the links in the thread that makes them, and bring kernel and records together.
+        """Open the subsystem, and restore the recorded endpoints.
 
         Args:
-            purge_flows: Forgets the flows of an address.
+            purge_flows: Deletes the conntrack entries of an address.
         """
         with ExitStack() as opened:
             links = await kernel.links.run(PodLinks, kernel.blocks)
@@ -130,19 +133,19 @@ class EndpointSubsystem(Subsystem):
         return subsystem
 
     def compare(self, revision: Revision) -> None:
-        """Have rows compared with pods, as of a registration."""
+        """Schedule a comparison of the published rows with the pods, after a registration."""
         self._republication.compare(revision)
 
     def unaware(self, identity: Identity) -> tuple[NodeName, ...] | None:
-        """Return the nodes that didn't have an identity in force in time; None: all had."""
+        """Return the nodes that did not apply an identity in time; None if all did."""
         return self._rows.unaware.get(identity)
 
     def ready(self) -> int:
-        """Return how many endpoints have policy in force."""
+        """Return the number of endpoints whose policy is enforced."""
         return sum(not pod.disconnecting and self._policy.in_force(pod.identity) for pod in self.endpoints)
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops of rows, and the one that hears of links."""
+        """Return the loops that maintain rows, links and records."""
         return {
             "withdrawals": self._rows.run,
             "removals": self.removals.run,
@@ -153,7 +156,7 @@ class EndpointSubsystem(Subsystem):
         }
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at cilia_endpoints."""
+        """Return the drift check of cilia_endpoints."""
         return {"endpoints": self._drift.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -166,11 +169,11 @@ class EndpointSubsystem(Subsystem):
         )
 
     def errors(self) -> Iterable[str]:
-        """Return why there are no new pods."""
+        """Return why new pods are rejected."""
         return (self._records.last_error,)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many endpoints there are, and how many records were damaged."""
+        """Register the metrics of endpoints and corrupt records."""
         metrics.count("records", self._records.counters)
         metrics.gauges("cilium_endpoint", "local endpoints", lambda: [({}, len(self.endpoints))])
         metrics.gauges("cilium_endpoint_state", "local endpoints by state", self._states)
@@ -181,7 +184,7 @@ class EndpointSubsystem(Subsystem):
         return (({"endpoint_state": state}, count) for state, count in counts.items())
 
     def close(self) -> None:
-        """Give the map and the sockets of links back; links stay."""
+        """Close the map and the netlink sockets. The pods' links remain."""
         self.link_watch.close()
         self.table.close()
         self.links.close()

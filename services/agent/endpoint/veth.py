@@ -50,7 +50,7 @@ from services.agent.netlink.queries import ifindex, mac_of
 from services.agent.netlink.rates import limit_rate
 
 GATEWAY_MAC: Final = defaults.GATEWAY_MAC.hex(":")
-"""MAC address of the host's end of every pod's link, which the programs give as the gateway's."""
+"""MAC address of the host's end of every pod link. Pods see it as their gateway's address."""
 LOOPBACK: Final = 1
 LEAVING: Final = 0xC111A
 """Group of the links that are about to be removed."""
@@ -58,7 +58,7 @@ LEAVING: Final = 0xC111A
 
 @dataclass(frozen=True, slots=True)
 class PodLink:
-    """Link of a pod as it should be; ``mtu_bytes`` of the inner packet."""
+    """Desired configuration of a pod's link. ``mtu_bytes`` excludes any encapsulation."""
 
     netns: str
     interface: str
@@ -69,7 +69,7 @@ class PodLink:
     mtu_bytes: int
     ingress_rate: int = 0
     egress_rate: int = 0
-    """Most that the pod gets, and sends, in bits per second; 0: no limit."""
+    """Ingress and egress rate limits in bits per second; 0 means no limit."""
     is_silent: bool = False
     """The pod's end does no neighbour discovery, so it sends no multicast reports either."""
     staging_netns: str = ""
@@ -77,26 +77,26 @@ class PodLink:
 
 
 class PodLinks:
-    """Connects pods. Lives in the worker thread that made it, in the node's namespace."""
+    """Connects pods. Use it only in the worker thread that created it, in the node's namespace."""
 
     def __init__(self, blocks: TcBlocks) -> None:
         self._blocks = blocks
         self._host = RtNetlink()
 
     def close(self) -> None:
-        """Give the socket back; links stay."""
+        """Close the netlink socket. The links remain."""
         self._host.close()
 
     def connect(self, link: PodLink) -> int:
-        """Connect a pod and return the index of the host's end; a link of that name is replaced.
+        """Connect a pod, replacing any link of the same name. Return the index of the host's end.
 
-        So is the pod's end of a former link, which outlives the namespace of a node that was a
-        container: the kernel takes minutes at times to remove that.
+        The pod's end of a previous link is replaced too. It can outlive a node that ran in a
+        container, because the kernel may take minutes to delete that node's namespace.
 
         Raises:
-            NoNetworkNamespace: The pod's namespace can't be entered, or is a node's.
-            InterfaceTaken: The pod has a device of that name.
-            LinkFailed: The kernel refused a step; what was done is undone.
+            NoNetworkNamespace: The pod's namespace cannot be entered, or belongs to a node.
+            InterfaceTaken: The pod already has another device of that name.
+            LinkFailed: The kernel refused a step. Earlier steps are rolled back.
         """
         self.disconnect(link.host_interface)
         if link.staging_netns:
@@ -128,9 +128,9 @@ class PodLinks:
         _carry_out(self._host, "configuration", link.host_interface, "", _requests_outside(link, ifindex))
 
     def disconnect(self, *host_interfaces: str) -> None:
-        """Remove pods' links with all that hangs on them, if they are there.
+        """Delete pod links, if they exist, together with their routes and qdiscs.
 
-        Several go as a group, for which the kernel waits once.
+        Several links are deleted as a group, so that the kernel waits only once.
         """
         requests = [delete_link(name) for name in host_interfaces]
         if len(host_interfaces) > 1:
@@ -190,7 +190,7 @@ def random_mac() -> str:
 
 
 def _requests_inside(link: PodLink, ifindex: int) -> list[Request]:
-    """Return what gives the pod's device its addresses, and the pod its ways out."""
+    """Return the netlink requests that configure the pod's end of the link."""
     requests = [without_link_local(ifindex), set_up(LOOPBACK)]
     requests += [without_arp(ifindex)] * link.is_silent
     requests += [add_address(ifindex, address) for address, _ in link.gateways]
@@ -201,7 +201,7 @@ def _requests_inside(link: PodLink, ifindex: int) -> list[Request]:
 
 
 def _requests_outside(link: PodLink, ifindex: int) -> list[Request]:
-    """Return what gives the node its way to the pod."""
+    """Return the netlink requests that configure the host's end and the routes to the pod."""
     requests = [limit_rate(ifindex, link.ingress_rate)] if link.ingress_rate else []
     requests.append(set_up(ifindex))
     for address, _ in link.gateways:
@@ -210,10 +210,9 @@ def _requests_outside(link: PodLink, ifindex: int) -> list[Request]:
 
 
 def _prepare_ipv6(link: PodLink) -> None:
-    """Have the pod's device, in whose namespace the thread is, speak IPv6 if it is to, and never
-    obey routers.
+    """If the pod has an IPv6 address, enable IPv6 on its device and ignore router advertisements.
 
-    Runtimes make namespaces in which IPv6 is off until somebody wants it.
+    Runtimes may create namespaces with IPv6 disabled. The thread must be in the pod's namespace.
     """
     if not any(":" in address for address, _ in link.gateways):
         return
@@ -236,10 +235,10 @@ def _announce_mac_changes(link: PodLink) -> None:
 
 
 def _carry_out(netlink: RtNetlink, step: str, interface: str, netns: str, requests: Sequence[Request]) -> None:
-    """Have the kernel carry requests out, all in one go.
+    """Send netlink requests in one batch.
 
     Raises:
-        LinkFailed: It refused one; says why.
+        LinkFailed: The kernel refused a request.
     """
     _raise_first(netlink.call_many(requests), step, interface, netns)
 
