@@ -14,14 +14,14 @@ from services.agent.node.blocks import blocks_of
 
 
 class Blocks:
-    """Blocks with their holders, kept up to date row by row."""
+    """The owner of each address block, updated incrementally from the rows of nodes."""
 
     def __init__(self) -> None:
         self._holders = MultiMap[Prefix, NodeName]()
         self._lengths: Counter[int] = Counter()
 
     def holder(self, block: Prefix) -> NodeName | None:
-        """Return the node that has a block; None for what is no block."""
+        """Return the node that owns a block; None if the prefix is not a block."""
         return self._holders.newest(block)
 
     def around(self, prefix: Prefix) -> NodeName | None:
@@ -35,7 +35,7 @@ class Blocks:
         return None
 
     def feed(self, name: NodeName, old: Node | None, new: Node | None) -> Set[Prefix]:
-        """Take a change of a node's row; return the blocks that it had or has."""
+        """Apply a change of a node's row, and return its old and new blocks."""
         before, after = set(blocks_of(old)), set(blocks_of(new))
         for block in before - after:
             self._holders.remove(block, name)

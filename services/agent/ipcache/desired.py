@@ -32,18 +32,18 @@ WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
     Prefix(number("0.0.0.0"), MAPPED_BITS): Location(Reserved.WORLD_IPV4),
     Prefix(number("::"), 0): Location(Reserved.WORLD_IPV6),
 }
-"""Entries that hold where no longer prefix does."""
+"""The default entries, which apply if no longer prefix matches."""
 _tunnel_number = lru_cache(maxsize=8192)(ipv4_number)
-"""Gives the entries of one node the same object."""
+"""Cached, so that all entries of one node share one integer object."""
 _shared_identity = lru_cache(maxsize=4096)(int)
 
 
 class Ipcache:
-    """Desired entries, kept up to date row by row.
+    """The desired ipcache entries, updated incrementally from table rows.
 
     Args:
         addresses: Addresses of the node itself.
-        tunnels: Whether pods of other nodes are behind tunnels; otherwise routes lead to them.
+        tunnels: Whether remote pods are reached through tunnels instead of routes.
     """
 
     def __init__(self, node: NodeName, *addresses: str, tunnels: bool = True) -> None:
@@ -54,7 +54,7 @@ class Ipcache:
         self._pods = RemotePods()
         self._foreign = ForeignEntries()
         self._numbers: Mapping[int, int] = {}
-        """Numbers of the owners of other pods' addresses that there are flows with."""
+        """Remote pod address -> its endpoint generation, for addresses in this node's flows."""
         self._local: dict[int, Identity] = {}
         self._hosts = MultiMap[int, NodeName]()
         self._own = dict(WORLD_LOCATIONS)
@@ -65,7 +65,7 @@ class Ipcache:
         self._adopted: dict[Prefix, int] = {}
         """Identities of node addresses in the kernel at the start, until their rows arrive."""
         self._sorted: list[Prefix] = []
-        """Prefixes of the prefixes table and addresses of known owners, in order."""
+        """Sorted list of the prefixes table's keys and the addresses with a known generation."""
         self.desired: dict[Prefix, Location] = {}
         self._gateways: frozenset[int] = frozenset()
         self._changed: set[Prefix] = set()
@@ -75,7 +75,7 @@ class Ipcache:
             self.set_host(number(address))
 
     def take_changes(self) -> dict[Prefix, Location | None]:
-        """Return the entries that changed since the last call; None: desired no more."""
+        """Return the entries that changed since the last call. None marks a removed entry."""
         changed, self._changed = self._changed, set()
         return {prefix: self.desired.get(prefix) for prefix in changed}
 
@@ -100,7 +100,7 @@ class Ipcache:
             self._update(prefix)
 
     def set_host(self, address: int) -> None:
-        """Note an address of this node itself."""
+        """Add an address of this node."""
         prefix = Prefix(address)
         self._own[prefix] = Location(Reserved.HOST)
         self._update(prefix)
@@ -111,19 +111,19 @@ class Ipcache:
         self._update_all(previous ^ self._gateways)
 
     def bar(self, address: int) -> None:
-        """Note an address with which no pod talks, whichever prefix a policy names."""
+        """Block an address for all pods, even if a policy allows a prefix that contains it."""
         prefix = Prefix(address)
         self._own[prefix] = Location(Reserved.UNKNOWN, flags=IpcacheFlag.BARRED)
         self._update(prefix)
 
     def set_host_addresses(self, addresses: Iterable[int]) -> None:
-        """Note all addresses that the devices of this node have, in place of those before."""
-        former, self._host_addresses = self._host_addresses, frozenset(addresses)
-        for address in former ^ self._host_addresses:
+        """Replace the set of addresses of this node's devices."""
+        previous, self._host_addresses = self._host_addresses, frozenset(addresses)
+        for address in previous ^ self._host_addresses:
             self._update(Prefix(address))
 
     def set_local(self, address: int, identity: Identity | None) -> None:
-        """Note an address of a pod of this node, or with None that it is gone."""
+        """Set the identity of a local pod's address. None removes the address."""
         if identity is None:
             self._local.pop(address, None)
         else:
@@ -131,7 +131,7 @@ class Ipcache:
         self._update(Prefix(address))
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes; the pods of a node that moves move with it."""
+        """Apply changes of the nodes table. If a node's address changes, update its pods too."""
         moved: set[NodeName] = set()
         for name in (*removes, *upserts):
             old, new = self._nodes.pop(name, None), upserts.get(name)
@@ -145,10 +145,10 @@ class Ipcache:
             self._update_all(list(self._pods.on(moved)))
 
     def set_foreign(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
-        """Take changes of the networks, blocks and nodes of other clusters; None: it is gone.
+        """Apply changes to the networks, blocks and nodes of remote clusters. None removes one.
 
         Args:
-            shift: Bits of an identity below its cluster's id.
+            shift: Bit position of the cluster ID within an identity.
         """
         self._foreign.shift = shift
         for prefix, location in places.items():
@@ -156,15 +156,16 @@ class Ipcache:
         self._update_blocks(places.keys())
 
     def _update_blocks(self, blocks: Set[Prefix]) -> None:
-        """Compute the entries of blocks anew, and what has entries of its own within."""
+        """Recompute the entries of blocks and of the more specific prefixes inside them."""
         for block in blocks:
             self._update(block)
             for prefix in (*self._named_in(block), *self._foreign.within(block)):
                 self._update(prefix)
 
     def _named_in(self, block: Prefix) -> Sequence[Prefix]:
-        """Return the prefixes that policies name in a block, itself left out, and the addresses of
-        known owners.
+        """Return the policy prefixes and the addresses with a known generation inside a block.
+
+        The block itself is excluded.
         """
         last = Prefix(block.address + (1 << HOST_BITS - block.length) - 1)
         return self._sorted[bisect_right(self._sorted, block) : bisect_right(self._sorted, last)]
@@ -177,7 +178,7 @@ class Ipcache:
         self._sorted[at : at + is_listed] = [prefix] if is_named else []
 
     def _move_host(self, name: NodeName, old: Mapping[int, Location], new: Mapping[int, Location]) -> None:
-        """Note what has become of a node's addresses."""
+        """Apply a change of a node's addresses."""
         for address in {*old, *new}:
             if old.get(address) == new.get(address):
                 continue
@@ -188,7 +189,10 @@ class Ipcache:
             self._update(Prefix(address))
 
     def feed_prefixes(self, upserts: Mapping[str, PrefixRow], removes: Iterable[str]) -> None:
-        """Take changes of the table of prefixes; of pods and nodes, only labels of nodes change."""
+        """Apply changes of the prefixes table.
+
+        A row never changes a pod's identity. For a node's address, it only adds the node's labels.
+        """
         for text in (*removes, *upserts):
             prefix, row = parse_prefix(text), upserts.get(text)
             for each in (self._outside, self._as_host, self._adopted):
@@ -201,16 +205,16 @@ class Ipcache:
             self._update(prefix)
 
     def has_prefix(self, cidr: str) -> bool:
-        """Tell whether a prefix outside of the cluster is known."""
+        """Return True if the prefixes table has this prefix."""
         return parse_prefix(cidr) in self._outside
 
     def has_identity(self, prefix: Prefix, identity: Identity) -> bool:
-        """Tell whether an address or prefix is to have an identity."""
+        """Return True if the desired entry of a prefix has this identity."""
         found = self.desired.get(prefix)
         return found is not None and found.identity == identity
 
     def feed_pods(self, upserts: Mapping[PodKey, PodAddresses], removes: Iterable[PodKey]) -> None:
-        """Take changes of the table of addresses; rows of this node are passed over."""
+        """Apply changes of the addresses table, ignoring the rows of this node."""
         for key in removes:
             self._update_all(self._foreign.put_pod(key, None) if cluster_of(key.node) else self._pods.remove(key))
         for key, row in upserts.items():
@@ -223,12 +227,12 @@ class Ipcache:
                 self._update_all(self._pods.put(key, row))
 
     def set_owners(self, numbers: Mapping[int, int]) -> None:
-        """Note the owners of addresses that there are flows with, in place of those before."""
-        former, self._numbers = self._numbers, dict(numbers)
-        for address in former.keys() ^ numbers.keys():
+        """Replace the endpoint generations of the remote addresses in this node's flows."""
+        previous, self._numbers = self._numbers, dict(numbers)
+        for address in previous.keys() ^ numbers.keys():
             self._index(Prefix(address))
         self._update_all(
-            address for address in former.keys() | numbers.keys() if former.get(address) != numbers.get(address)
+            address for address in previous.keys() | numbers.keys() if previous.get(address) != numbers.get(address)
         )
 
     def _update_all(self, addresses: Iterable[int]) -> None:
@@ -236,7 +240,7 @@ class Ipcache:
             self._update(Prefix(address))
 
     def _update(self, prefix: Prefix) -> None:
-        """Compute one entry anew."""
+        """Recompute one entry."""
         is_gateway = prefix.length == HOST_BITS and prefix.address in self._gateways
         wanted = Location(Reserved.HOST) if is_gateway else self._own.get(prefix)
         if wanted is None and prefix.length == HOST_BITS and prefix.address in self._host_addresses:
@@ -255,7 +259,7 @@ class Ipcache:
         self._changed.add(prefix)
 
     def _with_labels(self, prefix: Prefix, node: Location) -> Location:
-        """Replace a node's reserved identity by the adopted one, or by that for its own pods."""
+        """Replace a node's reserved identity with a label-based identity, if it has one."""
         adopted = Identity(self._adopted.get(prefix, 0))
         if node.identity == Reserved.REMOTE_NODE:
             return node._replace(identity=adopted) if is_remote_node(adopted) else node
@@ -271,8 +275,10 @@ class Ipcache:
         return Location(key.identity, self._tunnel_to(home), owner=owner_number(key.node, key.id))
 
     def _block(self, prefix: Prefix) -> Location | None:
-        """Return where a block's pods live; also for what is within and has an entry of its own:
-        pods are no part of a prefix that policies name, and some have numbers.
+        """Return the entry for a remote node's block, or for a prefix inside it that needs one.
+
+        A policy's prefix needs one because CIDR rules must not match pods. An address with a known
+        endpoint generation needs one to store that generation.
         """
         number = self._numbers.get(prefix.address, 0) if prefix.length == HOST_BITS else 0
         holder = self._blocks.holder(prefix)
@@ -295,8 +301,10 @@ class Ipcache:
         return host._replace(identity=labelled.identity) if is_remote_node(Identity(labelled.identity)) else host
 
     def _claimed(self, address: int) -> Location | None:
-        """Return where the node is that has an address: the last that is registered with it, or
-        else that says so of its devices. Or each could draw to itself what is for another.
+        """Return the entry for a node address. If several nodes claim it, the newest claim wins.
+
+        A node that registered with the address takes precedence over nodes that only report it on a
+        device. Otherwise any node could attract another node's traffic.
         """
         claims = [self._nodes[name] for name in self._hosts.values(address)]
         if len(claims) > 1:

@@ -1,4 +1,7 @@
-"""Detects drift in the ipcache. It compares individual entries only if the digest differs."""
+"""Detects and repairs external changes to the BPF map cilia_ipcache.
+
+The map can be large, so individual entries are compared only if a digest of the map differs.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -27,16 +30,16 @@ class DigestedTable(Protocol):
         ...
 
     def adopt(self, differences: Differences[Prefix, Location], /) -> None:
-        """Note entries that the kernel was found to hold, in place of those written."""
+        """Update the digest to match the differing entries that were found in the kernel."""
         ...
 
 
 class IpcacheDrift:
-    """Looks at cilia_ipcache, and has mended what differs.
+    """Checks cilia_ipcache for drift, and makes the reconciler repair it.
 
     Args:
-        in_thread: Runs a function that reads in a thread of its own.
-        renew_all: Has all flows decided anew.
+        in_thread: Runs a function in a worker thread.
+        renew_all: Makes the data plane re-evaluate all flows.
     """
 
     def __init__(
@@ -52,7 +55,7 @@ class IpcacheDrift:
         self._renew_all = renew_all
 
     async def look(self) -> list[Drift]:
-        """Compare once; return what was wrong."""
+        """Check and repair the map once, and return the differences."""
         digest = await read_undisturbed(lambda: self._in_thread(self._table.read_digest), self._writes)
         if digest in (None, self._table.digest):
             return []

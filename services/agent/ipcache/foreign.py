@@ -17,11 +17,11 @@ from services.agent.ipcache.prefixes import PrefixMap
 
 
 class ForeignEntries:
-    """Locations in other clusters.
+    """The ipcache entries of remote clusters.
 
     Attributes:
-        places: Their networks, blocks and nodes.
-        shift: Bits of an identity below its cluster's id.
+        places: The networks, blocks and nodes of those clusters.
+        shift: Bit position of the cluster ID within an identity.
     """
 
     def __init__(self) -> None:
@@ -31,22 +31,23 @@ class ForeignEntries:
         self._addresses = PrefixMap[bool]()
 
     def put_pod(self, key: PodKey, row: PodAddresses | None) -> Set[int]:
-        """Take a pod's row, or None if it is gone; return the addresses that it had or has."""
+        """Store a pod's row, or remove it if None. Return its old and new addresses."""
         addresses = self._pods.remove(key) if row is None else self._pods.put(key, row)
         for address in addresses:
             self._addresses.put(Prefix(address), self._pods.owner(address) is not None or None)
         return addresses
 
     def within(self, outer: Prefix) -> list[Prefix]:
-        """Return the places and the addresses of pods in a prefix."""
+        """Return the remote networks, blocks, nodes and pod addresses inside a prefix."""
         return self.places.within(outer) + self._addresses.within(outer)
 
     def locate(self, prefix: Prefix, *, number: int, is_named: bool) -> Location | None:
-        """Return the entry of a prefix; None if it needs none, or is no other cluster's.
+        """Return the entry of a prefix; None if it needs none or is not in a remote cluster.
 
         Args:
-            number: Number of the address's owner, if there are flows with it.
-            is_named: A policy names the prefix, of which pods are no part.
+            number: The address's endpoint generation if this node has flows with it, else 0.
+            is_named: A policy names the prefix, so it needs an entry that keeps CIDR rules from
+                matching pods.
         """
         place = self.places.around(prefix)
         if place is None or place.identity == Reserved.REMOTE_NODE:

@@ -12,7 +12,7 @@ NOBODY = frozenset[Identity]()
 
 
 class Interest:
-    """Peers of each subject, by its policy in force and by its next."""
+    """The peer identities of each subject's enforced policy and of its pending policy."""
 
     def __init__(self) -> None:
         self._in_force: dict[Identity, Set[Identity]] = {}
@@ -31,16 +31,16 @@ class Interest:
         return self._next.get(subject, NOBODY)
 
     def take_changes(self) -> Set[Identity]:
-        """Return the identities that somebody needs now and nobody did, or the other way round."""
+        """Return the identities that became needed or unneeded since the last call."""
         changed, self._changed = self._changed, set()
         return changed
 
     def announce(self, subject: Identity, peers: Set[Identity]) -> None:
-        """Take the peers of a subject's next policy."""
+        """Record the peers of a subject's next policy."""
         self._replace(self._next, subject, peers)
 
     def settle(self, subject: Identity) -> None:
-        """Note that a subject's next policy is in force."""
+        """Record that a subject's next policy is now enforced."""
         self._replace(self._in_force, subject, self.next(subject))
 
     def forget(self, subject: Identity) -> None:

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 
 class Location(NamedTuple):
-    """Entry of cilia_ipcache: identity of the addresses, and the node behind which they live."""
+    """An entry of cilia_ipcache: the identity of a prefix, and the tunnel that leads to it."""
 
     identity: int
     tunnel: int = 0
@@ -12,6 +12,4 @@ class Location(NamedTuple):
     flags: int = 0
     """:class:`~cilia.abi.enums.IpcacheFlag`."""
     owner: int = 0
-    """Number of the pod, by which the programs tell it from its predecessor; 0: none of another
-    node.
-    """
+    """Endpoint generation of a remote pod, or 0. The programs use it to detect address reuse."""

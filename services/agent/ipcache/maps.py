@@ -23,10 +23,10 @@ DIGESTS: Final = 1 << 64
 
 
 class IpcacheMap:
-    """The map cilia_ipcache, and a digest of what it should hold.
+    """The map cilia_ipcache, and a digest of its expected contents.
 
-    A hundred thousand entries are compared by one number, the sum of their hashes, which the
-    kernel's side computes outside of Python and ours keeps up with each write.
+    The digest is the sum of the entries' hashes, which makes a drift check of 100,000 entries
+    cheap. Native code computes it for the kernel's map, and each write updates the expected value.
     """
 
     def __init__(
@@ -35,14 +35,14 @@ class IpcacheMap:
         self._map, self._read_map = objects.map(maps.IPCACHE), objects.map(maps.IPCACHE)
         self._revisions = revisions
         self.entries: Final = self.read() if entries is None else entries
-        """Entries that it held at first; the reconciler's plan keeps them up to date."""
+        """The entries found at startup. The reconciler's plan keeps them up to date."""
         self.digest = self.read_digest()
         """Digest of the entries as written."""
         self.writes = 0
-        """Number that grows with each change by ourselves."""
+        """Counter of the agent's own writes."""
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map's file descriptors."""
         self._map.close()
         self._read_map.close()
 
@@ -55,10 +55,10 @@ class IpcacheMap:
         return self._read_map.digest()
 
     def write(self, changes: Mapping[Prefix, Location | None]) -> WriteResult[Prefix]:
-        """Remove and write entries, then have the flows of their addresses decided anew.
+        """Delete and write entries, and make the data plane re-evaluate the affected flows.
 
-        What goes makes room for what comes; what was written before the map was full is in force
-        for flows that stand.
+        Deletions come first, to free space. If the map fills up, the entries written so far still
+        apply to existing flows.
         """
         upserts = {prefix: location for prefix, location in changes.items() if location is not None}
         removes = [prefix for prefix, location in changes.items() if location is None]
@@ -69,17 +69,17 @@ class IpcacheMap:
             self._map.update_many(map(_element, upserts.items()))
         except MapFull as full:
             written, reason = dict(islice(upserts.items(), full.done)), str(full)
-        former = {prefix: self.entries[prefix] for prefix in (*written, *removes) if prefix in self.entries}
-        self.digest = (self.digest + self._digest_of(written) - self._digest_of(former)) % DIGESTS
+        previous = {prefix: self.entries[prefix] for prefix in (*written, *removes) if prefix in self.entries}
+        self.digest = (self.digest + self._digest_of(written) - self._digest_of(previous)) % DIGESTS
         self.writes += 1
         for prefix in changes:
             self._revisions.renew(prefix)
         return WriteResult(full=reason, left=upserts.keys() - written.keys())
 
     def adopt(self, differences: Differences[Prefix, Location]) -> None:
-        """Note entries that the kernel was found to hold, in place of those written."""
+        """Update the digest to match the differing entries that were found in the kernel."""
         found = {prefix: present for prefix, (present, _) in differences.items() if present is not None}
-        written = {prefix: former for prefix, (_, former) in differences.items() if former is not None}
+        written = {prefix: previous for prefix, (_, previous) in differences.items() if previous is not None}
         self.digest = (self.digest + self._digest_of(found) - self._digest_of(written)) % DIGESTS
 
     def _digest_of(self, entries: Mapping[Prefix, Location]) -> int:

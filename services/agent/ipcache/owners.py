@@ -24,16 +24,17 @@ from services.agent.ipcache.location import Location
 log = logging.getLogger(__name__)
 
 CHECK_SECONDS: Final = 30.0
-ANSWER_SECONDS: Final = 5.0
+REQUEST_TIMEOUT_SECONDS: Final = 5.0
 AT_ONCE: Final = 4096
-"""Addresses of one request."""
+"""Maximum number of addresses in one request."""
 
 
 class Owners:
-    """Numbers of addresses' owners, from one answer to the next. Pure.
+    """Tracks the endpoint generation of each remote address across polls. No I/O.
 
-    Who has gone stays the owner until another comes. An address that nobody had in two answers is
-    nobody's, so that its next owner is another; one answer could miss a pod that is entered anew.
+    A deleted pod remains the owner until another pod gets the address. An address that never had an
+    owner is marked NOBODY after two polls, so that its first owner counts as a change. A single
+    poll could miss a pod that is being republished.
     """
 
     def __init__(self) -> None:
@@ -41,7 +42,7 @@ class Owners:
         self._missed: set[int] = set()
 
     def take(self, peers: Iterable[int], changed: Mapping[int, int]) -> None:
-        """Take the owners that are not as they were known, of all peers that there are."""
+        """Apply a poll: ``peers`` are all polled addresses, ``changed`` the new generations."""
         known, missed = dict[int, int](), set[int]()
         for address in peers:
             before, now = self.known.get(address, 0), changed.get(address, 0)
@@ -57,12 +58,12 @@ class Owners:
 
 
 class FlowOwners:
-    """Asks for owners. ``run`` goes to the supervisor.
+    """Polls the identity component for the owners of remote addresses. The supervisor runs ``run``.
 
     Args:
-        peers: Gives the addresses of other nodes' pods that there are flows with.
-        put: Takes the numbers of addresses' owners, in place of those before.
-        sequence: Gives a revision that has all pods that flows may be with.
+        peers: Returns the addresses of remote pods in this node's flows.
+        put: Receives the complete map of address -> endpoint generation.
+        sequence: Returns a revision that includes all pods that these flows can involve.
     """
 
     def __init__(
@@ -92,19 +93,19 @@ class FlowOwners:
         self._put({address: each.owner for address, each in owned.items() if each.identity == Reserved.POD})
 
     async def run(self) -> None:
-        """Ask now and then until cancelled."""
+        """Poll periodically until cancelled."""
         while True:
             await asyncio.sleep(CHECK_SECONDS * self._random.uniform(0.8, 1.0))
             try:
                 await self.check()
-            except (Refused, Unavailable) as error:  # it is asked again
+            except (Refused, Unavailable) as error:  # the next poll retries
                 log.debug("failed to look up the owners of pod addresses, will retry: %s", error)
 
     async def check(self) -> None:
-        """Ask about all peers once.
+        """Poll the owners of all peer addresses once.
 
         Raises:
-            Refused, Unavailable: The identity service doesn't tell.
+            Refused, Unavailable: The request to the identity component failed.
         """
         peers, changed = sorted(self._peers()), dict[int, int]()
         for first in range(0, len(peers), AT_ONCE):
@@ -113,9 +114,9 @@ class FlowOwners:
         self._put(self._owners.known)
 
     async def _ask(self, addresses: Iterable[int]) -> dict[int, int]:
-        """Return the numbers that aren't those known."""
+        """Request the endpoint generations that differ from the known ones."""
         known = tuple((text(address), self._owners.known.get(address, 0)) for address in addresses)
         request = CheckOwners(known, Revision(self._sequence()))
         subject = self._bus.subjects.request("identity", "owners")
-        answer = await self._bus.request(subject, request, OwnersChanged, timeout=ANSWER_SECONDS)
+        answer = await self._bus.request(subject, request, OwnersChanged, timeout=REQUEST_TIMEOUT_SECONDS)
         return {number(address): owner for address, owner in answer.owners}

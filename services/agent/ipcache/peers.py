@@ -26,13 +26,13 @@ from services.agent.ipcache.interest import Interest
 T = TypeVar("T")
 
 LEAVE_SECONDS: Final = 1.0
-"""Time for which the addresses of a pod that left its identity are known under it."""
+"""How long a pod's addresses keep their identity after the pod has left it."""
 UNUSED_SECONDS: Final = 10.0
-"""Time for which the addresses of an identity are heard that nobody needs."""
+"""How long the agent stays subscribed to an identity that no local policy needs."""
 
 
 class State(Enum):
-    """State of an identity's addresses here."""
+    """State of the subscription to an identity's addresses."""
 
     ASKED = auto()
     KNOWN = auto()
@@ -40,18 +40,18 @@ class State(Enum):
 
 
 class PodEntries(Protocol):
-    """The ipcache, as far as it has pods of other nodes."""
+    """The part of the ipcache that holds remote pods."""
 
     async def write_new_prefixes(self) -> None:
-        """Write prefixes that came while no agent ran."""
+        """Write the prefixes that were added while the agent was down."""
         ...
 
     async def wait_addresses(self, addresses: Iterable[str], identity: Identity) -> None:
-        """Wait until the kernel has addresses under an identity."""
+        """Wait until the kernel maps the addresses to an identity."""
         ...
 
     async def put_pods(self, upserts: Mapping[PodKey, PodAddresses]) -> None:
-        """Write pods' addresses; return once the kernel has them, or has no room."""
+        """Write pods' addresses, and return once they are in the map or the map is full."""
         ...
 
     def remove_pods(self, keys: Iterable[PodKey]) -> None:
@@ -60,7 +60,7 @@ class PodEntries(Protocol):
 
 
 class Later(Generic[T]):
-    """Items that are looked at some time after they came; for one reader."""
+    """A queue that delivers its items after a delay. It supports one reader."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
@@ -74,7 +74,7 @@ class Later(Generic[T]):
             self._some.set()
 
     async def take(self) -> list[T]:
-        """Wait for some, and return them when their time has passed."""
+        """Wait for items, and return them after the delay."""
         await self._some.wait()
         items, self._items = self._items, {}
         await asyncio.sleep(self._seconds)
@@ -82,13 +82,13 @@ class Later(Generic[T]):
 
 
 class PeerAddresses:
-    """Keeper of the peers' addresses. Its loops go to the supervisor.
+    """Keeps the addresses of peer identities in the ipcache. The supervisor runs its loops.
 
     Args:
-        became_known: Called when policy that waited for addresses may go on.
+        became_known: Called when addresses have arrived that a policy may be waiting for.
 
     Attributes:
-        listeners: Called with identities whose addresses are asked for.
+        listeners: Called with the identities that are newly subscribed to.
     """
 
     def __init__(
@@ -109,23 +109,23 @@ class PeerAddresses:
     def __len__(self) -> int:
         return len(self._interest)
 
-    # calls of policy
+    # Called by the policy reconciler
 
     async def prepare(self) -> None:
-        """Have the ipcache ready for policy that is newer than what a former agent left."""
+        """Prepare the ipcache for policy that changed while the agent was down."""
         await self._entries.write_new_prefixes()
 
     def announce(self, subject: Identity, peers: Set[Identity]) -> None:
-        """Take the peers that a subject's next policy tells apart."""
+        """Subscribe to the peers that a subject's next policy selects."""
         self._interest.announce(subject, peers)
         self._follow_interest()
 
     def are_known(self, subject: Identity) -> bool:
-        """Tell whether the kernel has the addresses that a subject's next policy needs."""
+        """Return True if the kernel has the addresses that a subject's next policy needs."""
         return all(self._states.get(peer) is State.KNOWN for peer in self._interest.next(subject))
 
     def settle(self, subject: Identity) -> None:
-        """Note that a subject's next policy is in force."""
+        """Record that a subject's next policy is now enforced."""
         self._interest.settle(subject)
         self._follow_interest()
 
@@ -135,8 +135,9 @@ class PeerAddresses:
         self._follow_interest()
 
     async def wait(self, addresses: Iterable[str], identity: Identity) -> None:
-        """Wait until the kernel has pods' addresses under their identity, if policy here tells it
-        apart; bound it with ``asyncio.timeout``.
+        """Wait until the kernel maps the addresses to an identity, if local policy selects it.
+
+        The caller must set a timeout.
         """
         if identity in self._interest:
             await self._entries.wait_addresses(addresses, identity)
@@ -157,7 +158,7 @@ class PeerAddresses:
     # loops
 
     async def watch(self) -> None:
-        """Take changes of the table of addresses until cancelled."""
+        """Apply changes of the addresses table until cancelled."""
         async for changes in self._table.changes():
             any_asked = False
             for change in changes:
@@ -189,7 +190,7 @@ class PeerAddresses:
             self._entries.remove_pods([key for key in keys if key not in self._table.rows(str(key.identity))])
 
     async def forget_unused(self) -> None:
-        """Cease to hear of identities that nobody needs any more, until cancelled."""
+        """Unsubscribe from identities that no local policy needs, until cancelled."""
         while True:
             for identity in await self._unused.take():
                 if identity in self._interest or self._states.get(identity) is not State.KNOWN:

@@ -1,4 +1,7 @@
-"""Indexes the remote pods that local policy distinguishes, by key and by address. No I/O."""
+"""Indexes remote pods by key, address and node. No I/O.
+
+Only pods whose identity a local policy selects are stored, because only they need ipcache entries.
+"""
 
 from collections.abc import Iterable, Iterator, Set
 
@@ -11,7 +14,7 @@ from services.agent.multimap import MultiMap
 class RemotePods:
     """Pods by key and by address.
 
-    Of two that claim an address the one that was written later has it, whichever is heard of first.
+    If two pods claim an address, the row that was written later wins, regardless of arrival order.
     """
 
     def __init__(self) -> None:
@@ -20,7 +23,7 @@ class RemotePods:
         self._by_node = MultiMap[NodeName, PodKey]()
 
     def owner(self, address: int, among: range | None = None) -> PodKey | None:
-        """Return the pod that has an address, of those whose identities are ``among`` some."""
+        """Return the pod that has an address, considering only identities in ``among`` if given."""
         claims = (key for key in self._claims.values(address) if among is None or key.identity in among)
         return max(claims, key=lambda key: self._rows[key].since, default=None)
 
@@ -31,7 +34,7 @@ class RemotePods:
                 yield from _addresses(self._rows[key])
 
     def put(self, key: PodKey, row: PodAddresses) -> Set[int]:
-        """Take a pod's row; return the addresses that it had or has."""
+        """Store a pod's row, and return its old and new addresses."""
         before = self.remove(key)
         self._rows[key] = row
         self._by_node.add(key.node, key)

@@ -11,7 +11,9 @@ V = TypeVar("V")
 
 
 class PrefixMap(Generic[V]):
-    """Map in which a search costs what it finds, or a lookup for each length in use."""
+    """A prefix map. ``around`` costs one lookup per prefix length; ``within`` is a binary
+    search.
+    """
 
     def __init__(self) -> None:
         self._values: dict[Prefix, V] = {}
@@ -37,11 +39,11 @@ class PrefixMap(Generic[V]):
             self._lengths -= Counter((prefix.length,))
 
     def around(self, inner: Prefix) -> V | None:
-        """Return the value of the longest prefix that holds another, or is it."""
+        """Return the value of the longest prefix that contains or equals ``inner``."""
         return next(self.all_around(inner), None)
 
     def all_around(self, inner: Prefix) -> Iterator[V]:
-        """Yield the values of all prefixes that hold another, or are it, the longest first."""
+        """Yield the values of all prefixes that contain or equal ``inner``, longest first."""
         for length in sorted(self._lengths, reverse=True):
             behind = HOST_BITS - length
             found = self._values.get(Prefix(inner.address >> behind << behind, length))
@@ -49,6 +51,6 @@ class PrefixMap(Generic[V]):
                 yield found
 
     def within(self, outer: Prefix) -> list[Prefix]:
-        """Return the prefixes that another holds, or that are it."""
+        """Return the prefixes that lie inside ``outer`` or equal it."""
         last = Prefix(outer.address + (1 << HOST_BITS - outer.length) - 1)
         return self._sorted[bisect_left(self._sorted, outer) : bisect_right(self._sorted, last)]

@@ -29,9 +29,9 @@ log = logging.getLogger(__name__)
 
 BATCH: Final = 512
 RETRY_SECONDS: Final = 5.0
-"""Longest pause after which a full map is tried again."""
+"""Maximum delay before a write to a full map is retried."""
 PREFIXES_SECONDS: Final = 5.0
-"""Longest wait of a restarted agent for the table of prefixes, before newer policy is in force."""
+"""How long a restarted agent waits for the prefixes table before it activates newer policy."""
 
 
 class IpcacheTable(Target[Prefix, Location], Protocol):
@@ -39,13 +39,13 @@ class IpcacheTable(Target[Prefix, Location], Protocol):
 
     @property
     def entries(self) -> dict[Prefix, Location]:
-        """Entries that it held at first."""
+        """The entries found at startup."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class IpcacheSources:
-    """Tables from which the ipcache follows; addresses of pods come by :mod:`~.peers`."""
+    """The tables from which the ipcache is computed. Pod addresses come through :mod:`~.peers`."""
 
     nodes: TableSubscriber[NodeName, Node]
     prefixes: TableSubscriber[str, PrefixRow]
@@ -54,19 +54,19 @@ class IpcacheSources:
 
 @dataclass(frozen=True, slots=True)
 class PolicyInForce:
-    """Policy of the identities that live here, as far as the order of writes depends on it."""
+    """The policy operations that the ipcache needs to order its writes."""
 
     wait_reached: Callable[[Revision], Awaitable[None]]
-    """Waits until what a revision implies is in force."""
+    """Waits until the policy of a revision is enforced."""
     inherit: Callable[[Mapping[Identity, Identity]], None]
-    """Gives new identities the verdicts of others."""
+    """Copies the verdicts of existing identities to new identities."""
 
 
 class IpcacheReconciler(Reconciler[Prefix, Location]):
-    """Keeps cilia_ipcache as desired.
+    """Keeps cilia_ipcache in sync with the desired entries.
 
-    ``run``, ``prune`` and ``watch_prefixes`` go to the supervisor, the table of nodes to
-    ``feed_nodes``.
+    The supervisor runs ``run``, ``prune`` and ``watch_prefixes``. Pass changes of the nodes table
+    to ``feed_nodes``.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self._prefixes_fed = Broadcast()
 
     def set_local(self, addresses: Iterable[int], identity: Identity | None) -> None:
-        """Note a pod of this node, or that it is gone, and write it at once."""
+        """Write the entries of a local pod immediately. An identity of None removes them."""
         addresses = tuple(addresses)
         for address in addresses:
             self._ipcache.set_local(address, identity)
@@ -105,7 +105,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self.wake()
 
     def set_host_addresses(self, addresses: Iterable[int]) -> None:
-        """Note all addresses that the devices of this node have, in place of those before."""
+        """Replace the set of addresses of this node's devices."""
         self._ipcache.set_host_addresses(addresses)
         self.wake()
 
@@ -115,17 +115,17 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self.wake()
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         self._ipcache.feed_nodes(upserts, removes)
         self.wake()
 
     def set_foreign(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
-        """Take changes of other clusters' places, and the bits of an identity below their ids."""
+        """Apply changes to remote clusters' prefixes. See :meth:`Ipcache.set_foreign`."""
         self._ipcache.set_foreign(places, shift)
         self.wake()
 
     async def put_pods(self, upserts: Mapping[PodKey, PodAddresses]) -> None:
-        """Write pods of other nodes; return once the kernel has them, or has no room."""
+        """Write remote pods, and return once they are in the map or the map is full."""
         await self._sources.node_feed.wait_idle()  # a pod has no entry before its node
         rows = list(upserts.items())
         for first in range(0, len(rows) or 1, BATCH):
@@ -142,15 +142,15 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self.wake()
 
     def set_owners(self, numbers: Mapping[int, int]) -> None:
-        """Note the owners of addresses that there are flows with, in place of those before."""
+        """Replace the endpoint generations of the remote addresses in this node's flows."""
         self._ipcache.set_owners(numbers)
         self.wake()
 
     async def write_new_prefixes(self) -> None:
-        """Write prefixes that came while no agent ran, before policy of that time is in force.
+        """Write prefixes that were added while the agent was down, before activating newer policy.
 
-        They inherit the verdicts that their addresses have until now, so nothing changes for them
-        before that policy.
+        Their identities inherit the current verdicts of their addresses, so traffic is unaffected
+        until that policy is active.
         """
         if self.plan.is_complete or not self.plan.applied:
             return
@@ -159,7 +159,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
             async with asyncio.timeout(PREFIXES_SECONDS):
                 await prefixes.wait_complete()
         except TimeoutError:
-            log.warning("the prefixes table has not synced after %g s", PREFIXES_SECONDS)
+            log.warning("the prefixes table has not synced after %g s; activating policy without it", PREFIXES_SECONDS)
             return
         await self._sources.node_feed.wait_idle()
         new = {cidr: row for cidr, row in prefixes.rows(ONE_SHARD).items() if not self._is_applied(cidr, row)}
@@ -187,10 +187,11 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         return found is not None and found.identity in (self._identity_here(cidr, row), Reserved.UNKNOWN)  # barred
 
     async def watch_prefixes(self) -> None:
-        """Take changes of the table of prefixes, until cancelled.
+        """Apply changes of the prefixes table until cancelled.
 
-        A prefix comes to be known once every policy here knows of its identity: until then its
-        addresses are what they were. One that goes, goes at once, long before its identity does.
+        A new prefix is written only after all local policies include its identity. Until then, its
+        addresses keep their previous identity. A removed prefix is deleted immediately, long before
+        its identity is released.
         """
         async for changes in self._sources.prefixes.changes():
             for change in changes:
@@ -209,18 +210,20 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         await self.write_all()
 
     async def wait_policy(self, revision: Revision) -> None:
-        """Wait until policy here knows of the identities that there were at a revision."""
+        """Wait until local policy includes all identities that existed at a revision."""
         await self._policy.wait_reached(revision)
 
     async def wait_prefixes(self, cidrs: Iterable[str]) -> None:
-        """Wait until the kernel knows prefixes; bound it with ``asyncio.timeout``."""
+        """Wait until the prefixes are in the map. The caller must set a timeout."""
         for cidr in cidrs:
             prefix = parse_prefix(cidr)
             while not self._ipcache.has_prefix(cidr) or self.plan.status(prefix) is not Status.DONE:
                 await self.written.wait()
 
     async def wait_addresses(self, addresses: Iterable[str], identity: Identity) -> None:
-        """Wait until the kernel has addresses under an identity; bound it likewise."""
+        """Wait until the kernel maps the addresses to an identity. The caller must set a
+        timeout.
+        """
         for address in addresses:
             prefix = parse_prefix(address)
             while not self._ipcache.has_identity(prefix, identity) or self.plan.status(prefix) is not Status.DONE:

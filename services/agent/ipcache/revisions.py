@@ -1,4 +1,8 @@
-"""Address revision counters (cilia_addresses). An increment re-evaluates the address's flows."""
+"""Makes the data plane re-evaluate existing flows after an address's identity or node has changed.
+
+Each address maps to a revision counter in the BPF map cilia_addresses. Incrementing the counter
+invalidates the verdicts that are stored for the address's flows.
+"""
 
 from cilia.abi import maps
 from cilia.abi.enums import PolicyLimit
@@ -15,21 +19,23 @@ class AddressRevisions:
         self._change = ChangeWord(objects)
 
     def close(self) -> None:
-        """Give the memory back."""
+        """Unmap the counters."""
         self._memory.close()
         self._change.close()
 
     def note_change(self) -> None:
-        """Have what was denied decided anew; to be called after a change of an address's entry."""
+        """Invalidate cached verdicts, such as denials. Call this after changing an address's
+        entry.
+        """
         self._change.note()
 
     def renew(self, prefix: Prefix) -> None:
-        """Have the flows of a prefix's addresses decided anew with their next packet."""
+        """Make the data plane re-evaluate each flow of a prefix on its next packet."""
         with self._change.under_way():
             self._memory.add_each_u32(buckets_of(prefix))
 
     def renew_all(self) -> None:
-        """Have all flows decided anew with their next packet."""
+        """Make the data plane re-evaluate every flow on its next packet."""
         with self._change.under_way():
             self._memory.add_each_u32(range(PolicyLimit.ADDRESS_BUCKETS))
 

@@ -43,7 +43,7 @@ class IpcacheSubsystem(Subsystem):
         """Open the maps.
 
         Args:
-            flow_peers: Gives the addresses of other nodes' pods that there are flows with.
+            flow_peers: Returns the addresses of remote pods in this node's flows.
             inherited: Entries that the previous agent left.
         """
         tables = node.tables
@@ -67,11 +67,11 @@ class IpcacheSubsystem(Subsystem):
         self.peers = PeerAddresses(tables.addresses, self.reconciler, policy.peers_known)
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         self.reconciler.feed_nodes(upserts, removes)
 
     def registered(self, gateways: Addresses) -> None:
-        """Know the gateways that the node got as its own addresses."""
+        """Add the pods' gateways to the ipcache as addresses of this node."""
         self.reconciler.set_hosts(number(gateway) for gateway in gateways if gateway)
 
     def loops(self) -> dict[str, Loop]:
@@ -87,7 +87,7 @@ class IpcacheSubsystem(Subsystem):
         }
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at cilia_ipcache."""
+        """Return the drift check of cilia_ipcache."""
         return {"ipcache": ration(self._drift.look, lambda: self.reconciler.desired)}
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -100,7 +100,7 @@ class IpcacheSubsystem(Subsystem):
         return (self.reconciler.last_error,)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many entries there are and are not yet."""
+        """Register the gauges of entries, pending entries and peer identities."""
         ipcache = self.reconciler
         metrics.gauge("ipcache_entries", "entries in the map cilia_ipcache", lambda: ipcache.desired)
         text = "peer identities that this node's policies select"
@@ -108,10 +108,10 @@ class IpcacheSubsystem(Subsystem):
         metrics.gauge("ipcache_pending", "entries not yet written to the map cilia_ipcache", lambda: ipcache.pending)
 
     def map_entries(self) -> Entries:
-        """Return the entries that the reconciler keeps count of."""
+        """Return a function that counts the entries of cilia_ipcache."""
         return {maps.IPCACHE.name: lambda: self.reconciler.desired}
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the maps."""
         self._map.close()
         self.revisions.close()
