@@ -1,7 +1,7 @@
-"""Expiring cache of names that the agent requests from the control plane on demand.
+"""An expiring cache for names that the agent looks up in the control plane on demand.
 
-A node subscribes only to the data that it enforces. The names of the deciding policies
-are needed only occasionally, for display.
+A node subscribes only to the data that it enforces. Other data, such as the name of the policy
+behind a verdict, is needed only to display flows.
 """
 
 import logging
@@ -18,28 +18,28 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 FRESH_SECONDS: Final = 30.0
-"""Time for which an answer counts."""
+"""Age after which a cached result is refreshed."""
 LIMIT: Final = 8192
-"""Answers that are remembered."""
+"""Maximum number of cached results."""
 SILENCE_SECONDS: Final = 5.0
-"""Time for which nobody is asked after there was no answer."""
+"""How long no requests are sent after one has failed."""
 AT_ONCE: Final = 2048
-"""Questions of one request."""
+"""Maximum number of keys in one request."""
 
 
 class _Answer(NamedTuple, Generic[V]):
     value: V | None
     asked: float
     confirmed: float
-    """Time at which the service last gave a value."""
+    """Time at which the control plane last returned a value."""
 
 
 class Asked(Generic[K, V]):
-    """Answers by what was asked about; what has gone keeps its own a while, for late events.
+    """Caches lookups. A deleted object keeps its value for a while, because events arrive late.
 
     Args:
-        what: What is not known while nobody answers, for the log.
-        ask: Asks a service about some; what it doesn't know is left out.
+        what: Description of the values, for the log.
+        ask: Looks up keys in the control plane. Unknown keys are missing from its result.
     """
 
     def __init__(
@@ -58,12 +58,12 @@ class Asked(Generic[K, V]):
         return len(self._answers)
 
     def get(self, key: K) -> V | None:
-        """Return what is known of one, if :meth:`learn` was told."""
+        """Return the value that :meth:`learn` has cached for a key, or None."""
         answer = self._answers.get(key)
         return answer.value if answer is not None else None
 
     async def learn(self, keys: Iterable[K]) -> None:
-        """Ask about those that aren't known, or were long ago; without an answer they stay so."""
+        """Look up the keys that are missing or expired. On failure, keep the cached values."""
         now = self._clock()
         if now < self._silent_until:
             return
@@ -77,9 +77,9 @@ class Asked(Generic[K, V]):
                 self._silent_until = self._clock() + SILENCE_SECONDS
                 return
             for key in some:
-                former = self._answers.pop(key, None)
-                if key not in found and former is not None and now - former.confirmed < 2 * FRESH_SECONDS:
-                    self._answers[key] = former._replace(asked=now)
+                previous = self._answers.pop(key, None)
+                if key not in found and previous is not None and now - previous.confirmed < 2 * FRESH_SECONDS:
+                    self._answers[key] = previous._replace(asked=now)
                 else:
                     self._answers[key] = _Answer(found.get(key), now, now)
         while len(self._answers) > LIMIT:

@@ -20,11 +20,11 @@ from services.agent.node.remote_pods import RemotePods
 
 log = logging.getLogger(__name__)
 
-ANSWER_SECONDS = 1.0
+REQUEST_TIMEOUT_SECONDS = 1.0
 
 
 class Subject(NamedTuple):
-    """One side of a subject under the policy of a sequence: after a change it is asked for anew."""
+    """Cache key for one direction of an identity. A new policy sequence forces a new lookup."""
 
     identity: Identity
     egress: bool
@@ -32,7 +32,7 @@ class Subject(NamedTuple):
 
 
 class Directory:
-    """Pods and policies, as far as somebody has asked for them lately."""
+    """Caches of recently requested pod and policy names."""
 
     def __init__(self, bus: Bus) -> None:
         self._bus = bus
@@ -61,23 +61,27 @@ class Directory:
             self.pods.suspect_loss()
 
     async def pods_at(self, addresses: Sequence[str]) -> set[str]:
-        """Return ``[cluster/]namespace/name`` of the pods at some addresses, not from memory."""
+        """Return ``[cluster/]namespace/name`` of the pods at these addresses, bypassing the
+        cache.
+        """
         found = await self._locate([*map(number, addresses)])
         return set(map(endpoint_name, found.endpoints))
 
     async def _locate(self, addresses: Sequence[int]) -> PodsLocated:
         request = LocatePods(tuple(map(text, addresses)))
         subject = self._bus.subjects.request("identity", "locate")
-        return await self._bus.request(subject, request, PodsLocated, timeout=ANSWER_SECONDS)
+        return await self._bus.request(subject, request, PodsLocated, timeout=REQUEST_TIMEOUT_SECONDS)
 
     async def _find_isolating(self, sides: Sequence[Subject]) -> Mapping[Subject, tuple[str, ...]]:
         request = FindIsolation(tuple({side.identity for side in sides}))
         subject = self._bus.subjects.request("policy", "isolation")
-        answer = await self._bus.request(subject, request, Isolations, timeout=ANSWER_SECONDS)
+        answer = await self._bus.request(subject, request, Isolations, timeout=REQUEST_TIMEOUT_SECONDS)
         found = ((side, (answer.egress if side.egress else answer.ingress).get(side.identity)) for side in sides)
         return {side: isolation.policies if isolation else () for side, isolation in found}
 
     async def _name(self, cookies: Sequence[int]) -> Mapping[int, str]:
         subject = self._bus.subjects.request("policy", "names")
-        answer = await self._bus.request(subject, NamePolicies(tuple(cookies)), PoliciesNamed, timeout=ANSWER_SECONDS)
+        answer = await self._bus.request(
+            subject, NamePolicies(tuple(cookies)), PoliciesNamed, timeout=REQUEST_TIMEOUT_SECONDS
+        )
         return dict(answer.names)

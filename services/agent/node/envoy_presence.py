@@ -1,4 +1,7 @@
-"""Keeps ``Node.has_envoy`` true to the host, so that Envoy can be installed without a restart."""
+"""Periodically checks whether Envoy is installed, and reports changes as ``Node.has_envoy``.
+
+Envoy can therefore be installed without restarting the agent.
+"""
 
 import asyncio
 import shutil

@@ -1,4 +1,7 @@
-"""Passes changes of the nodes table to their readers in slices, so that the event loop runs."""
+"""Delivers changes of the nodes table to the agent's subsystems in small batches.
+
+This keeps a large change from blocking the event loop.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -11,7 +14,7 @@ from cilia.table.shard import Change
 
 SLICE: Final = 32
 FeedNodes = Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]
-"""Takes changes of the table of nodes: upserts and removes."""
+"""Receives changes of the nodes table: upserts and removals."""
 
 
 class NodeFeed:

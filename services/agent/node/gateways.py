@@ -12,10 +12,10 @@ from services.agent.drift.reporter import Drift
 
 
 class GatewayMap:
-    """The map cilia_gateways: the gateway of each family.
+    """The map cilia_gateways, which holds the pods' gateway for each address family.
 
-    ``read`` is for one thread at a time, which may be another than the writer's: it uses a
-    descriptor of its own.
+    ``read`` has its own file descriptor, so it may run outside the writer's thread, but only in one
+    thread at a time.
     """
 
     def __init__(self, objects: LoadedObject) -> None:
@@ -24,12 +24,12 @@ class GatewayMap:
         self._writes = 0
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map's file descriptors."""
         self._map.close()
         self._read_map.close()
 
     def write(self, gateways: Iterable[int]) -> None:
-        """Have the programs answer for gateways of pods: an address of each family, or of one."""
+        """Set the gateways for which the programs answer ARP and NDP, at most one per family."""
         for gateway in gateways:
             family = GatewayFamily.IPV4 if is_ipv4(gateway) else GatewayFamily.IPV6
             self._map.update(family, packed(gateway))
@@ -37,12 +37,12 @@ class GatewayMap:
         self._writes += 1
 
     def read(self) -> dict[GatewayFamily, int]:
-        """Return the gateways in the kernel, of the families that we wrote."""
+        """Return the gateways in the kernel, for the families that the agent has written."""
         found = ((family, self._read_map.lookup(family)) for family in tuple(self._entries))
         return {family: unpacked(value) for family, value in found if value is not None}
 
     async def look(self, in_thread: Callable[..., Awaitable[Any]]) -> list[Drift]:
-        """Compare once with what was written, mend, and return what was wrong."""
+        """Check and repair the map once, and return the differences."""
         found = await read_undisturbed(lambda: in_thread(self.read), lambda: self._writes)
         wrong = {} if found is None else differences(found, self._entries)
         if wrong:

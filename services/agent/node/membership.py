@@ -29,10 +29,10 @@ NOT_YET: Final = "not registered yet"
 FIRST_PAUSE_SECONDS: Final = 0.2
 MAX_PAUSE_SECONDS: Final = 10.0
 BEATS: Final = 3
-"""Heartbeats in the time after which a node without one is stale."""
+"""Number of heartbeats per stale timeout."""
 MIN_ANSWER_SECONDS: Final = 1.0
 ATTEMPTS: Final = 3
-"""Tries of one heartbeat: the replica that was asked may be about to be succeeded."""
+"""Attempts per heartbeat, because the ipam replica that receives one may be failing over."""
 
 
 class Action(Enum):
@@ -41,21 +41,21 @@ class Action(Enum):
     REGISTER = auto()
     HEARTBEAT = auto()
     AWAIT_BUS = auto()
-    """Wait for the bus: its return is heard at once, so backing off would only delay us."""
+    """Wait for the bus to reconnect. That is signalled immediately, so no backoff is needed."""
 
 
 class Membership:
     """State of the node's registration.
 
     Args:
-        own: What the node says of itself, with the incarnation that it had.
-        uniform: Randomness; gives a number between its two arguments.
+        own: The registration request, with the node's previous incarnation.
+        uniform: Returns a random number between its two arguments.
     """
 
     def __init__(self, own: RegisterNode, uniform: Callable[[float, float], float] = random.uniform) -> None:
         self.own = own
         self.answer: Registered | None = None
-        """Answer to the registration that holds; None: the node is no member."""
+        """The response to the current registration; None if the node is not registered."""
         self.last_error = NOT_YET
         self._uniform = uniform
         self._backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, uniform)
@@ -65,19 +65,19 @@ class Membership:
 
     @property
     def heartbeat(self) -> Heartbeat:
-        """Heartbeat of the node; only for a member."""
+        """The heartbeat message. It is valid only while the node is registered."""
         return Heartbeat(self.own.name, self.own.incarnation, BUILD)
 
     @property
     def answer_seconds(self) -> float:
-        """Longest wait for the answer to one try of a heartbeat."""
+        """Timeout of one heartbeat attempt."""
         return max(MIN_ANSWER_SECONDS, self._beat_seconds / ATTEMPTS / 2)
 
     def next_action(self, *, is_connected: bool) -> Action:
         """Return what to do next, after :meth:`pause_seconds`.
 
         Args:
-            is_connected: The bus is there.
+            is_connected: Whether the agent is connected to the bus.
         """
         if self.answer is not None:
             return Action.HEARTBEAT
@@ -93,11 +93,11 @@ class Membership:
         return self._backoff.next_seconds() if self._has_failed else 0.0
 
     def spread_seconds(self) -> float:
-        """Return how long to wait with a heartbeat that all nodes have reason to send now."""
+        """Return a random delay that spreads the heartbeats of all nodes after a reconnect."""
         return self._uniform(0.0, self._beat_seconds / ATTEMPTS) if self.answer is not None else 0.0
 
     def bus_returned(self) -> None:
-        """Note that the bus is back: what failed before says nothing any more."""
+        """Reset the backoff after the bus has reconnected."""
         self._backoff.reset()
 
     def registered(self, answer: Registered) -> None:
@@ -110,27 +110,27 @@ class Membership:
         self._backoff.reset()
 
     def not_registered(self, error: Refused | Unavailable) -> bool:
-        """Note that the registration failed; tell whether for another reason than before."""
+        """Record a failed registration. Return True if the error differs from the previous one."""
         is_news = str(error) != self.last_error
         self.last_error = str(error)
         self._has_failed = True
         return is_news
 
     def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...], in_kubernetes: str = "") -> bool:
-        """Note the node's labels and assigned blocks; tell whether ipam has to hear of them."""
+        """Set the node's labels and assigned blocks. Return True if the registration changed."""
         before, self.own = self.own, replace(self.own, labels=labels, assigned=assigned, in_kubernetes=in_kubernetes)
         return self.own != before
 
     def beaten(self) -> None:
-        """Note that a heartbeat was heard."""
+        """Record a successful heartbeat."""
         self.last_error = ""
         self._is_due = False
         self._tries = 0
 
     def not_beaten(self, error: Refused | Unavailable) -> bool:
-        """Note that a heartbeat failed; tell whether the node has been removed.
+        """Record a failed heartbeat. Return True if the node has been removed.
 
-        Silence is news only once all tries of a heartbeat have failed.
+        Other errors are reported only after all attempts of a heartbeat have failed.
         """
         self._is_due = False
         if isinstance(error, Refused) and error.problem.code is ProblemCode.NOT_FOUND:
@@ -142,12 +142,12 @@ class Membership:
         return False
 
     def removed(self) -> None:
-        """Note that the node is no member any more."""
+        """Record that the node is no longer registered."""
         self.answer = None
 
     @property
     def incarnation(self) -> Incarnation:
-        """Incarnation of the node; 0: it never was a member."""
+        """ID of the node's latest registration; 0 if it has never registered."""
         return self.own.incarnation
 
     @property

@@ -24,18 +24,22 @@ from cilia.contracts.tables import Pool
 from services.agent.errors import AddressTaken, BadField, PoolExhausted, UnknownBlock
 
 LOW_WATER: Final = 8
-"""Ask for another block below this many free addresses that have rested."""
+"""Another block is requested when fewer free addresses than this are past the reuse delay."""
 REST_SECONDS: Final = 120.0
+"""Delay before a released address is reused."""
 RESTING: Final = 256
-"""Most resting addresses on whose account a node asks for blocks; more are given sooner."""
+"""Maximum number of addresses in their reuse delay that the node replaces with new blocks.
+
+Beyond this number, addresses are reused early.
+"""
 MAX_RELEASES: Final = 4 * RESTING
 """Number of the latest releases that are remembered across restarts."""
 SPARE_SECONDS: Final = 600.0
-"""Time for which nobody has had an address of a block before the node gives it back."""
+"""How long a block must be unused before the node returns it."""
 SPARE: Final = 4 * LOW_WATER
 """Free addresses that the node keeps when it gives back a block."""
 OWN: Final = ""
-"""Name that stands for the node's own pool of a family, from which pods get what names no pool."""
+"""Key of the node's default pool of a family, which serves pods that name no pool."""
 
 Network = IPv4Network | IPv6Network
 
@@ -48,25 +52,25 @@ class Addresses(NamedTuple):
 
 
 class Wish(NamedTuple):
-    """Addresses that a pod wants, by family; what isn't named is the node's choice."""
+    """A pod's address requirements, by IP version. The node chooses anything that is not set."""
 
     pools: Mapping[int, str] = {}
     """Pools other than the node's own."""
     fixed: Mapping[int, str] = {}
-    """Certain addresses."""
+    """Static addresses."""
 
 
 ANY: Final = Wish()
 
 
 class BlockPool:
-    """Free and used addresses of the node's blocks of one pool.
+    """The free and used addresses in the node's blocks of one pool.
 
-    A block's first and last addresses (IPv4: network and broadcast, IPv6: anycast) are never given
-    out, nor is what is kept back: the pods' gateway, and what the pool's row reserves or excludes.
+    A block's first and last addresses (IPv4: network and broadcast, IPv6: anycast) are never
+    allocated. Neither are the pods' gateway and the pool's reserved or excluded ranges.
 
     Args:
-        used: Addresses that endpoints hold, of this pool and of others; shared.
+        used: The addresses of all endpoints. All pools share this set.
     """
 
     def __init__(self, clock: Callable[[], float], used: set[str]) -> None:
@@ -75,18 +79,20 @@ class BlockPool:
         self._used = used
         self._kept: Sequence[Network] = ()
         self._capacities: dict[Network, int] = {}
-        """Block -> number of the addresses that it gives."""
+        """Block -> number of allocatable addresses."""
         self._idle_since: dict[Network, float] = {}
-        """Block -> time at which it came, or an address of it came back."""
+        """Block -> time at which it was granted, or one of its addresses was last released."""
         self.free = 0
         """Number of addresses that are left."""
         self._fresh: deque[tuple[Network, range]] = deque()
-        """Rest of each block that was never reached; claimed addresses are among it."""
+        """The part of each block that allocation has not reached. It may include claimed
+        addresses.
+        """
         self._returned: dict[str, float] = {}
-        """Free addresses that pods had, and when they came back."""
+        """Released addresses and their release times."""
 
     def lay_out(self, blocks: Sequence[Network], kept: Sequence[Network], released: Mapping[str, float]) -> None:
-        """Have exactly these blocks, and keep back what lies in ``kept``.
+        """Replace the blocks, and exclude the networks in ``kept`` from allocation.
 
         Args:
             released: Release times of the node's free addresses, which may be older than this pool.
@@ -101,7 +107,7 @@ class BlockPool:
 
     @property
     def rested(self) -> int:
-        """Number of free addresses less those that came back just now, of which RESTING count."""
+        """Number of free addresses, minus up to RESTING that are still in their reuse delay."""
         since = self._clock() - REST_SECONDS
         latest = islice(reversed(self._returned.values()), RESTING)
         return self.free - sum(1 for _ in takewhile(since.__lt__, latest))
@@ -115,12 +121,12 @@ class BlockPool:
         return address
 
     def claim(self, address: str) -> None:
-        """Note that an address is used from now on."""
+        """Mark an address as used."""
         self._returned.pop(address, None)
         self.free -= self._gives(address)
 
     def release(self, address: str) -> None:
-        """Note that an address is used no more."""
+        """Mark an address as free."""
         for block in self.blocks:
             if _contains(block, address):
                 self._idle_since[block] = self._clock()
@@ -129,23 +135,23 @@ class BlockPool:
             self.free += 1
 
     def spare(self, gateway: str, *, is_own: bool) -> Network | None:
-        """Return a block that nobody has had an address of for long, and that won't be missed.
+        """Return a long-unused block, if enough free addresses remain without it.
 
         Args:
-            gateway: The pods' gateway, whose block stays.
-            is_own: Pods get addresses of this pool without asking for it.
+            gateway: The pods' gateway, whose block is never returned.
+            is_own: Whether this is the node's default pool.
         """
         used = [ip_address(address) for address in self._used]
-        needs_room = is_own or any(address in block for address in used for block in self.blocks)
+        needs_reserve = is_own or any(address in block for address in used for block in self.blocks)
         for block in reversed(self.blocks):
             is_idle = self._idle_since[block] <= self._clock() - SPARE_SECONDS
-            leaves_room = not needs_room or self.rested - self._capacities[block] >= SPARE
-            if is_idle and leaves_room and not _contains(block, gateway) and not any(each in block for each in used):
+            leaves_reserve = not needs_reserve or self.rested - self._capacities[block] >= SPARE
+            if is_idle and leaves_reserve and not _contains(block, gateway) and not any(each in block for each in used):
                 return block
         return None
 
     def _unused(self) -> Iterator[str]:
-        """Give what may be allocated next, and take it out of the queue."""
+        """Yield free addresses in allocation order, removing each from the queue."""
         while self._fresh:
             block, indexes = self._fresh.popleft()
             if not indexes:
@@ -161,7 +167,7 @@ class BlockPool:
             yield returned
 
     def _gives(self, text: str) -> bool:
-        """Tell whether an address is one that pods get without asking for it."""
+        """Return True if an address can be allocated automatically."""
         address = ip_address(text)
         block = next((block for block in self.blocks if address in block), None)
         is_edge = block is not None and address in (block[0], block[-1])
@@ -169,7 +175,7 @@ class BlockPool:
 
 
 class AddressPool:
-    """Addresses of the families that pods get here.
+    """The node's pod addresses, in all pools and enabled address families.
 
     Args:
         released: Addresses that were freed before the agent started, with their times on ``clock``,
@@ -220,7 +226,7 @@ class AddressPool:
         return self._pools[version, OWN].free
 
     def lacking(self, wish: Wish = ANY) -> tuple[int, ...]:
-        """Return the families that have no address left for a pod, or not the one that it wants."""
+        """Return the IP versions for which the node's blocks cannot satisfy a pod's request."""
         return tuple(version for version in self.versions if not self._has(version, wish))
 
     @property
@@ -229,10 +235,10 @@ class AddressPool:
         return tuple(version for version in self.versions if self._pools[version, OWN].rested < LOW_WATER)
 
     def set_pools(self, rows: Mapping[str, Pool], own: Iterable[str]) -> None:
-        """Learn of the cluster's pools, and what they keep back.
+        """Update the cluster's pools, including their reserved and excluded ranges.
 
         Args:
-            own: Names of the node's own pools.
+            own: Names of the node's default pools.
         """
         self.rows, self._own = rows, frozenset(own)
         self._excluded = [ip_network(cidr) for row in rows.values() for cidr in row.excluded]
@@ -240,7 +246,7 @@ class AddressPool:
         self._lay_out()
 
     def knows(self, cidr: str) -> bool:
-        """Tell whether we have heard of the pool that a block is of, if we have of any."""
+        """Return True if a block belongs to a known pool, or if no pools are known yet."""
         return not self.rows or self._name_of(ip_network(cidr)) is not None
 
     def add_block(self, cidr: str) -> None:
@@ -248,11 +254,13 @@ class AddressPool:
         self.hold((*self.blocks, cidr))
 
     def drop_block(self, cidr: str) -> None:
-        """Give no address of a block any more."""
+        """Stop allocating from a block."""
         self.hold(block for block in self.blocks if block != cidr)
 
     def hold(self, cidrs: Iterable[str]) -> None:
-        """Have exactly these blocks; addresses of others stay marked, and are lost."""
+        """Replace the node's blocks. Addresses outside them stay marked as used, and count as
+        lost.
+        """
         blocks = list(dict.fromkeys(map(ip_network, cidrs)))
         if blocks != self._blocks:
             self._blocks = blocks
@@ -265,15 +273,17 @@ class AddressPool:
         return next((str(block) for block in found if block is not None), None)
 
     def is_lost(self, addresses: Addresses) -> bool:
-        """Tell whether a pod can't keep its addresses: one is of no block, or is the gateway."""
+        """Return True if one of a pod's addresses is outside the node's blocks, or is the
+        gateway.
+        """
         return any(not self._is_ours(address) for address in addresses if address)
 
     def allocate(self, wish: Wish = ANY) -> Addresses:
-        """Take one address of each family that pods get.
+        """Allocate one address of each enabled family. On failure, nothing is allocated.
 
         Raises:
-            PoolExhausted: One of them has none left; nothing is taken.
-            AddressTaken: The pod can't have the address that it wants; nothing is taken.
+            PoolExhausted: A family has no free address.
+            AddressTaken: A requested static address is not available.
         """
         self.check(wish)
         if self.lacking(wish):
@@ -288,10 +298,11 @@ class AddressPool:
         return Addresses(taken.get(4, ""), taken.get(6, ""))
 
     def claim(self, addresses: Addresses) -> None:
-        """Mark what a restored endpoint holds as used.
+        """Mark the addresses of a restored endpoint as used.
 
         Raises:
-            UnknownBlock: An address isn't ours; it stays marked, should its block still be granted.
+            UnknownBlock: An address is outside the node's blocks. It stays marked, because its
+                block may still be granted.
         """
         for address in filter(None, addresses):
             self._claim(address)
@@ -300,7 +311,9 @@ class AddressPool:
                 raise UnknownBlock(address, self.blocks)
 
     def release(self, addresses: Addresses) -> None:
-        """Give addresses back; those that aren't in use, or no longer ours, change nothing."""
+        """Release addresses. Unused ones are ignored, and those outside the blocks are not
+        reused.
+        """
         freed = [address for address in addresses if address in self._used]
         for address in freed:
             self._used.remove(address)
@@ -325,10 +338,10 @@ class AddressPool:
                 pool.claim(address)
 
     def check(self, wish: Wish) -> None:
-        """Make sure that a pod can have the addresses that it wants, if their blocks are ours.
+        """Validate a pod's pools and static addresses. The node need not own their blocks yet.
 
         Raises:
-            AddressTaken: Names the first that it can't have.
+            AddressTaken: A static address is not available.
             BadField: There is no such pool.
         """
         for version, name in wish.pools.items():
@@ -385,7 +398,7 @@ class AddressPool:
 
 
 def _capacity(block: Network, kept: Iterable[Network]) -> int:
-    """Return how many addresses of a block pods get without asking for them."""
+    """Return how many addresses of a block can be allocated automatically."""
     first, last = int(block[1]), int(block[-2])
     free, at = 0, first
     for each in sorted(kept, key=lambda each: int(each[0])):

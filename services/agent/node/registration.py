@@ -28,31 +28,32 @@ from services.agent.node.pool import ANY, Addresses, AddressPool, Wish
 
 log = logging.getLogger(__name__)
 
-ANSWER_SECONDS: Final = 2.0
-"""Wait for an answer: the next attempt may be another replica's, where this one hangs."""
+REQUEST_TIMEOUT_SECONDS: Final = 2.0
+"""Request timeout. It is short so that a retry can reach another replica if one hangs."""
 SPARE_LOOK_SECONDS: Final = 30.0
-"""Pause between two looks for a block that the node can do without."""
+"""Interval between checks for an unused block to return."""
 MEMBERSHIP_FILE: Final = "membership.json"
 
 
 class Kept(Struct, frozen=True):
-    """Membership of the node, as it is kept over restarts."""
+    """The registration state that is saved across restarts."""
 
     incarnation: Incarnation = Incarnation(0)
     blocks: tuple[str, ...] = ()
 
 
 class Registration:
-    """The node's membership. ``run``, ``request_blocks`` and ``return_blocks`` go to the
-    supervisor.
+    """The node's registration with ipam.
+
+    The supervisor runs ``run``, ``request_blocks`` and ``return_blocks``.
 
     Args:
-        own: What the node says of itself.
-        pool: Gets the granted blocks.
-        file: Keeps incarnation and blocks over restarts, so that ipam knows the node also with
-            another address, and gives it back what its pods have.
-        registered: Called in each registration, with the revision of it, before pods hear of it.
-        in_thread: Runs a function that waits for the disk in a thread of its own.
+        own: The registration request.
+        pool: Receives the granted blocks.
+        file: Saves the incarnation and blocks across restarts. With them, ipam recognises the node
+            even after an address change, and grants it the blocks that its pods use.
+        registered: Called with the revision of each registration, before pods can be created.
+        in_thread: Runs a blocking disk operation in a worker thread.
     """
 
     def __init__(
@@ -76,11 +77,13 @@ class Registration:
         self._beat_due = Wakeup()
         bus.on_reconnect(self._beat_soon)
         self._growing = asyncio.Lock()
-        """Held while a block comes or goes."""
+        """Held while a block is requested or returned."""
         self._leaving = ""
-        """Block that is being given back: no address of it is given, whatever ipam answers."""
+        """The block that is being returned. It is not used even if a registration still lists
+        it.
+        """
         self._changes = 0
-        """Number of changes of blocks or labels: an answer from before one is out of date."""
+        """Counts changes of blocks or labels, to detect responses that are out of date."""
         self._is_described = asyncio.Event()
         self._is_described.set()
         self.draining = False
@@ -89,13 +92,13 @@ class Registration:
         self._listed: tuple[int, tuple[str, ...]] = (0, ())
         """Sequence and blocks of the node's latest row in the nodes table."""
         self.pools_heard = Broadcast()
-        """Told whenever ``pool`` has heard of the cluster's pools."""
+        """Notified whenever ``pool`` has received the cluster's pools."""
         self.listeners: list[Callable[[Registered], Awaitable[None]]] = []
         """Awaited with each response to a registration, before pods can be created."""
         self.summarize: Callable[[], Awaitable[dict[str, Raw]]] | None = None
         """Returns the summaries for a heartbeat."""
         self.disk_error = ""
-        """Reason why a restart would know an older membership; empty if it wouldn't."""
+        """Why the registration could not be saved to disk; empty if it was saved."""
 
     @property
     def node(self) -> NodeName:
@@ -104,16 +107,18 @@ class Registration:
 
     @property
     def is_registered(self) -> bool:
-        """Registration of the node stands, as far as it knows."""
+        """Whether the node is registered, as far as the agent knows."""
         return self._is_member.is_set()
 
     @property
     def last_error(self) -> str:
-        """Reason why the node isn't registered, or no heartbeat of it is heard; else empty."""
+        """Why registration or heartbeats are failing; empty if they succeed."""
         return self._membership.last_error
 
     def is_of_history(self, sequence: int) -> bool:
-        """Tell whether the node registered in the history of the kvstore that a table is at now."""
+        """Return False if a table's sequence shows that etcd was restored since the
+        registration.
+        """
         return history_of(self._membership.incarnation) >= history_of(sequence)
 
     async def incarnation(self) -> Incarnation:
@@ -122,24 +127,27 @@ class Registration:
         return self._membership.incarnation
 
     def _beat_soon(self) -> None:
-        """Have the node heard soon after the bus is back, though not with all others at once."""
+        """Schedule a heartbeat after a reconnect, with jitter so that nodes do not send
+        together.
+        """
         asyncio.get_running_loop().call_later(self._membership.spread_seconds(), self._beat_due.set)
 
     def row_went(self) -> None:
-        """Note that the table of nodes has no row of this node, or one that lacks blocks of it."""
+        """Register again, because the nodes table lacks this node or one of its blocks."""
         if self._is_member.is_set():
             log.warning("this node or one of its address blocks is missing from the nodes table; registering again")
             self._leave()
             self._beat_due.set()
 
     def await_description(self, reason: str) -> None:
-        """Have the first registration wait for :meth:`describe`, for a reason that people read."""
+        """Delay the first registration until :meth:`describe`. The status shows ``reason``."""
         self._is_described.clear()
         self._membership.last_error = reason
 
     def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...], in_kubernetes: str = "") -> None:
-        """Have the node registered with these labels, and with exactly the blocks that are assigned
-        to it, if any are.
+        """Set the node's labels and assigned blocks, and register again if they changed.
+
+        If ``assigned`` is not empty, the node uses exactly those blocks.
         """
         if not self._is_described.is_set():
             self._membership.last_error = NOT_YET
@@ -157,7 +165,7 @@ class Registration:
         self._beat_due.set()
 
     def learn_draining(self, *, draining: bool, sequence: int) -> None:
-        """Note whether the node takes new pods; what is older than we know doesn't count."""
+        """Record whether the node is drained, unless a newer sequence is already known."""
         if sequence >= self._draining_at:
             self.draining, self._draining_at = draining, sequence
 
@@ -166,7 +174,7 @@ class Registration:
         self._listed = (sequence, blocks)
 
     async def run(self) -> None:
-        """Register, and show that the node lives, until cancelled."""
+        """Register and send heartbeats until cancelled."""
         await self._is_described.wait()
         while True:
             match self._membership.next_action(is_connected=self._bus.connected):
@@ -182,12 +190,12 @@ class Registration:
                         await self._beat()
 
     async def addresses(self, wish: Wish = ANY) -> Addresses:
-        """Take a free address of each family, from a new block where none of ours has one.
+        """Allocate an address of each family, requesting a new block if necessary.
 
         Raises:
-            NodeDrains: It takes no new pods.
-            AddressTaken: The pod can't have the address that it wants.
-            PoolExhausted: ipam has no block for this node either, or doesn't answer; says why.
+            NodeDrains: The node is drained.
+            AddressTaken: A requested static address is not available.
+            PoolExhausted: ipam has no block for this node, or did not respond.
         """
         if self.draining:
             raise NodeDrains(self.node)
@@ -211,11 +219,11 @@ class Registration:
                     for version in self._pool.low:
                         await self._add_block(version)
                 except PoolExhausted as error:
-                    log.warning("%s", error)
+                    log.warning("pod addresses are running low, and the request for another block failed: %s", error)
                     await backoff.pause()
 
     async def return_blocks(self) -> None:
-        """Give back blocks that the node can do without, until cancelled."""
+        """Return unused blocks to ipam, until cancelled."""
         while True:
             await asyncio.sleep(SPARE_LOOK_SECONDS)
             if self._membership.own.assigned:
@@ -226,12 +234,12 @@ class Registration:
                     await self._return_block(self._leaving)
 
     async def _return_block(self, cidr: str) -> None:
-        """Give back a block; without an answer it stays unused, and is given back again."""
+        """Return a block. If ipam does not respond, the block stays unused until a retry."""
         self._pool.drop_block(cidr)
         await self._keep()
         subject = self._bus.subjects.request("ipam", "shrink")
         try:
-            await self._bus.request(subject, ShrinkBlocks(self.node, cidr), Revised, timeout=ANSWER_SECONDS)
+            await self._bus.request(subject, ShrinkBlocks(self.node, cidr), Revised, timeout=REQUEST_TIMEOUT_SECONDS)
         except Unavailable as error:
             log.info("failed to release address block %s, will retry: %s", cidr, error)
             return
@@ -256,7 +264,7 @@ class Registration:
         request = GrowBlocks(self.node, incarnation, pool, known, address)
         try:
             granted = await self._bus.request(
-                self._bus.subjects.request("ipam", "grow"), request, Granted, timeout=ANSWER_SECONDS
+                self._bus.subjects.request("ipam", "grow"), request, Granted, timeout=REQUEST_TIMEOUT_SECONDS
             )
         except (Refused, Unavailable) as error:
             if address:
@@ -266,19 +274,19 @@ class Registration:
             raise PoolExhausted(
                 self._pool.blocks, self._pool.used, "the node was removed during the request; try again"
             )
-        await self._hear_of_pool(granted.cidr)
+        await self._wait_for_pool(granted.cidr)
         self._pool.add_block(granted.cidr)
         self._changes += 1
         await self._keep()
 
-    async def _hear_of_pool(self, cidr: str) -> None:
-        """Wait until we know the pool of a block and what it keeps back: it may just have grown.
+    async def _wait_for_pool(self, cidr: str) -> None:
+        """Wait for the pool of a block and its reserved ranges, because the pool may have grown.
 
         Raises:
-            PoolExhausted: It takes too long; the block is the answer to the next request.
+            PoolExhausted: The wait timed out. ipam grants the same block on the next request.
         """
         try:
-            async with asyncio.timeout(ANSWER_SECONDS):
+            async with asyncio.timeout(REQUEST_TIMEOUT_SECONDS):
                 await self.pools_heard.wait_until(lambda: self._pool.knows(cidr))
         except TimeoutError as error:
             reason = f"the pool of block {cidr} has not synced to this node yet; try again"
@@ -287,18 +295,21 @@ class Registration:
     async def _register(self) -> None:
         subject, changes = self._bus.subjects.request("ipam", "register"), self._changes
         try:
-            answer = await self._bus.request(subject, self._membership.own, Registered, timeout=ANSWER_SECONDS)
+            answer = await self._bus.request(subject, self._membership.own, Registered, timeout=REQUEST_TIMEOUT_SECONDS)
         except (Refused, Unavailable) as error:
             if self._membership.not_registered(error):
                 log.warning("failed to register the node, will retry: %s", error)
             return
         if self._changes != changes:
-            return  # the answer may name a block that went, or lack one that came: ask again
+            return  # the response may list outdated blocks, so register again
         self._membership.registered(answer)
         self.learn_draining(draining=answer.node.draining, sequence=answer.revision)
         self._pool.hold(cidr for cidr in answer.node.pod_cidrs if cidr != self._leaving)
         await self._keep()
-        log.info("registered", extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)})
+        log.info(
+            "registered the node with ipam",
+            extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)},
+        )
         await self._registered(answer.revision)
         for listener in self.listeners:
             await listener(answer)
@@ -313,7 +324,7 @@ class Registration:
         self._is_member.clear()
 
     async def _keep(self) -> None:
-        """Keep what ipam granted; what the disk doesn't take goes with a later heartbeat."""
+        """Save the incarnation and blocks. A failed write is retried after a later heartbeat."""
         blocks = self._pool.blocks
         self._membership.own = replace(self._membership.own, blocks=blocks)
         try:
@@ -341,7 +352,7 @@ class Registration:
 
 
 def read_membership(path: Path) -> Kept:
-    """Return the membership that the node had; none if that isn't known."""
+    """Return the saved registration, or an empty one if the file is missing or corrupt."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=Kept)
     except FileNotFoundError:
@@ -352,10 +363,10 @@ def read_membership(path: Path) -> Kept:
 
 
 def write_membership(path: Path, kept: Kept) -> None:
-    """Keep the node's membership. Blocks until the disk has it.
+    """Save the registration, and block until it is synced to disk.
 
     Raises:
-        OSError: The disk doesn't take it.
+        OSError: The file cannot be written.
     """
     replace_file(path, msgspec.json.encode(kept))
     sync_files([path])

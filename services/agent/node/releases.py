@@ -47,7 +47,7 @@ def read_releases(path: Path) -> dict[str, float]:
 
 
 def write_releases(path: Path, addresses: Mapping[str, float]) -> None:
-    """Store the release times. A failure is only logged, because a full disk must not keep pods."""
+    """Store the release times. A failure is only logged, so that pods can still be deleted."""
     try:
         replace_file(path, msgspec.json.encode(Releases(boot_id(), dict(addresses))))
     except OSError as error:

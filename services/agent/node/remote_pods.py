@@ -1,4 +1,4 @@
-"""Caches which pod of another node had an address at which time.
+"""Caches which remote pod had an address at a given time, so that flow events can show pod names.
 
 The identity component reports the current and recent pods of an address, and announces when that
 response is out of date. The cache therefore needs no polling. Times are in ns of CLOCK_MONOTONIC,

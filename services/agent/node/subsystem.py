@@ -35,20 +35,20 @@ from services.agent.subsystem import Subsystem
 log = logging.getLogger(__name__)
 
 POOLS_SECONDS: Final = 5.0
-"""Longest wait of a registration for the table of pools."""
+"""How long a registration waits for the pools table."""
 
 
 class NodeSubsystem(Subsystem):
     """The node as a member of its cluster.
 
     Attributes:
-        bus: Way to the services.
-        tables: What the node hears of the cluster.
-        clusters, remote_nodes: Tables of a mesh, which its subsystem runs; empty without one.
-        directory: Pods of other nodes, for who asks.
+        bus: The connection to the control plane.
+        tables: The node's subscriptions to the cluster's tables.
+        clusters, remote_nodes: Mesh tables, run by the mesh subsystem; empty without a mesh.
+        directory: Looks up the names of remote pods and policies on demand.
         registered: Called after each registration, in order, with the gateways of pods.
         comparisons: Called in each registration with its revision, to compare rows with pods.
-        feeds: Called with each change of the table of nodes.
+        feeds: Called with each change of the nodes table.
     """
 
     def __init__(self, config: Config, kernel: Kernel, bus: Bus) -> None:
@@ -106,7 +106,7 @@ class NodeSubsystem(Subsystem):
         }
 
     async def _await_pools(self) -> None:
-        """Learn which block is of which pool, before a pod gets an address."""
+        """Wait until the pool of each block is known, before any address is allocated."""
         try:
             async with asyncio.timeout(POOLS_SECONDS):
                 await self.tables.pools.wait_complete()
@@ -126,11 +126,11 @@ class NodeSubsystem(Subsystem):
     async def _watch_nodes(self) -> None:
         async for changes in self.tables.nodes.changes():
             for change in changes:
-                self._look_at_own_row(change)
+                self._check_own_row(change)
                 await self.tables.node_feed.deliver(change, self.feeds)
 
-    def _look_at_own_row(self, change: Change[NodeName, Node]) -> None:
-        """Register again if the row isn't as it was, or the kvstore was restored."""
+    def _check_own_row(self, change: Change[NodeName, Node]) -> None:
+        """Register again if the node's row was removed or lost a block, or if etcd was restored."""
         own = self.registration.node
         row = change.upserts.get(own)
         if row is not None:
@@ -142,15 +142,15 @@ class NodeSubsystem(Subsystem):
             self.registration.row_went()
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at cilia_gateways."""
+        """Return the drift check of cilia_gateways."""
         return {"gateways": lambda: self.gateways.look(self._kernel.readers.run)}
 
     def close(self) -> None:
-        """Give the map of gateways back."""
+        """Close the map of gateways."""
         self.gateways.close()
 
     def table_statuses(self) -> tuple[TableStatus, ...]:
-        """Return how far the tables have been heard."""
+        """Return the sync status of each table."""
         tables = self.tables.named()
         if self.clusters.rows(ONE_SHARD):
             tables |= {CLUSTERS.name: self.clusters, REMOTE_NODES.name: self.remote_nodes}
@@ -162,12 +162,12 @@ class NodeSubsystem(Subsystem):
         yield LoopStatus(LoopName.REGISTRATION, 1, int(not registration.is_registered), 0, registration.last_error)
 
     def errors(self) -> Iterable[str]:
-        """Return why the node is away from its cluster."""
+        """Return the problems with the NATS connection and the registration."""
         registration = self.registration
         return "" if self.bus.connected else "not connected to NATS", registration.last_error, registration.disk_error
 
     def measure(self, metrics: Metrics) -> None:
-        """Show counters of the bus and the tables, and the addresses that are left."""
+        """Register the metrics of the bus, the tables and free pod addresses."""
         metrics.count("bus", self.bus.counters)
         for name, table in self.tables.named().items():
             metrics.count("table", table.counters, table=name)

@@ -27,9 +27,7 @@ from cilia.table.subscriber import TableSubscriber
 from services.agent.node.feed import NodeFeed
 
 GATHER_SECONDS: Final = 0.02
-"""Longest wait for the other shards that one revision of policies changed, so that all come into
-force at once.
-"""
+"""Maximum wait for all shards of one policy revision, so that they are activated together."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +36,11 @@ class Tables:
 
     nodes: TableSubscriber[NodeName, Node]
     endpoints: TableSubscriber[EndpointKey, Endpoint]
-    """Endpoints of this node, as the cluster has them."""
+    """The published endpoints of this node."""
     addresses: TableSubscriber[PodKey, PodAddresses]
-    """Addresses of the peers that policy here tells apart; who keeps them adds and drops shards."""
+    """Addresses of the peers that local policy selects. PeerAddresses adds and drops shards."""
     resolved: TableSubscriber[SubjectKey, PolicyEntry]
-    """Policy of the identities that live here; its reconciler adds and drops shards."""
+    """Policy of the local identities. The policy reconciler adds and drops shards."""
     prefixes: TableSubscriber[str, PrefixRow]
     pools: TableSubscriber[str, Pool]
     node_feed: NodeFeed = field(default_factory=NodeFeed)
