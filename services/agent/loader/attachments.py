@@ -27,7 +27,7 @@ INSPECT_DNS: Final = "inspect_dns"
 LINK: Final = "link_"
 """Prefix of the names of links' pins."""
 SOCKET_LINKS, XDP_LINKS = "links_sockets", "links_xdp"
-"""Directories below the pins, with the links of the data plane's companions."""
+"""Subdirectories of the pin directory for the links of the socket and XDP programs."""
 NO_TCX: Final = (errno.EINVAL, errno.EOPNOTSUPP)
 FROM_POD, TO_POD = "from_pod", "to_pod"
 FROM_OVERLAY, TO_OVERLAY = "from_overlay", "to_overlay"
@@ -78,7 +78,7 @@ def drop_pod_links(pins: Path) -> None:
 
 
 def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint], control: TrafficControl) -> None:
-    """Have each program at its attach point exactly once, and nothing of ours elsewhere.
+    """Attach each program exactly once, and remove Cilia's obsolete attachments.
 
     A device that is gone is skipped.
 
@@ -113,13 +113,13 @@ def drop_links(pins: Path, wanted: Iterable[str] = ()) -> None:
     """Detach the programs of pinned links that aren't wanted."""
     for pin in unwanted_pins((each.name for each in pins.glob(f"{LINK}*")), wanted):
         with Link.open_pinned(pins / pin) as link:
-            link.detach()  # at once: the kernel lets go of an unpinned link some time later
+            link.detach()  # unpinning alone would detach it only after a delay
         (pins / pin).unlink()
         log.info("program detached from its device", extra={"link": pin})
 
 
 def drop_all_links(pins: Path) -> None:
-    """Detach the programs of all pinned links, the companions' too."""
+    """Detach all pinned links, including those of the socket and XDP programs."""
     for directory in (pins / SOCKET_LINKS, pins / XDP_LINKS):
         if directory.exists():
             drop_links(directory)
@@ -130,22 +130,22 @@ def drop_all_links(pins: Path) -> None:
 
 
 def drop_former_links(pins: Path) -> None:
-    """Detach all programs if the node has none of our devices: it is made anew, as a container is.
+    """Detach all programs if cilia_host is missing, as when a node's container was recreated.
 
-    The kernel takes its time to remove the former network namespace. Until then links hang on
-    devices there, whose indexes may be those of ours.
+    The kernel removes the old network namespace with a delay. Until then, the pinned links refer to
+    devices in it, whose indexes may equal those of the new devices.
     """
     if not ifindex(HOST):
         drop_all_links(pins)
 
 
 def unwanted_pins(present: Iterable[str], wanted: Iterable[str]) -> list[str]:
-    """Return the names of links' pins that nothing wants, in order."""
+    """Return the names of the link pins that are not in ``wanted``, sorted."""
     return sorted({name for name in present if name.startswith(LINK)} - {*wanted})
 
 
 def drop_filters(control: TrafficControl, wanted: Iterable[tuple[int, Side]] = ()) -> None:
-    """Remove our clsact filters from the node's devices, but for the wanted ones."""
+    """Remove Cilia's clsact filters from the node's devices, except those in ``wanted``."""
     with RtNetlink() as netlink:
         devices = {index: link.name for index, link in read_links(netlink).items()}
     for device, side in sides_without_filter(devices, wanted):
@@ -153,11 +153,11 @@ def drop_filters(control: TrafficControl, wanted: Iterable[tuple[int, Side]] = (
 
 
 def sides_without_filter(devices: dict[int, str], wanted: Iterable[tuple[int, Side]]) -> list[tuple[int, Side]]:
-    """Return the sides of devices that must have no clsact filter of ours; pods' devices have none.
+    """Return the device sides from which to remove Cilia's clsact filter, skipping pod devices.
 
     Args:
         devices: Index -> name, of all devices of the node.
-        wanted: Sides that keep theirs.
+        wanted: Sides that keep their filter.
     """
     wanted = frozenset(wanted)
     own = [ifindex for ifindex, name in devices.items() if name != NET and not POD_DEVICE.fullmatch(name)]
@@ -175,7 +175,7 @@ def attached_program(pins: Path, point: AttachPoint) -> int:
 
 
 def _attach_link(objects: LoadedObject, pins: Path, point: AttachPoint) -> bool:
-    """Attach a program by a link; tell whether the kernel knows such links."""
+    """Attach a program with a TCX link. Return False if the kernel does not support TCX."""
     hook = AttachType.TCX_INGRESS if point.side is Side.INGRESS else AttachType.TCX_EGRESS
     program = objects.program(point.program)
     try:

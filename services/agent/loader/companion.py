@@ -23,12 +23,12 @@ log = logging.getLogger(__name__)
 
 
 class Companion(ABC):
-    """An object that is loaded when it is wanted, and held at its hooks by pinned links."""
+    """An auxiliary BPF object that is loaded on demand and attached with pinned links."""
 
     NAME: ClassVar[LoopName]
     DIRECTORY: ClassVar[str]
     LOSS: ClassVar[str]
-    """Consequence of an obstacle, as users read it."""
+    """The consequence of a failure to attach, as shown to users."""
 
     def __init__(self, config: Config, devices: NodeDevices) -> None:
         self._config, self._devices = config, devices
@@ -40,7 +40,7 @@ class Companion(ABC):
     @property
     @abstractmethod
     def is_wanted(self) -> bool:
-        """Tell whether its programs belong at their hooks."""
+        """Whether the programs should be attached."""
 
     @abstractmethod
     def _load(self) -> LoadedObject:
@@ -48,7 +48,7 @@ class Companion(ABC):
 
     @abstractmethod
     def _attach(self, objects: LoadedObject) -> str:
-        """Have the programs at their hooks; return why some aren't, or an empty text."""
+        """Attach the programs. Return why some could not be attached, or an empty string."""
 
     @property
     def maps(self) -> Mapping[str, Descriptor]:
@@ -56,7 +56,7 @@ class Companion(ABC):
         return self._objects.maps if self._objects else {}
 
     def install(self, config: Config) -> None:
-        """Have programs of these settings in place of former ones, or none if none are wanted."""
+        """Reload and attach the programs with these settings, or detach them if disabled."""
         self._config = config
         self.close()
         if self.is_wanted:
@@ -72,7 +72,7 @@ class Companion(ABC):
         self.repair()
 
     def repair(self) -> list[str]:
-        """Attach what isn't attached; return in words what somebody else had changed."""
+        """Attach missing programs, and describe the external changes that were found."""
         if not self.is_wanted:
             return []
         found = self._read_links()
@@ -89,17 +89,17 @@ class Companion(ABC):
         return faults
 
     def detach(self) -> None:
-        """Take the programs from their hooks."""
+        """Detach the programs."""
         drop_links(self._pins)
         self._links = {}
 
     def status(self) -> LoopStatus:
-        """Return the number of its links, and what is in its way."""
+        """Return the number of links, and any failure to attach."""
         obstacle = self._obstacle
         return LoopStatus(self.NAME, len(self._links), int(bool(obstacle)), 0, obstacle and f"{self.LOSS}: {obstacle}")
 
     def close(self) -> None:
-        """Give the object back; what is attached stays."""
+        """Close the object. Its programs stay attached."""
         if self._objects:
             self._objects.close()
         self._objects = None

@@ -34,20 +34,19 @@ ROUTE_SOURCE_KERNEL: Final = (6, 7)
 OBJECT: Final = OBJECTS / "cilia.o"
 DENIAL_RCODES: Final = {DnsDenial.NXDOMAIN: 3, DnsDenial.REFUSED: 5}
 PODS_SHARING_NAT: Final = 8
-"""Pods that together may fill the map of mappings."""
+"""Minimum number of pods needed to fill the NAT map. It caps each pod's quota."""
 EVENT_BURST_SECONDS: Final = 4
-"""Seconds' worth of reports that may come at once."""
+"""Burst size of flow events, in seconds of the rate limit."""
 
 
 def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[LoadedObject], None]) -> LoadedObject:
-    """Load the programs over the pinned maps and have them attached.
+    """Load the programs with the pinned maps, and attach them.
 
-    A map that is pinned with another layout or size than is wanted now is made anew and gets the
-    entries of the pinned one, flows included, while traffic goes on. Until the new programs are
-    attached, nothing is changed.
+    A pinned map with another layout or size is recreated, and its entries, including flows, are
+    copied while traffic continues. The data plane is unchanged until the new programs are attached.
 
     Raises:
-        CannotMigrate, MapFull: Entries have no place in a map as it is wanted.
+        CannotMigrate, MapFull: The entries cannot be converted, or do not fit into the new map.
         LoadFailed: The kernel refused a program.
     """
     ensure_bpffs()
@@ -120,8 +119,8 @@ def variables(
     """Return the values of the programs' read-only variables (bpf/lib/base/config.h).
 
     Args:
-        nat_entries: Size of cilia_nat, which holds two entries a mapping.
-        reads_offload: Programs can compare offloads with headers.
+        nat_entries: Size of cilia_nat, which holds two entries per mapping.
+        reads_offload: The programs can check a packet's offload metadata against its headers.
     """
     subnet = devices.subnets.get(4) if config.native_fallback is NativeFallback.TUNNEL else None
     name_sets, address_sets = dns_sets(config.dns)
@@ -184,7 +183,7 @@ def needs_reload(before: NodeDevices, after: NodeDevices) -> bool:
 
 
 def defences_off(*, reads_offload: bool) -> tuple[str, ...]:
-    """Return the defences of the programs that the kernel has no means for, a sentence each."""
+    """Describe each protection that is off because this kernel does not support it."""
     if reads_offload:
         return ()
     return ("offload metadata of pod packets is not checked against their headers (needs Linux 6.2 with BTF)",)

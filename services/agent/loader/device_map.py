@@ -1,4 +1,7 @@
-"""Writer of cilia_devices (bpf/maps/device.h), in the two steps around attaching the programs."""
+"""Writes cilia_devices, the BPF map with the role and addresses of each host device.
+
+It is updated in two steps, before and after the programs are attached. See bpf/maps/device.h.
+"""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -124,7 +124,7 @@ def set_gateways(ifindex: int, gateways: Iterable[str]) -> None:
         requests += [delete_address(ifindex, str(each)) for each in replaced]
         for error in netlink.call_many(requests):
             if error not in (0, errno.EEXIST):
-                raise LinkFailed("address", HOST, "", os.strerror(error))
+                raise LinkFailed("address configuration", HOST, "", os.strerror(error))
 
 
 def _ensure(
@@ -139,7 +139,8 @@ def _ensure(
     elif before is not None:
         outer_mtu = before.underlay_mtu_bytes
     else:
-        raise LinkFailed("lookup", f"the device with address {config.ipv4}", "", "no device has it")
+        reason = "no device has it; set 'ipv4' to an address of this node"
+        raise LinkFailed("lookup", f"the device with address {config.ipv4}", "", reason)
     for name in config.uplinks if before is None else ():
         if not name.endswith("+") and not ifindex(name):
             raise LinkFailed("lookup", f"uplink {name!r}", "", "no device of this name (setting 'uplinks')")
@@ -197,16 +198,16 @@ def subnets_of(
 
 
 def _own_devices(
-    netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int, former: tuple[int, int, int], *, has_tunnel: bool
+    netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int, previous: tuple[int, int, int], *, has_tunnel: bool
 ) -> tuple[int, int, int]:
     """Create or update Cilia's devices; return the indexes of HOST, NET and VXLAN.
 
-    A deleted device gets its ``former`` index again, because programs and routes refer to it.
+    A deleted device gets its ``previous`` index again, because programs and routes refer to it.
     """
     if not ifindex(HOST):
-        netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu, indexes=former[:2]))
+        netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu, indexes=previous[:2]))
     port = config.vxlan_port if has_tunnel else None
-    host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port, former[2])
+    host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port, previous[2])
     with suppress(FileExistsError):
         netlink.call(*bind_to_blocks(net, blocks))
     netlink.call(*without_arp(net))
@@ -221,15 +222,15 @@ def _own_devices(
     return host, net, vxlan
 
 
-def _overlay(netlink: RtNetlink, vxlan_port: int | None, former: int) -> int:
-    """Have the VXLAN device if it is wanted; return its index."""
+def _overlay(netlink: RtNetlink, vxlan_port: int | None, previous: int) -> int:
+    """Create the VXLAN device and return its index. Without a port, delete it and return 0."""
     vxlan = ifindex(VXLAN)
     if vxlan_port is None:
         if vxlan:
             netlink.call(*delete_link(VXLAN))
         return 0
     if not vxlan:
-        netlink.call(*new_vxlan(VXLAN, vxlan_port, former))
+        netlink.call(*new_vxlan(VXLAN, vxlan_port, previous))
         vxlan = ifindex(VXLAN)
     netlink.call(*without_arp(vxlan))
     return vxlan

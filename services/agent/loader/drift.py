@@ -7,19 +7,19 @@ from services.agent.drift.reporter import Drift
 
 
 class Placed(Protocol):
-    """Programs in their places, such as :class:`~services.agent.loader.programs.Programs`."""
+    """Attached programs, such as :class:`~services.agent.loader.programs.Programs`."""
 
     def repair(self, pods: Mapping[int, str], /) -> list[str]:
-        """Look at every place and repair; return in words what was wrong."""
+        """Check and repair every attachment, and describe the differences."""
         ...
 
 
 class ProgramDrift:
-    """Looks at the places of programs, and has mended what differs.
+    """Checks the programs' attachments for drift, and repairs them.
 
     Args:
         pods: Returns the devices of pods: index -> name.
-        in_thread: Runs a function in the thread of links, since it blocks on RTNL.
+        in_thread: Runs a function in the worker thread for links, because it blocks on RTNL.
     """
 
     def __init__(
@@ -30,5 +30,5 @@ class ProgramDrift:
         self._in_thread = in_thread
 
     async def look(self) -> list[Drift]:
-        """Compare once; return what was wrong."""
+        """Check and repair the attachments once, and return the differences."""
         return [Drift("programs", tuple(await self._in_thread(self._placed.repair, self._pods())))]

@@ -1,4 +1,7 @@
-"""Maps that format version 1 lacked, and that the programs need from their first packet on."""
+"""Supports upgrades from releases whose pinned maps have format version 1.
+
+It fills the maps that those releases lacked, because the new programs need them immediately.
+"""
 
 from ipaddress import ip_address
 from pathlib import Path

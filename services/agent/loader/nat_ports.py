@@ -16,17 +16,16 @@ LOCAL_PORTS: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 
 def local_ports() -> tuple[int, int]:
-    """Return the first and last port that the node's own connections take."""
+    """Return the first and last port of the host's ephemeral port range."""
     first, last = LOCAL_PORTS.read_text().split()
     return int(first), int(last)
 
 
 def masquerade_ports(first_local: int, last_local: int) -> tuple[int, int]:
-    """Return the first and last port for masqueraded flows: the greater part of what the node
-    itself leaves over.
+    """Return the masquerading port range: the larger of those below and above the ephemeral range.
 
-    Privileged ports and those of services (NodePort) are left out. Where the node leaves nothing
-    over, they share: a port that a socket of the node has is taken by no flow in any case.
+    Privileged ports and NodePorts are excluded. If no ports remain, the ranges overlap. That is
+    safe because masquerading never takes a port that a host socket uses.
     """
     below = FIRST_PORT, min(first_local - 1, LAST_SERVICE_PORT)
     above = max(last_local + 1, NODE_PORTS.stop), LAST_PORT
@@ -35,20 +34,19 @@ def masquerade_ports(first_local: int, last_local: int) -> tuple[int, int]:
 
 
 class NatPortsWord:
-    """The word in cilia_nat_ports; the map is pinned, and outlives the agent."""
+    """The port range in the map cilia_nat_ports, which is pinned and outlives the agent."""
 
     def __init__(self, objects: LoadedObject) -> None:
         self._memory = objects.array(maps.NAT_PORTS)
 
     def close(self) -> None:
-        """Give the map back."""
+        """Unmap the port range."""
         self._memory.close()
 
     def follow(self, first: int, last: int) -> bool:
-        """Have new mappings take the ports from ``first`` to ``last``; tells whether that is a
-        change.
+        """Set the port range for new NAT mappings, and return True if it changed.
 
-        Mappings keep what they have from earlier, and the programs go on looking there.
+        Existing mappings keep their ports, so the map also stores the bounds of all earlier ranges.
         """
         present = NatPorts.unpack(self._memory.load_u64(0).to_bytes(8, "little"))
         wanted = NatPorts(first, last, min(present.lowest or first, first), max(present.highest, last))

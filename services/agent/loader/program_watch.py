@@ -1,4 +1,4 @@
-"""Starts a drift check of the programs when a tc filter, a qdisc or a pin changes."""
+"""Triggers a check of the BPF program attachments when a tc filter, a qdisc or a pin changes."""
 
 import asyncio
 from pathlib import Path
@@ -14,7 +14,7 @@ RTM_DELQDISC, RTM_NEWTFILTER, RTM_DELTFILTER = 37, 44, 45
 
 
 class ProgramWatch:
-    """Times the checks. Both ``watch`` methods go to the supervisor."""
+    """Decides when to check the programs. The supervisor runs both ``watch`` methods."""
 
     def __init__(self, pins: Path) -> None:
         self._pins = pins

@@ -43,7 +43,7 @@ class Programs:
         self._pins = Path(config.pin_directory)
         self._points = attach_points(devices)
         self._attached: LoadedObject | None = None
-        """The programs in force, for devices that appear later."""
+        """The current programs, kept for devices that appear later."""
         self._reloaded: LoadedObject | None = None
         self._ids: dict[str, int] = {}
         """Program -> its id in the kernel."""
@@ -54,7 +54,7 @@ class Programs:
         self.companions: Sequence[Companion] = (self._sockets, self._xdp)
 
     def install(self) -> LoadedObject:
-        """Load the programs over the pinned maps and attach them, in place of former ones.
+        """Load the programs with the pinned maps, and attach them in place of the previous ones.
 
         Raises:
             DatapathError, OSError: The kernel refuses, or a pinned map can't be migrated.
@@ -67,15 +67,15 @@ class Programs:
         return objects
 
     def hook_sockets(self) -> None:
-        """Have sockets balanced from now on: there is a service."""
+        """Enable socket-level load balancing. Called when the first Service exists."""
         self._pin_maps()
         self._sockets.demand()
 
     def reconfigure(self, config: Config) -> None:
-        """Have programs with other variables in place of the present ones, over the same maps.
+        """Reload the programs with new settings, keeping the maps.
 
         Raises:
-            DatapathError, OSError: The kernel refuses; the present ones stay.
+            DatapathError, OSError: The kernel refuses. The current programs stay attached.
         """
         self._reload(config)
         self._xdp.install(config)
@@ -106,7 +106,7 @@ class Programs:
             self._reloaded.close()
 
     def repair(self, pods: Mapping[int, str]) -> list[str]:
-        """Look at every attach point and repair; returns in words what was wrong.
+        """Check and repair every attach point, and describe the differences.
 
         Args:
             pods: Devices of pods: index -> name.
@@ -127,11 +127,11 @@ class Programs:
 
     def _switch(self, objects: LoadedObject) -> None:
         if objects.remade:
-            self._xdp.detach()  # it would write flows to the former maps; TC does its work meanwhile
+            self._xdp.detach()  # it would write flows to the old maps; TC does its work meanwhile
         self._attach(objects)
 
     def _reload(self, config: Config) -> None:
-        """Load the programs once more, over the maps that are in force."""
+        """Load and attach the programs again, keeping the current maps."""
         self._pin_maps()
         objects = load_datapath(config, self._devices)
         try:
@@ -143,7 +143,7 @@ class Programs:
         self._reloaded = objects
 
     def _pin_maps(self) -> list[str]:
-        """Pin the maps in force whose pins are gone; return in words which."""
+        """Restore the missing pins of the current maps, and describe them."""
         maps = {**self._sockets.maps, **self._maps}
         unpinned = [name for name in maps if not (self._pins / name).exists()]
         for name in unpinned:
@@ -152,7 +152,7 @@ class Programs:
         return [f"{len(unpinned)} maps were not pinned: {', '.join(unpinned)}"] if unpinned else []
 
     def _attach(self, objects: LoadedObject) -> None:
-        """Attach all programs in place of former ones; they stay there without us."""
+        """Attach all programs in place of the previous ones. They outlive the agent."""
         with TrafficControl() as control:
             # to_pod goes first, because it reads a packet mark that the other programs set.
             # from_pod goes last, because it routes only to devices that cilia_devices lists.
@@ -169,7 +169,7 @@ class Programs:
         return (self._blocks.ingress, FROM_POD), (self._blocks.egress, TO_POD)
 
     def _bind(self, control: TrafficControl, pods: Mapping[int, str]) -> Iterator[str]:
-        """Bind pods' devices to the shared blocks again; those that are gone are no fault."""
+        """Rebind pod devices that lost the shared tc blocks. Deleted devices are skipped."""
         bound = control.bound_blocks()
         for ifindex in unbound_devices(pods, bound, self._blocks):
             try:
@@ -209,7 +209,7 @@ def unbound_devices(pods: Iterable[int], bound: Mapping[int, tuple[int, int]], b
 
 
 def foreign_filters(filters: Iterable[Filter]) -> list[Filter]:
-    """Return the filters of one of our blocks that somebody else has put there."""
+    """Return the third-party filters among those of a Cilia tc block."""
     return [each for each in filters if each.handle != HANDLE or not each.is_ours]
 
 

@@ -20,12 +20,11 @@ FLOWS: Final = (maps.CT4, maps.CT6)
 ENTRY_OVERHEAD_BYTES: Final = 72
 """``struct htab_elem`` and a bucket (kernel/bpf/hashtab.c)."""
 INDEX_BYTES: Final = TABLE_LINE.size // TableLimit.SLOTS_PER_SET
-"""Part of a table's index that each slot has."""
+"""Bytes of a table's index per slot."""
 HEALTH_ENTRIES: Final = 2
 """Entries of cilia_endpoints for the health endpoint, in addition to those of the setting."""
 STEP: Final = 1024
-"""Sizes are multiples of it, so that a kernel that keeps some pages more for itself changes none.
-"""
+"""Sizes are rounded down to a multiple of this, so that small changes in memory resize no map."""
 
 
 def memory_bytes() -> int:
@@ -34,20 +33,20 @@ def memory_bytes() -> int:
 
 
 def entry_bytes(layout: MapLayout[Any, Any]) -> int:
-    """Return what one entry of a map takes in the kernel, about."""
+    """Return the approximate kernel memory of one entry of a map, in bytes."""
     overhead = INDEX_BYTES if layout.kind is MapKind.TABLE else ENTRY_OVERHEAD_BYTES
     return overhead + sum((size + 7) & ~7 for size in (layout.key.size, layout.value.size))
 
 
 def entries_from_memory(total_bytes: int, sizes: MapSizes, layouts: Iterable[MapLayout[Any, Any]]) -> int:
-    """Return the entries that each of ``layouts`` gets of their share of ``total_bytes``."""
+    """Return the entries per map if ``layouts`` together use ``memory_share`` of the memory."""
     budget = int(total_bytes * sizes.memory_share)
     entries = budget // sum(map(entry_bytes, layouts)) // STEP * STEP
     return min(max(entries, sizes.least_entries), sizes.most_entries)
 
 
 def max_entries(sizes: MapSizes, total_bytes: int) -> dict[str, int]:
-    """Return the size of each map that doesn't keep the object's own."""
+    """Return the map sizes that override the defaults compiled into the BPF object."""
     shared = entries_from_memory(total_bytes, sizes, (*FLOWS, maps.NAT))
     wanted = {
         **{layout.name: sizes.conntrack or shared for layout in FLOWS},

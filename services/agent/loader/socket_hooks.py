@@ -37,7 +37,7 @@ HOOKS: Final = {
     "connect4": AttachType.CGROUP_INET4_CONNECT,
     "connect6": AttachType.CGROUP_INET6_CONNECT,
 }
-"""Hooks by program; the way back comes first, so that nobody sees a backend."""
+"""Program -> hook. Reverse translation is attached first, so that no client sees a backend."""
 
 
 class SocketHooks(Companion):
@@ -50,11 +50,11 @@ class SocketHooks(Companion):
 
     @property
     def is_wanted(self) -> bool:
-        """Tell whether this agent or a former one has seen a service, and the settings agree."""
+        """Whether the hooks are enabled, and this agent or a previous one has seen a Service."""
         return self._config.balancer.sockets is not SocketScope.OFF and (self._is_demanded or self._pins.exists())
 
     def demand(self) -> None:
-        """Attach the programs: there is a service."""
+        """Attach the programs, because a Service exists."""
         self._is_demanded = True
         self.repair()
 
@@ -86,7 +86,7 @@ class SocketHooks(Companion):
         return "" if is_hooked() else "the socket hooks are attached, but a test connection did not trigger them"
 
     def _update(self, objects: LoadedObject, name: str) -> int:
-        """Have a pinned link hold our program; return its cgroup, 0 if there is none."""
+        """Point a pinned link to the current program. Return its cgroup ID, or 0 if it has none."""
         pin, program = self._pins / f"{LINK}{name}", objects.program(name)
         if not pin.exists():
             return 0
@@ -97,7 +97,7 @@ class SocketHooks(Companion):
         return info.cgroup
 
     def _move(self, objects: LoadedObject, held: dict[str, int], directory: Path) -> int:
-        """Attach at a cgroup what is elsewhere or nowhere; return its id."""
+        """Attach all programs to a cgroup, moving those attached elsewhere. Return its ID."""
         with Descriptor(os.open(directory, os.O_RDONLY | os.O_DIRECTORY)) as opened:
             cgroup = os.fstat(opened.fileno()).st_ino
             for name in (name for name in HOOKS if held[name] != cgroup):
@@ -108,7 +108,7 @@ class SocketHooks(Companion):
 
 
 def top_cgroup() -> Path | None:
-    """Return the highest cgroup that is mounted: a parent is older than its children."""
+    """Return the topmost mounted cgroup. It is the oldest, so it has the lowest inode number."""
     return min(filter(_is_cgroup, mount_points(b"cgroup2")), key=lambda path: path.stat().st_ino, default=None)
 
 
@@ -117,6 +117,6 @@ def _is_cgroup(directory: Path) -> bool:
 
 
 def is_hooked() -> bool:
-    """Tell whether the hooks take the calling thread's sockets for a node's; nothing is sent."""
+    """Return True if the hooks treat this thread's sockets as the node's. Sends no packet."""
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         return probe.connect_ex((str(IPv4Address(SocketConstant.PROBE_ADDRESS)), 0)) == errno.EALREADY

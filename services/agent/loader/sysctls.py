@@ -1,4 +1,4 @@
-"""Sysctls that the data plane needs, and that distributions do not set.
+"""Sets the sysctls that the data plane needs, mainly IP forwarding.
 
 The kernel's route lookup for BPF programs works only on devices that forward. The settings stay
 when the agent stops, because pods depend on them.

@@ -36,14 +36,14 @@ class XdpHooks(Companion):
 
     @property
     def is_wanted(self) -> bool:
-        """Tell whether the settings ask for it."""
+        """Whether the setting ``balancer.xdp`` is on."""
         return self._config.balancer.xdp
 
     def _load(self) -> LoadedObject:
         try:
             return load_companion(self._config, self._devices, "xdp.o")
         except DatapathError:
-            self.detach()  # a former agent's may have other settings than TC has now
+            self.detach()  # a previous agent's program may have other settings than the tc programs
             raise
 
     def _attach(self, objects: LoadedObject) -> str:
@@ -70,7 +70,7 @@ class XdpHooks(Companion):
 
 
 def obstacle_at(uplink: int, drivers: dict[int, Driver]) -> str:
-    """Return why a device would take the program and then lose packets; empty: it wouldn't."""
+    """Return why a device would lose packets with XDP attached, or an empty string."""
     for each in drivers.values():
         if each.kind == "vlan" and each.lower == uplink:
             return f"it carries {each.device}, whose VLAN tags its driver may hide from XDP"
