@@ -23,12 +23,15 @@ ATTEMPTS: Final = 5
 RETRY_SECONDS: Final = 5.0
 """Longest interval after a check that failed or found drift."""
 REST: Final = 10
-"""Least rest after a look, in lengths of that look: 100,000 entries take half a second to read."""
+"""Minimum interval between rounds, as a multiple of the last round's duration.
+
+Reading 100,000 entries takes half a second.
+"""
 
 Look = Callable[[], Awaitable[Iterable[Drift]]]
-"""Reads a part of the kernel, mends what differs, and returns it."""
+"""A drift check: reads some kernel state, repairs the differences, and returns them."""
 Sleep = Callable[[float], Awaitable[object]]
-"""Pauses for so many seconds."""
+"""Sleeps for the given number of seconds."""
 
 
 def check_interval(drift_seconds: float, *, has_problem: bool) -> float:
@@ -37,11 +40,11 @@ def check_interval(drift_seconds: float, *, has_problem: bool) -> float:
 
 
 class DriftLoop:
-    """Runs checks periodically. ``run`` goes to the supervisor.
+    """Runs drift checks periodically. The supervisor runs ``run``.
 
     Args:
-        looks: Looks by the noun for what they read.
-        seconds: Pause between two rounds of looks.
+        looks: The checks, keyed by the name of the state that each reads.
+        seconds: Interval between two rounds of checks.
     """
 
     def __init__(
@@ -60,7 +63,7 @@ class DriftLoop:
         self._sleep = sleep
         self._failed: set[str] = set()
         self.errors: dict[str, str] = {}
-        """Looks that failed twice in a row, with the reason."""
+        """Checks that failed twice in a row, with the reason."""
 
     async def run(self) -> None:
         """Run a round of checks after each pause, until cancelled."""
@@ -74,7 +77,7 @@ class DriftLoop:
             seconds = max(interval, (self._clock() - began) * REST)
 
     async def look(self) -> None:
-        """Look once at everything; a look that the kernel refuses doesn't keep the others."""
+        """Run each check once. A check that fails does not stop the others."""
         for noun, look in self._looks.items():
             try:
                 for drift in await look():
@@ -91,10 +94,10 @@ class DriftLoop:
 
 
 async def read_undisturbed(read: Callable[[], Awaitable[R]], writes: Callable[[], int]) -> R | None:
-    """Read while we ourselves write nothing; None if we do so all the time.
+    """Repeat a read until no write by the agent overlaps it; return None after ATTEMPTS tries.
 
     Args:
-        writes: Returns a number that grows with each of our writes.
+        writes: Returns a counter of the agent's writes.
     """
     for _ in range(ATTEMPTS):
         before = writes()
@@ -105,7 +108,7 @@ async def read_undisturbed(read: Callable[[], Awaitable[R]], writes: Callable[[]
 
 
 def differences(found: Mapping[K, V], written: Mapping[K, V]) -> dict[K, tuple[V | None, V | None]]:
-    """Return what is found and what was written, by key, where they are not the same."""
+    """Return (found value, written value) for each key where the two differ."""
     return {
         key: (found.get(key), written.get(key)) for key in {**written, **found} if found.get(key) != written.get(key)
     }

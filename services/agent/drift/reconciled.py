@@ -1,4 +1,7 @@
-"""Detects drift in a reconciler's kernel table by comparing each object with the plan."""
+"""Detects external changes to a kernel table that a reconciler manages.
+
+Each entry is compared with the value that the agent wrote, and the reconciler repairs differences.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Generic
@@ -9,14 +12,14 @@ from services.agent.drift.reporter import Drift, some_of
 
 
 class ReconciledDrift(Generic[K, V]):
-    """Looks at a table, and has its reconciler mend what differs.
+    """Checks a table for drift, and makes its reconciler repair the differences.
 
     Args:
-        part: Noun for the table, as users read it.
+        part: Name of the table in messages.
         read: Returns the objects in the kernel.
-        in_thread: Runs a function that reads in a thread of its own.
-        describe: Returns an object's key in words, and
-        state: its value.
+        in_thread: Runs a function in a worker thread.
+        describe: Formats an object's key.
+        state: Formats an object's value.
     """
 
     def __init__(
@@ -37,7 +40,7 @@ class ReconciledDrift(Generic[K, V]):
         self._state = state
 
     async def look(self) -> list[Drift]:
-        """Compare once; return what was wrong."""
+        """Check and repair the table once, and return the differences."""
         self._reconciler.plan.begin_look()
         wrong = await self._reconciler.compare(await self._in_thread(self._read))
         described = (

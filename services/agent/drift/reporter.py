@@ -1,4 +1,7 @@
-"""Reports drift in the log, the metrics and the agent's status, and on the bus."""
+"""Reports drift, which is a change that another process made to Cilia's kernel state.
+
+Reports go to the log, the metrics, the agent's status and NATS.
+"""
 
 import asyncio
 import logging
@@ -23,7 +26,7 @@ QUEUE_SIZE: Final = 64
 
 
 class Drift(NamedTuple):
-    """Differences that a look found in one part of the kernel, each described in words."""
+    """Descriptions of the differences that a check found in one part of the kernel's state."""
 
     part: str
     differences: tuple[str, ...]
@@ -37,7 +40,7 @@ class Drift(NamedTuple):
 
 
 def some_of(part: str, differences: Iterable[str], total: int) -> Drift:
-    """Return a drift of which no more is put in words than is reported; ``total`` in all."""
+    """Build a report of ``total`` differences, formatting only the first MAX_REPORTED."""
     told = tuple(islice(differences, MAX_REPORTED))
     return Drift(part, told, total - len(told))
 
@@ -51,9 +54,9 @@ class DriftCounters:
 
 
 class DriftReporter:
-    """Reports foreign changes by log, counters, status (``last``) and bus.
+    """Reports external changes in the log, the counters, the status (``last``) and on the bus.
 
-    ``run`` goes to the supervisor.
+    The supervisor runs ``run``.
     """
 
     def __init__(self, bus: Bus, node: NodeName, unix_ns: Callable[[], int] = time.time_ns) -> None:
@@ -81,7 +84,9 @@ class DriftReporter:
             self._unpublished.put_nowait(change)
 
     async def run(self) -> None:
-        """Publish reports on the bus, until cancelled; one that the bus doesn't take is dropped."""
+        """Publish reports on the bus until cancelled. A report that cannot be published is
+        dropped.
+        """
         while True:
             change = await self._unpublished.get()
             try:

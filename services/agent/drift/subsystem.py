@@ -1,4 +1,6 @@
-"""Drift subsystem: runs the loops that detect drift, and the reporter."""
+"""Drift subsystem: runs the loops that detect, repair and report external changes to Cilia's BPF
+maps, programs, links and routes.
+"""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -13,17 +15,17 @@ from services.agent.subsystem import Subsystem
 
 
 class LookGroup(NamedTuple):
-    """Looks that follow each other, by the noun for what they read."""
+    """Drift checks that run in sequence, keyed by the name of the state that each reads."""
 
     looks: Mapping[str, Look]
     seconds: float
-    """Pause between two rounds of the group."""
+    """Interval between two rounds of the group."""
     sleep: Sleep = asyncio.sleep
-    """Pauses; may end sooner, when there is news."""
+    """Waits between rounds. It may return early when the kernel reports a change."""
 
 
 class DriftSubsystem(Subsystem):
-    """Loops that look for drift, one for each group of looks: a long look delays no other group."""
+    """Runs one loop for each group of checks, so that a slow check does not delay other groups."""
 
     def __init__(self, reporter: DriftReporter, groups: Mapping[str, LookGroup]) -> None:
         self.reporter = reporter
@@ -33,12 +35,12 @@ class DriftSubsystem(Subsystem):
         }
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that look, and the one that publishes reports."""
+        """Return the loops that check for drift, and the loop that publishes reports."""
         loops: dict[str, Loop] = {f"{group} drift": loop.run for group, loop in self._loops.items()}
         return loops | {"drift reports": self.reporter.run}
 
     def statuses(self) -> Iterable[LoopStatus]:
-        """Return the number of looks, and the latest difference."""
+        """Return the number of checks, and the latest difference."""
         counters = self.reporter.counters
         yield LoopStatus(LoopName.DRIFT, counters.looks, 0, counters.foreign, self.reporter.last)
 
@@ -47,5 +49,5 @@ class DriftSubsystem(Subsystem):
         return [error for loop in self._loops.values() for error in loop.errors.values()]
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the counters of drift."""
+        """Register the drift counters."""
         metrics.count("drift", self.reporter.counters)
