@@ -1,4 +1,4 @@
-"""Addresses of the devices of a network namespace."""
+"""Reads the IP addresses of all devices in a network namespace through rtnetlink."""
 
 import socket
 import sys
@@ -24,9 +24,9 @@ class DeviceAddress(NamedTuple):
     broadcast: bytes = b""
     """Broadcast address that was set; empty: none."""
     is_global: bool = True
-    """It is known beyond its link and its host."""
+    """The address has global scope."""
     is_duplicate: bool = False
-    """Another host was found to have it, so that the kernel doesn't listen there."""
+    """Duplicate address detection failed, so the kernel does not use the address."""
 
 
 def read_addresses(netlink: RtNetlink) -> Iterator[DeviceAddress]:

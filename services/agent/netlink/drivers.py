@@ -1,4 +1,7 @@
-"""Drivers of devices, and what they can do for XDP (linux/genetlink.h, linux/netdev.h)."""
+"""Reads the kind of each network device and its XDP features, to decide where XDP is safe.
+
+The message formats are in linux/genetlink.h and linux/netdev.h.
+"""
 
 import struct
 import sys
@@ -22,7 +25,7 @@ class Driver(NamedTuple):
     kind: str
     """Kind of a virtual device, such as ``veth``; empty: hardware."""
     lower: int
-    """Index of the device that it stands on; 0: none."""
+    """Index of the lower device, such as a VLAN's parent; 0 if there is none."""
 
 
 def read_drivers() -> dict[int, Driver]:
@@ -38,7 +41,7 @@ def read_drivers() -> dict[int, Driver]:
 
 
 def transmits_xdp(ifindex: int) -> bool:
-    """Tell whether a device says that it sends XDP's frames; before Linux 6.3 none does."""
+    """Return True if a device reports that it can transmit XDP frames (needs Linux 6.3)."""
     name = attribute(CTRL_ATTR_FAMILY_NAME, b"netdev\0")
     device = attribute(NETDEV_A_DEV_IFINDEX, struct.pack("=I", ifindex))
     try:

@@ -12,13 +12,13 @@ from cilia.netlink.requests import IFINFOMSG, IFLA_IFNAME, RTM_DELLINK, RTM_NEWL
 from cilia.netlink.rtnetlink import HEADER, RECEIVE_BYTES, attributes
 
 TYPE: Final = struct.Struct("=4xH")
-"""Type of a message, behind its length."""
+"""The type field of a netlink header, which follows the length."""
 RTM_NEWNETCONF: Final = 80
 NETCONFA_FORWARDING: Final = 2
 
 
 class Subject(IntFlag):
-    """Subject of notices: groups of rtnetlink."""
+    """Multicast groups of rtnetlink."""
 
     LINKS = 0x1
     TC = 0x8
@@ -30,15 +30,15 @@ class Subject(IntFlag):
 
 
 class Notices:
-    """Notices in the namespace in which this was opened.
+    """A non-blocking subscription to netlink notifications in the current network namespace.
 
-    What one says is not read, beyond its type: several may stand for one, some may be lost
-    (ENOBUFS), and the kernel's tables themselves tell more. Blocks nowhere.
+    Notifications only signal that something changed. The caller then reads the kernel's state,
+    because notifications can be redundant, incomplete or lost (ENOBUFS).
 
     Args:
         subject: Multicast groups of ``protocol``; for rtnetlink, a :class:`Subject`.
-        kind: Type of the messages that count, such as RTM_DELLINK; 0: all do.
-        ignores: Returns true for a message that does not count.
+        kind: The relevant message type, such as RTM_DELLINK; 0 for all types.
+        ignores: Returns True for a message that is not relevant.
     """
 
     def __init__(
@@ -61,11 +61,11 @@ class Notices:
         self.close()
 
     def close(self) -> None:
-        """Give the socket back."""
+        """Close the socket."""
         self._socket.close()
 
     def drain(self) -> bool:
-        """Take the notices that have come; tell whether one counts, or may have been lost."""
+        """Read all queued notifications. Return True if one is relevant or some were lost."""
         counts = False
         while True:
             try:

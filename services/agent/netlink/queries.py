@@ -1,4 +1,4 @@
-"""Queries about the devices of a network namespace: by name, by address, and all of them."""
+"""Looks up network devices and their properties: index, name, MAC address, MTU and carrier."""
 
 import socket
 import struct
@@ -34,7 +34,7 @@ class Link(NamedTuple):
     name: str
     mtu_bytes: int
     other_netns: int | None = None
-    """Network namespace of a veth's other end, as this one numbers it; none if that is here."""
+    """ID of the network namespace of a veth's peer; None if the peer is in this namespace."""
     kind: str = ""
     """Kind of a virtual device, such as ``veth``; empty for hardware."""
     link_type: int = ARPHRD_ETHER
@@ -48,7 +48,7 @@ class Carrier(NamedTuple):
 
     is_up: bool
     changes: int
-    """Times that it came or went, however briefly."""
+    """Number of carrier transitions, including brief ones."""
     mac: bytes
 
 
@@ -91,7 +91,7 @@ def read_links(netlink: RtNetlink) -> dict[int, Link]:
         mtu = int.from_bytes(given.get(IFLA_MTU, b""), sys.byteorder)
         kind = attributes(given.get(IFLA_LINKINFO, b"")).get(IFLA_INFO_KIND, b"").rstrip(b"\0").decode()
         other = _signed(given[IFLA_LINK_NETNSID]) if kind == "veth" and IFLA_LINK_NETNSID in given else None
-        name = given[IFLA_IFNAME].rstrip(b"\0").decode(errors="replace")  # any bytes, says the kernel
+        name = given[IFLA_IFNAME].rstrip(b"\0").decode(errors="replace")  # names need not be UTF-8
         _, link_type, index, flags, _ = IFINFOMSG.unpack_from(payload)
         master = _signed(given.get(_IFLA_MASTER, b""))
         found[index] = Link(name, mtu, other, kind, link_type, master, bool(flags & IFF_UP))
@@ -109,7 +109,7 @@ def read_carrier(index: int) -> Carrier:
 
 
 def netns_id(netlink: RtNetlink, netns: int) -> int:
-    """Return the number that a network namespace (a descriptor) has in the socket's; -1: none."""
+    """Return the ID of a network namespace (a descriptor) in the socket's namespace, or -1."""
     answer = netlink.get(RTM_GETNSID, bytes(4) + attribute(NETNSA_FD, struct.pack("=I", netns)))
     return _signed(attributes(answer[4:])[NETNSA_NSID])
 

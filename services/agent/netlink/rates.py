@@ -20,14 +20,14 @@ BURST_SECONDS: Final = 0.01
 MIN_BURST_BYTES: Final = 16_384
 QUEUE_SECONDS: Final = 0.05
 MIN_QUEUE_BYTES: Final = 65_536
-"""Sizes of the burst after a pause and of the queue, by the time that they take, and at least."""
+"""The burst and the queue each hold this many seconds of traffic, but at least this many bytes."""
 
 _PARAMETERS: Final = struct.Struct("=BBHhHI12xIII")
 """``struct tc_tbf_qopt``: the rate's ``struct tc_ratespec``, no peak rate, limit, buffer, MTU."""
 
 
 def limit_rate(ifindex: int, bits_per_second: int) -> Request:
-    """Have a device send no more than so much in the long run; it has no other queue yet."""
+    """Return the request that limits a device's average rate. It must have no root qdisc yet."""
     rate = bits_per_second // 8
     burst = max(int(rate * BURST_SECONDS), MIN_BURST_BYTES)
     limit = max(int(rate * QUEUE_SECONDS), MIN_QUEUE_BYTES)

@@ -26,10 +26,10 @@ OPERATION: Final = struct.Struct("=BBH")
 HOST_CONDITION: Final = struct.Struct("=BB2xi")
 MAPPED: Final = bytes(10) + b"\xff\xff"
 MAX_FILTERED: Final = 256
-"""Most peers that the kernel is asked to compare each socket with."""
+"""Maximum number of peers in a kernel-side filter. With more peers, all sockets are listed."""
 
 Peer = tuple[bytes, int]
-"""Address, as the maps have it, and port."""
+"""A 16-byte address (IPv4-mapped for IPv4) and a port."""
 
 
 class Connected(NamedTuple):
@@ -37,9 +37,9 @@ class Connected(NamedTuple):
 
     cookie: int
     stored: bytes
-    """Its value in a map of socket storage; empty: it has none, or is UDP's."""
+    """The socket's value in a BPF socket storage map; empty if it has none or is a UDP socket."""
     name: bytes
-    """Request that means this socket and no later one."""
+    """A request that identifies exactly this socket, even if its tuple is reused."""
 
 
 class SockDiag(RtNetlink):
@@ -68,17 +68,17 @@ class SockDiag(RtNetlink):
                 yield Connected(high << 32 | low, stored, REQUEST.pack(family, protocol, CONNECTED, socket_id))
 
     def peers(self) -> Iterator[bytes]:
-        """Yield the addresses, as the maps have them, that TCP and UDP sockets are connected to."""
+        """Yield the 16-byte peer addresses of all connected TCP and UDP sockets."""
         for family, protocol in product((AF_INET, AF_INET6), (IPPROTO_TCP, IPPROTO_UDP)):
             for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, CONNECTED, b"")):
                 (address,) = PEER.unpack_from(answer)
                 yield address if family == AF_INET6 else MAPPED + address[:4]
 
     def destroy(self, sockets: Iterable[Connected]) -> int:
-        """Have sockets fail with ECONNABORTED; return how many were still there.
+        """Abort sockets with ECONNABORTED, and return how many still existed.
 
         Raises:
-            OSError: EOPNOTSUPP, of a kernel without CONFIG_INET_DIAG_DESTROY.
+            OSError: EOPNOTSUPP if the kernel lacks CONFIG_INET_DIAG_DESTROY.
         """
         errors = self.call_many([Request(SOCK_DESTROY, 0, each.name) for each in sockets])
         for error in {*errors} - {0, errno.ENOENT, errno.ESTALE}:

@@ -20,7 +20,7 @@ class Worker:
         self._executor = executor
 
     async def run(self, function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run ``function`` and return its result; what has begun ends, though cancelled."""
+        """Run ``function`` and return its result. It completes even if the caller is cancelled."""
         loop = asyncio.get_running_loop()
         return await asyncio.shield(loop.run_in_executor(self._executor, lambda: function(*args, **kwargs)))
 
