@@ -19,29 +19,29 @@ POINT_TO_POINT_BITS: Final = {4: 31, 6: 127}
 
 
 class HostAddresses:
-    """Desired entries, made anew from what the kernel has."""
+    """The desired entries of cilia_host_addresses, recomputed from the devices' addresses."""
 
     def __init__(self) -> None:
         self.desired: dict[int, HostAddressKind] = {}
         self.published: tuple[str, ...] = ()
-        """Addresses by which other nodes may meet this one."""
+        """The addresses that are published to other nodes."""
         self._changed: set[int] = set()
 
     @property
     def own(self) -> frozenset[int]:
-        """Addresses that are this node's alone, unlike broadcast addresses."""
+        """The node's own addresses, without broadcast addresses."""
         return frozenset(address for address, kind in self.desired.items() if kind is HostAddressKind.OWN)
 
     def take_changes(self) -> set[int]:
-        """Return the addresses that came, went or changed since the last call."""
+        """Return the addresses that were added, removed or changed since the last call."""
         changed, self._changed = self._changed, set()
         return changed
 
     def replace(self, found: Iterable[DeviceAddress], unpublished: frozenset[int] = frozenset()) -> None:
-        """Take the addresses of all devices, in place of those before.
+        """Recompute the entries from the current addresses of all devices.
 
         Args:
-            unpublished: Devices whose addresses other nodes are not told, by index.
+            unpublished: Indices of the devices whose addresses are not published to other nodes.
         """
         present = [each for each in found if not each.is_duplicate and not ip_address(each.address).is_loopback]
         fresh = desired_entries(present)
@@ -57,7 +57,7 @@ class HostAddresses:
 
 
 def desired_entries(present: Iterable[DeviceAddress]) -> Mapping[int, HostAddressKind]:
-    """Return what the kernel listens at; what a device has as its own is no broadcast address."""
+    """Return the addresses that the host receives on. An assigned address overrides a broadcast."""
     broadcast: set[int] = set()
     own: set[int] = set()
     for each in present:
@@ -79,7 +79,7 @@ def desired_entries(present: Iterable[DeviceAddress]) -> Mapping[int, HostAddres
 
 
 def published_addresses(present: Iterable[DeviceAddress]) -> tuple[str, ...]:
-    """Return the addresses that other nodes are told, in order, as many as they may be."""
+    """Return the global addresses to publish, sorted and limited to MAX_NODE_ADDRESSES."""
     found: set[IPv4Address | IPv6Address] = {ip_address(each.address) for each in present if each.is_global}
     told = sorted((each for each in found if not each.is_link_local), key=lambda each: (each.version, each))
     return tuple(map(str, told[:MAX_NODE_ADDRESSES]))

@@ -21,15 +21,15 @@ log = logging.getLogger(__name__)
 FIRST_PAUSE_SECONDS: Final = 0.5
 MAX_PAUSE_SECONDS: Final = 10.0
 REST_SECONDS: Final = 1.0
-"""Rest after a publication: an address that comes and goes all the time costs all nodes no more."""
+"""Minimum interval between publications, which limits the cost of a flapping address."""
 
 
 class AddressPublication:
-    """Tells ipam the node's addresses. ``run`` goes to the supervisor.
+    """Sends the node's addresses to ipam. The supervisor runs ``run``.
 
     Args:
         incarnation: Waits for the node's registration, and returns its incarnation.
-        addresses: Returns the addresses of this moment.
+        addresses: Returns the current addresses.
     """
 
     def __init__(
@@ -46,14 +46,14 @@ class AddressPublication:
         self._due = Wakeup()
         self._told: TellAddresses | None = None
         self.last_error = ""
-        """Reason why others don't know the addresses; empty if they do."""
+        """Why the last publication failed; empty if it succeeded."""
 
     def renew(self) -> None:
-        """Have the addresses told if they, or the node's incarnation, are others than before."""
+        """Schedule a publication, which is skipped if addresses and incarnation are unchanged."""
         self._due.set()
 
     async def run(self) -> None:
-        """Tell the addresses after each change, until cancelled."""
+        """Publish the addresses after each change, until cancelled."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             await self._due.wait()
@@ -65,7 +65,7 @@ class AddressPublication:
                 await backoff.pause()
 
     async def _tell(self) -> bool:
-        """Tell the addresses; False if that is to be tried again."""
+        """Publish the addresses. Return False if a retry is needed."""
         request = TellAddresses(self._node, await self._incarnation(), self._addresses())
         if request == self._told:
             return True
@@ -74,7 +74,7 @@ class AddressPublication:
         except Refused as error:
             self.last_error = f"failed to publish the node's addresses: {error}"
             log.warning("%s", self.last_error)
-            return error.problem.code is ProblemCode.NOT_FOUND  # the next registration tells them
+            return error.problem.code is ProblemCode.NOT_FOUND  # the next registration publishes them
         except Unavailable as error:
             self.last_error = f"failed to publish the node's addresses: {error}"
             return False

@@ -27,7 +27,7 @@ BATCH: Final = 4096
 FIRST_RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 5.0
 GATHER_SECONDS: Final = 0.05
-"""Rest after a reading: a device that comes up gets its addresses one by one."""
+"""Delay after a read, to batch the addresses that a new device gets one by one."""
 
 
 class HostAddressTable(Target[int, HostAddressKind], Protocol):
@@ -39,15 +39,14 @@ class HostAddressTable(Target[int, HostAddressKind], Protocol):
 
 
 class HostAddressReconciler(Reconciler[int, HostAddressKind]):
-    """Keeps cilia_host_addresses as the kernel's addresses are.
+    """Keeps cilia_host_addresses in sync with the devices' addresses.
 
-    ``run`` and ``follow`` go to the supervisor, notices of the kernel to ``notice``.
+    The supervisor runs ``run`` and ``follow``. Call ``notice`` on each netlink notification.
 
     Args:
-        read: Returns the addresses of all devices, and the devices whose addresses are nobody
-            else's business; runs in a thread.
-        in_thread: Runs it there.
-        changed: Called after a change.
+        read: Returns the addresses of all devices, and the devices that are not published.
+        in_thread: Runs a function in a worker thread.
+        changed: Called after the addresses have changed.
     """
 
     def __init__(
@@ -80,13 +79,11 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
         )
 
     def notice(self) -> None:
-        """Have the addresses read: one may have come or gone."""
+        """Schedule a read, because an address may have been added or removed."""
         self._noticed.set()
 
     async def follow(self) -> None:
-        """Read the addresses after each notice, until cancelled; what the kernel refuses is tried
-        again.
-        """
+        """Read the addresses after each notification, retrying on errors, until cancelled."""
         while True:
             await self._noticed.wait()
             try:
@@ -110,7 +107,7 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
             self._changed()
 
     async def look(self) -> list[Drift]:
-        """Compare once with the kernel's addresses, and the table with what was written."""
+        """Read the devices' addresses again, and check the map for drift."""
         await self.read()
         return await self._drift.look()
 

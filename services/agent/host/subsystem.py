@@ -26,14 +26,17 @@ from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Entries, Subsystem
 
 UNPUBLISHED: Final = (HOST, "docker0", "kube-ipvs0")
-"""Devices whose addresses other nodes know otherwise (the pods' gateways), or have themselves."""
+"""Devices whose addresses are not published.
+
+Other nodes learn the pod gateways separately, and may have the other addresses themselves.
+"""
 
 
 class HostSubsystem(Subsystem):
-    """Addresses of the node's devices.
+    """Tracks the addresses of the node's devices.
 
     Attributes:
-        addresses: Which they are.
+        addresses: The current addresses.
     """
 
     def __init__(self, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> None:
@@ -50,17 +53,17 @@ class HostSubsystem(Subsystem):
 
     @classmethod
     async def open(cls, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> Self:
-        """Open the map, and have the addresses of this moment in it.
+        """Open the map, and write the current addresses to it.
 
         Args:
-            renew: Has the flows of an address decided anew.
+            renew: Makes the data plane re-evaluate the flows of an address.
         """
         subsystem = cls(kernel, node, renew)
         await subsystem.reconciler.read()
         return subsystem
 
     def registered(self, _: Addresses) -> None:
-        """Have the addresses told to a cluster that may not know them."""
+        """Publish the addresses after a registration, because the cluster may have lost them."""
         self.publication.renew()
 
     def tell(self, listener: Callable[[], None]) -> None:
@@ -73,7 +76,7 @@ class HostSubsystem(Subsystem):
             listener()
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that hear of addresses, read them and write them."""
+        """Return the loops that watch, read, write and publish the addresses."""
         return {
             "host address notices": self._watch,
             "host address reading": self.reconciler.follow,
@@ -85,7 +88,7 @@ class HostSubsystem(Subsystem):
         await self._notices.watch(self.reconciler.notice)
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at cilia_host_addresses."""
+        """Return the drift check of cilia_host_addresses."""
         return {"host addresses": self.reconciler.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -94,19 +97,19 @@ class HostSubsystem(Subsystem):
         yield LoopStatus(LoopName.HOST_ADDRESSES, host.desired, host.pending, host.failures, host.last_error)
 
     def errors(self) -> Iterable[str]:
-        """Return why addresses are missing, here or at other nodes."""
+        """Return why addresses could not be written to the map or published."""
         return self.reconciler.last_error, self.publication.last_error
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many addresses there are."""
+        """Register the gauge of host addresses."""
         metrics.gauge("host_addresses", "entries in the map cilia_host_addresses", lambda: self.reconciler.desired)
 
     def map_entries(self) -> Entries:
-        """Return the addresses that the reconciler keeps count of."""
+        """Return a function that counts the entries of cilia_host_addresses."""
         return {maps.HOST_ADDRESSES.name: lambda: self.reconciler.desired}
 
     def close(self) -> None:
-        """Give the map and the socket back."""
+        """Close the map and the netlink socket."""
         self._table.close()
         self._notices.close()
 
@@ -114,7 +117,7 @@ class HostSubsystem(Subsystem):
 def host_address_table(
     kernel: Kernel, renew: Callable[[Prefix], None]
 ) -> MapTable[int, HostAddressKind, HostAddressKey, int]:
-    """Return cilia_host_addresses; the flows of what is written are decided anew."""
+    """Open cilia_host_addresses. Writing an address causes its flows to be re-evaluated."""
 
     def renew_each(addresses: Iterable[int]) -> None:
         for address in addresses:
