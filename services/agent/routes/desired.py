@@ -32,7 +32,7 @@ from services.agent.multimap import MultiMap
 
 Network = IPv4Network | IPv6Network
 NEXT_HOP: Final[Mapping[int, str]] = {4: "169.254.1.1", 6: "fe80::1"}
-"""Next hop by IP version; nobody has it, and the VXLAN device asks nobody for its MAC address."""
+"""Placeholder next hop by IP version. No host has it, and the VXLAN device never resolves it."""
 
 
 class Route(NamedTuple):
@@ -44,7 +44,7 @@ class Route(NamedTuple):
     source: str = ""
     """Source address of the node's own packets; empty: as the kernel chooses."""
     onlink: bool = False
-    """Gateway is on the device, whatever the addresses say."""
+    """Treat the gateway as directly connected to the device (RTNH_F_ONLINK)."""
 
 
 @lru_cache(maxsize=16)
@@ -54,30 +54,30 @@ def share_route(route: Route) -> Route:
 
 
 class Abroad(NamedTuple):
-    """Block of another cluster's node, or with None a network of that cluster's pods."""
+    """Marks a remote cluster's prefix: a node's block or, if ``node`` is None, a pod network."""
 
     node: Node | None
 
 
 class Way(Protocol):
-    """Way to the pods of other nodes."""
+    """A routing mode, which chooses the route to the pods of other nodes."""
 
     def route_to(self, node: Node | None, block: Network) -> Route | None:
-        """Return the route to a block of another node, or of no known one; None: none yet."""
+        """Return the route to a block, or None. ``node`` is None if the owner is unknown."""
         ...
 
 
 @dataclass(slots=True)
 class NativeWay:
-    """Way by the other node's own address; the network between knows nothing of pods."""
+    """Native routing: the next hop is the remote node, so the underlay needs no pod routes."""
 
     sources: Mapping[int, str] = field(default_factory=dict)
-    """This node's own address by IP version, as far as it has one."""
+    """This node's address for each IP version that it has."""
     dead_end: int = 0
-    """Device whose program drops, and reports, what is for no known node."""
+    """Device whose program drops and reports packets that have no known destination node."""
 
     def route_to(self, node: Node | None, block: Network) -> Route | None:
-        """Return the route by the node's address of that family; None if it has none."""
+        """Return the route via the node's address in the block's family; None if it has none."""
         if node is None:
             source = self.sources.get(block.version)
             return Route(NEXT_HOP[block.version], self.dead_end, source, onlink=True) if source else None
@@ -87,11 +87,11 @@ class NativeWay:
 
 @dataclass(slots=True)
 class OverlayWay:
-    """Way into the VXLAN device."""
+    """Overlay routing: all routes lead into the VXLAN device."""
 
     device: int
     sources: dict[int, str] = field(default_factory=dict)
-    """Pods' gateway by IP version, as far as it is known."""
+    """The pods' gateway for each IP version, once it is known."""
 
     def route_to(self, node: Node | None, block: Network) -> Route | None:
         """Return the route into the tunnel; None while the node has no address to send from."""
@@ -139,7 +139,7 @@ class Routes:
         self._node = node
         self._way = way
         self.encrypted_way: Way | None = None
-        """Replaces the routing mode's way while the node encrypts; see :meth:`renew`."""
+        """Overrides the routing mode while the node encrypts. Call :meth:`renew` after a change."""
         self._nodes: dict[NodeName, Node] = {}
         self._holders = MultiMap[Network, NodeName]()
         self._abroad: dict[Network, Abroad] = {}
@@ -148,7 +148,7 @@ class Routes:
         self.desired: dict[Network, Route] = {}
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         for name in (*removes, *upserts):
             old, new = self._nodes.pop(name, None), upserts.get(name)
             if new is not None:
@@ -162,7 +162,7 @@ class Routes:
                 self._update(block)
 
     def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
-        """Take changes of other clusters' networks and blocks; None: it is gone."""
+        """Apply changes to remote clusters' networks and blocks. None removes a prefix."""
         for block, abroad in changes.items():
             if abroad is None:
                 self._abroad.pop(block, None)
@@ -171,18 +171,18 @@ class Routes:
             self._update(block)
 
     def keep(self, routes: Mapping[Network, Route]) -> None:
-        """Desire routes as they are where no other is known, in place of those kept before."""
-        former, self._kept = self._kept, routes
-        for block in (*former, *routes):
+        """Replace the set of existing routes that are preserved until a new route is known."""
+        previous, self._kept = self._kept, routes
+        for block in (*previous, *routes):
             self._update(block)
 
     def renew(self) -> None:
-        """Compute all routes anew: the way has learned something."""
+        """Recompute all routes, after the routing mode or its inputs have changed."""
         for block in (*self._holders, *self._abroad):
             self._update(block)
 
     def take_changes(self) -> dict[Network, Route | None]:
-        """Return the routes that changed since the last call; None where one is desired no more."""
+        """Return the routes that changed since the last call. None marks a removed route."""
         changed, self._changed = self._changed, set()
         return {block: self.desired.get(block) for block in changed}
 

@@ -1,6 +1,7 @@
-"""Maintains cilia_entry_nodes: the nodes that get copies of ICMP errors about unknown flows.
+"""Maintains cilia_entry_nodes, the BPF map of nodes at which external Service traffic can arrive.
 
-See bpf/lib/pipeline/error_copy.h for the copies.
+A node that receives an ICMP error about an unknown flow copies it to these nodes, because one of
+them may have the flow. See bpf/lib/pipeline/error_copy.h.
 """
 
 from bisect import bisect_left, insort
@@ -47,7 +48,7 @@ class EntryNodes:
         self.desired: dict[int, EntryNode] = {}
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the nodes table."""
+        """Apply changes of the nodes table."""
         for name in (*removes, *upserts):
             row, new = upserts.get(name), None
             if row is not None and name != self._node and self._is_selected(row):
@@ -123,7 +124,7 @@ class EntryNodeSubsystem(Subsystem):
         self._map.close()
 
     def _take_changes(self) -> Iterable[int]:
-        """Return nothing for a part of the table, which would shorten the list after a restart."""
+        """Hold back changes during a partial delivery, which would shorten the list on restart."""
         return () if self._progress.has_more else self._nodes.take_changes()
 
     def _feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:

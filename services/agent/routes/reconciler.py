@@ -31,20 +31,19 @@ class Table(Target[Network, Route], Protocol):
     """Kernel table of routes, such as :class:`~services.agent.routes.table.RouteTable`."""
 
     def read(self) -> dict[Network, Route]:
-        """Return the routes of our protocol number."""
+        """Return the routes that have Cilia's protocol number."""
         ...
 
 
 class RouteReconciler(Reconciler[Network, Route]):
-    """Keeps the routes as desired.
+    """Keeps the kernel's routes in sync with the desired routes.
 
-    ``run`` and ``prune`` go to the supervisor, the table of nodes to ``feed``.
+    The supervisor runs ``run`` and ``prune``. Pass changes of the nodes table to ``feed``.
 
     Args:
-        sources: Source addresses of the node's own packets, by IP version, as the way of ``routes``
-            reads them.
+        sources: Source addresses for host traffic by IP version, shared with ``routes``.
         applied: Routes that the table holds at the start.
-        in_thread: Runs a function of the table in its thread.
+        in_thread: Runs a method of the table in its worker thread.
     """
 
     def __init__(
@@ -82,7 +81,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         )
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Take changes of the table of nodes."""
+        """Apply changes of the nodes table."""
         self._routes.feed(upserts, removes)
         self.wake()
 
@@ -91,17 +90,17 @@ class RouteReconciler(Reconciler[Network, Route]):
         return noticed_network(notice) not in self._routes.desired
 
     def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
-        """Take changes of other clusters' networks and blocks."""
+        """Apply changes to remote clusters' networks and blocks."""
         self._routes.set_abroad(changes)
         self.wake()
 
     def keep(self, networks: Iterable[Network]) -> None:
-        """Spare the routes that a former agent left to some networks, until :meth:`release`."""
+        """Preserve a previous agent's routes to these networks until :meth:`release`."""
         applied = self.plan.applied
         self._routes.keep({network: applied[network] for network in networks if network in applied})
 
     async def release(self) -> None:
-        """Spare no routes any more, as soon as those that replace them can be made."""
+        """Stop preserving old routes, once the node is registered and can replace them."""
         await self._registered.wait()
         self._routes.keep({})
         self.wake()
@@ -127,7 +126,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         self.wake()
 
     async def _wait_complete_routes(self) -> None:
-        await self._registered.wait()  # before, routes that need a source are not desired
+        await self._registered.wait()  # until then, routes that need a source are not desired
         await self._nodes_complete()
 
 

@@ -24,7 +24,7 @@ from services.agent.routes.table import RTM_DELROUTE
 from services.agent.subsystem import Subsystem
 
 GATHERING_SECONDS: Final = 0.5
-"""Time in which more routes go after the first."""
+"""Delay after a route is deleted, so that one check covers further deletions."""
 _OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREACH))
 """The kernel's refusals of an IPv4 and an IPv6 gateway that is on no link."""
 
@@ -71,23 +71,23 @@ class RouteSubsystem(Subsystem):
             renew_flows()
 
     def close(self) -> None:
-        """Give the socket of notices back."""
+        """Close the netlink socket."""
         self._notices.close()
 
     async def pause(self, seconds: float) -> None:
-        """Wait for so long, or until routes have gone: a restarted systemd-networkd takes all.
+        """Wait for ``seconds``, or until routes are deleted, as by a restart of systemd-networkd.
 
-        The pause grows with the number of routes, because a check reads all of them.
+        The interval grows with the number of routes, because a check reads all of them.
         """
         if await self._gone.wait(seconds * max(1, self.reconciler.desired / DECODED_PER_LOOK)):
             await asyncio.sleep(GATHERING_SECONDS)
 
     def registered(self, gateways: Addresses) -> None:
-        """Have routes into the overlay that send from the gateways that the node got."""
+        """Use the pods' gateways as the source addresses of overlay routes."""
         self.reconciler.register({4: gateways.ipv4, 6: gateways.ipv6})
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that write and prune, and the one that hears of routes that go."""
+        """Return the loops that write routes, prune them, and watch for deletions."""
         return {
             "routes": self.reconciler.run,
             "routes prune": self.reconciler.prune,
@@ -95,7 +95,7 @@ class RouteSubsystem(Subsystem):
         }
 
     def looks(self) -> dict[str, Look]:
-        """Return the look at the kernel's routes."""
+        """Return the drift check of the kernel's routes."""
         return {"routes": self.reconciler.drift.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -111,7 +111,7 @@ class RouteSubsystem(Subsystem):
         return (error,)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how many routes there are and are not yet."""
+        """Register the gauges of desired and pending routes."""
         routes = self.reconciler
         metrics.gauge("routes", "routes to other nodes' pods", lambda: routes.desired)
         metrics.gauge("routes_pending", "routes to other nodes' pods not written yet", lambda: routes.pending)

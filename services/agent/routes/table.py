@@ -17,7 +17,7 @@ from cilia.reconcile.plan import WriteResult
 from services.agent.routes.desired import Network, Route, share_route
 
 PROTOCOL: Final = 0xC1
-"""Origin of our routes (rtm_protocol); none of those that iproute2 names."""
+"""Cilia's routing protocol number (rtm_protocol). iproute2 assigns it to no other protocol."""
 RTM_NEWROUTE, RTM_DELROUTE, RTM_GETROUTE = 24, 25, 26
 RT_TABLE_MAIN: Final = 254
 RT_SCOPE_UNIVERSE: Final = 0
@@ -30,17 +30,17 @@ FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
 class RouteTable:
-    """Reads and writes routes. Lives in the worker thread that made it, in the node's namespace."""
+    """Reads and writes routes. Use it only in its worker thread, in the node's namespace."""
 
     def __init__(self) -> None:
         self._netlink = RtNetlink()
 
     def close(self) -> None:
-        """Give the socket back; routes stay."""
+        """Close the netlink socket. The routes remain."""
         self._netlink.close()
 
     def read(self) -> dict[Network, Route]:
-        """Return the routes of our protocol number, of both families."""
+        """Return the IPv4 and IPv6 routes that have Cilia's protocol number."""
         found: dict[Network, Route] = {}
         for family in FAMILIES.values():
             request = RTMSG.pack(family, 0, 0, 0, RT_TABLE_MAIN, PROTOCOL, 0, 0, 0)
@@ -51,7 +51,7 @@ class RouteTable:
         return found
 
     def write(self, changes: Mapping[Network, Route | None]) -> WriteResult[Network]:
-        """Make and remove (None) routes."""
+        """Add or replace routes, and delete those whose value is None."""
         errors = self._netlink.call_many([_request(network, route) for network, route in changes.items()])
         refused = {
             network: os.strerror(error)
@@ -77,7 +77,9 @@ def noticed_network(notice: bytes) -> Network | None:
 
 
 def is_as_wanted(present: Route, wanted: Route) -> bool:
-    """Tell whether a route of the kernel's is the wanted one, which may leave the device open."""
+    """Return True if a kernel route equals the desired one, in which device 0 matches any
+    device.
+    """
     return (present if wanted.device else present._replace(device=0)) == wanted
 
 
