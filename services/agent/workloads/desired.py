@@ -29,9 +29,9 @@ class Description(NamedTuple):
 
 
 def described(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
-    """Return the request for an endpoint with all that its pod's row says."""
+    """Add a Kubernetes pod's labels, named ports, pools and owner to an endpoint request."""
     ports: dict[tuple[str, str], NamedPort] = {}
-    for port in row.named_ports:  # two containers may use one name; Kubernetes means the first's
+    for port in row.named_ports:  # two containers may use one name; Kubernetes uses the first
         ports.setdefault((port[0], port[1].upper()), port)
     return replace(
         request,
@@ -48,7 +48,7 @@ def labels_of(namespace: str, row: Workload) -> tuple[str, ...]:
     """Return the security labels of a pod, sorted.
 
     Raises:
-        BadLabel: A label is none, or they are too many.
+        BadLabel: A label is invalid, or there are too many.
     """
     return security_labels(namespace, _own(row), _of_namespace(row), row.service_account)
 
@@ -62,10 +62,10 @@ def _of_namespace(row: Workload) -> dict[str, str]:
 
 
 def description_of(machine: Machine, config: Config) -> Description:
-    """Return what the node says of itself; labels of its settings go before Kubernetes'.
+    """Return the node's labels, zone and blocks. Configured labels override those of Kubernetes.
 
     Raises:
-        ValueError: It lacks a podCIDR that it needs, or a label or a podCIDR is none.
+        ValueError: A required podCIDR is missing, or a label or podCIDR is invalid.
     """
     patterns = (ZONE_LABEL, *config.kubernetes.node_labels)
     labels = {key: value for key, value in machine.labels if any(fnmatchcase(key, each) for each in patterns)}

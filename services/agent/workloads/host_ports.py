@@ -25,7 +25,7 @@ BALANCED: Final = ("TCP", "UDP")
 
 
 def service_name(pod: Pod) -> str:
-    """Return the name of a pod's host ports; no service's has a dot."""
+    """Return the Service name for a pod's host ports. Its dot avoids clashes with real Services."""
     return f"{pod.full_name}.host-ports-{pod.id}"
 
 
@@ -42,7 +42,7 @@ def why_not_served(port: HostPort, own: Container[int]) -> str:
 
 
 def view_of(pod: Pod, node: NodeName, own: Container[int]) -> ServiceView | None:
-    """Return the service of a pod's host ports; None: none of them is served."""
+    """Return the Service that implements a pod's host ports; None if none can be served."""
     if pod.disconnecting or not pod.identity:
         return None
     addresses = {":" in address: address for address in pod.addresses if address}
@@ -64,10 +64,10 @@ def view_of(pod: Pod, node: NodeName, own: Container[int]) -> ServiceView | None
 
 
 class HostPorts:
-    """Follower of the node's pods and addresses.
+    """Keeps the host port Services in sync with the node's pods and addresses.
 
     Args:
-        serve: Has a service in force by its name; None: no longer.
+        serve: Programs a Service under a name, or removes it if the view is None.
     """
 
     def __init__(self, node: NodeName, endpoints: Endpoints, serve: Callable[[str, ServiceView | None], None]) -> None:
@@ -79,7 +79,7 @@ class HostPorts:
         endpoints.listeners.append(self._follow)
 
     def set_addresses(self, own: frozenset[int]) -> None:
-        """Learn the node's addresses, as the maps have them."""
+        """Set the node's addresses, as 128-bit integers, and update all host ports."""
         self._own = own
         for pod in self._endpoints:
             self._follow(pod, pod)

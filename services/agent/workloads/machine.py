@@ -1,4 +1,4 @@
-"""Watches this node's Kubernetes data, passes it on, and caches it on disk.
+"""Applies the labels and podCIDRs of this node's Kubernetes Node object, and caches them on disk.
 
 A restarted agent registers with the cached data, so it does not need the kubernetes component and
 changes nothing. An agent without that data waits. Otherwise it would register without its labels,
@@ -25,14 +25,14 @@ MACHINE_FILE: Final = "machine.json"
 
 
 class OwnMachine:
-    """Follower of the node's row.
+    """Applies this node's row of the machines table.
 
     Args:
-        set_zone: Takes the node's zone.
-        in_thread: Runs a function that waits for the disk in a thread of its own.
+        set_zone: Receives the node's zone.
+        in_thread: Runs a blocking disk operation in a worker thread.
 
     Attributes:
-        last_error: Reason why the node isn't as its latest row says; empty if it is.
+        last_error: Why the latest row could not be applied; empty if it was applied.
     """
 
     def __init__(
@@ -52,11 +52,11 @@ class OwnMachine:
         registration.await_description(f"cilia-kubernetes has not published Node {config.node!r} yet")
         self._kept = _read(self._file)
         if self._kept is not None:
-            self._hand_on(self._kept)
+            self._apply(self._kept)
 
     async def follow(self, machine: Machine) -> None:
-        """Have the node as a row says; one that it can't be changes nothing."""
-        if self._hand_on(machine) and machine != self._kept:
+        """Apply a row and save it to disk. An invalid row changes nothing."""
+        if self._apply(machine) and machine != self._kept:
             try:
                 await self._in_thread(_write, self._file, machine)
             except OSError as error:
@@ -66,12 +66,12 @@ class OwnMachine:
             else:
                 self._kept = machine
 
-    def _hand_on(self, machine: Machine) -> bool:
+    def _apply(self, machine: Machine) -> bool:
         try:
             description = description_of(machine, self._config)
         except ValueError as error:
             reason = f"Node {self._config.node!r}: {error}"
-            log.warning("%s", reason)
+            log.warning("failed to apply the Kubernetes %s", reason)
             if self._is_described:
                 self.last_error = reason
             else:

@@ -24,7 +24,7 @@ class KubernetesPods:
         self._wait_seconds = wait_seconds
 
     def row_of(self, pod: Pod | CreateEndpoint) -> Workload | None:
-        """Return the row of an endpoint's pod; None: nothing is known of it."""
+        """Return the row of an endpoint's pod; None if no row has its name and UID."""
         row = self._named(pod)
         return row if row is not None and pod.uid and row.uid == pod.uid else None
 
@@ -35,10 +35,10 @@ class KubernetesPods:
         return False if self._table.complete else None
 
     async def describe(self, request: CreateEndpoint) -> CreateEndpoint:
-        """Return the request for an endpoint with its pod's labels and ports; wait for them.
+        """Wait for a pod's labels and ports, and add them to its endpoint request.
 
         Raises:
-            Unavailable: They haven't come in time; says what is missing.
+            Unavailable: The pod's row did not arrive in time.
         """
         try:
             async with asyncio.timeout(self._wait_seconds):

@@ -26,15 +26,15 @@ from services.agent.workloads.desired import labels_of
 log = logging.getLogger(__name__)
 
 AT_ONCE: Final = 32
-"""Pods whose changes are under way at a time."""
+"""Maximum number of pods that are updated concurrently."""
 CHANGE_SECONDS: Final = 10.0
-"""Longest wait for a pod's new identity and its policy; then the change is undone, and retried."""
+"""Timeout for a pod's new identity and policy. After it, the change is undone and retried."""
 FIRST_RETRY_SECONDS: Final = 0.5
 MAX_RETRY_SECONDS: Final = 10.0
 
 
 class LabelReconciler:
-    """Keeps endpoints' labels as their rows say. ``run`` goes to the supervisor.
+    """Keeps endpoints' labels in sync with the workloads table. The supervisor runs ``run``.
 
     Args:
         row_of: Returns the row of an endpoint's pod, if there is one.
@@ -52,7 +52,7 @@ class LabelReconciler:
         endpoints.listeners.append(lambda _, pod: self.look_at([pod]))
 
     def look_at(self, pods: Iterable[Pod]) -> None:
-        """Note pods that came or go, or whose rows may have changed."""
+        """Update the desired state of pods that were added, removed or possibly changed."""
         for pod in pods:
             row = None if pod.disconnecting else self._row_of(pod)
             if row == self._desired.get(pod.id):
@@ -65,13 +65,13 @@ class LabelReconciler:
             self._wakeup.set()
 
     def status(self) -> LoopStatus:
-        """Return how many pods lack their labels, and why the first does."""
+        """Return the number of pods with pending label updates, and the first error."""
         plan = self._plan
         _, reason = plan.first_refusal() or (0, "")
         return LoopStatus(LoopName.POD_LABELS, plan.desired, plan.pending, plan.failures, reason)
 
     async def run(self) -> None:
-        """Change what differs or is due again, until cancelled."""
+        """Apply pending updates and retries until cancelled."""
         plan, clock = self._plan, asyncio.get_running_loop().time
         while True:
             batch = plan.take(clock(), AT_ONCE)

@@ -38,7 +38,7 @@ class Redirects:
             self._note_pod(None, pod)
 
     def refresh(self, namespace: str = "") -> None:
-        """Have the Services reprogrammed whose local backends changed, in one namespace or all."""
+        """Reprogram the Services whose local backends changed, in one namespace or in all."""
         for name in self._redirected:
             view = self._directory.views[name]
             if namespace in ("", name.partition("/")[0]) and self._find(view.service) != view.redirects:

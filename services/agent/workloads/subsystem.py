@@ -1,6 +1,7 @@
-"""Kubernetes subsystem: applies this node's shards of the workloads and machines tables.
+"""Kubernetes subsystem: applies the Pod and Node data that is published for this node.
 
-Once the agent has its node's data, its readiness does not depend on the kubernetes component.
+The kubernetes component publishes it in the workloads and machines tables. Once the agent has its
+node's data, its readiness does not depend on that component.
 """
 
 import asyncio
@@ -26,7 +27,7 @@ from services.agent.workloads.redirects import Redirects
 
 
 class WorkloadSubsystem(Subsystem):
-    """The node as one of Kubernetes."""
+    """Keeps the node and its endpoints in sync with Kubernetes."""
 
     def __init__(
         self,
@@ -58,20 +59,26 @@ class WorkloadSubsystem(Subsystem):
             "feed workloads": self._watch_workloads,
             "feed machines": self._watch_machines,
             "pod labels": self._labels.run,
-            "first word of policy": self._hear_policy,
+            "policy probe": self._probe_policy,
         }
 
     def statuses(self) -> Iterable[LoopStatus]:
-        """Return the state of pods' labels, which is no error: a pod's owner could cause one."""
+        """Yield the status of label updates.
+
+        A failed update does not degrade the agent, because any pod's owner could cause one.
+        """
         yield self._labels.status()
 
     def errors(self) -> Iterable[str]:
-        """Return why the node isn't as Kubernetes says, or a pod would get no policy."""
+        """Yield why the Node's data cannot be applied, or why a new pod would get no policy."""
         yield self._machine.last_error
         yield "" if self._policy.complete else "no data received from the policy component"
 
-    async def _hear_policy(self) -> None:
-        """Ask for one identity's policy, once: a node without pods asks for none otherwise."""
+    async def _probe_policy(self) -> None:
+        """Request one identity's policy once, to check that the policy component responds.
+
+        A node without pods would otherwise request none.
+        """
         async with asyncio.TaskGroup() as group:
             asking = group.create_task(self._policy.run())
             await self._policy.wait_complete()
