@@ -20,7 +20,7 @@ OLDEST_NATS: Final = (2, 10, 4)
 async def check_bus(config: Config) -> tuple[HostFinding, list[Node]]:
     """Connect to NATS; return the finding, and the cluster's nodes."""
     if "nats.urls" not in config.sources.by_setting:
-        return HostFinding.skipped("nats", "no NATS server is named", "give --nats or --config"), []
+        return HostFinding.skipped("nats", "no NATS server is configured", "give --nats or --config"), []
     nats = replace(config.nats, connect_seconds=WAIT_SECONDS)
     try:
         async with connect_bus(nats, cluster=config.cluster, name=f"agent.{config.node}") as bus:
@@ -34,7 +34,7 @@ async def check_bus(config: Config) -> tuple[HostFinding, list[Node]]:
 
 
 async def _read_nodes(bus: Bus) -> list[Node]:
-    """Return all nodes; none if the ipam service does not respond."""
+    """Return all nodes, or an empty list if ipam does not respond."""
     nodes = TableSubscriber(bus, NODES, ALL, clock=asyncio.get_running_loop().time)
     running = asyncio.create_task(nodes.run(), name="read nodes")
     try:

@@ -23,7 +23,7 @@ _NO_CONDITION: Final = {"counter", "log", *_DROPS}
 
 @dataclass(slots=True)
 class Table:
-    """What matters of one table of rules."""
+    """The default policies and accepted ports of one firewall table."""
 
     name: str
     closed_hooks: set[str] = field(default_factory=set)
@@ -74,7 +74,9 @@ def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
             found = f"{table.name} drops input by default, and UDP or TCP port {config.names.port} has no rule"
             yield HostFinding.warning("firewall", found, "accept both from the pod network, for the node's resolver")
         if uses_stack and "forward" in table.closed_hooks:
-            found = f"{table.name} drops forwarded packets by default, and with these settings pods' packets pass it"
+            found = (
+                f"{table.name} drops forwarded packets by default, and with these settings pod traffic goes through it"
+            )
             yield HostFinding.warning("firewall", found, "accept the pod networks there, or set host_routing to bpf")
 
 

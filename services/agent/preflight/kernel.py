@@ -102,7 +102,10 @@ def check_sysctls(config: Config) -> Iterator[HostFinding]:
     first, last = local_ports()
     if first <= NODE_PORTS[-1] and last >= NODE_PORTS[0] and not _reserves_node_ports():
         ports = f"{NODE_PORTS[0]}-{NODE_PORTS[-1]}"
-        found = f"net.ipv4.ip_local_port_range ({first}-{last}) includes NodePorts, which can take the host's replies"
+        found = (
+            f"net.ipv4.ip_local_port_range ({first}-{last}) includes NodePorts, "
+            "which can capture the replies to the host's own connections"
+        )
         yield HostFinding.warning("sysctls", found, f"add {ports} to net.ipv4.ip_local_reserved_ports")
 
 

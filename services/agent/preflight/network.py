@@ -53,7 +53,7 @@ def _check_mtu(config: Config, underlay: Link, uplinks: Sequence[Link]) -> HostF
     if carries_traffic(underlay) and config.mtu > underlay.mtu_bytes:
         found = f"the setting mtu is {config.mtu}, but {underlay.name} has {underlay.mtu_bytes}"
         return HostFinding.problem("mtu", found, "lower the setting, or raise the device's MTU")
-    return HostFinding.ok("mtu", f"pods get {pod_mtu(config, underlay, uplinks)} bytes")
+    return HostFinding.ok("mtu", f"pods get an MTU of {pod_mtu(config, underlay, uplinks)} bytes")
 
 
 def check_networks(networks: Sequence[Network], *, is_routed: bool = False) -> Iterator[HostFinding]:

@@ -1,4 +1,4 @@
-"""Running the host's own tools, which may be missing."""
+"""Runs host tools such as ``nft`` for the preflight checks, and tolerates missing tools."""
 
 import os
 import shutil
