@@ -71,8 +71,9 @@ R = TypeVar("R", bound=Subsystem)
 
 
 async def run(config: Config) -> None:
-    """Run the agent until a signal says stop; pods keep talking after it, and before the bus is
-    there.
+    """Run the agent until SIGTERM or SIGINT.
+
+    Pods keep their connectivity before the agent has connected to NATS, and after it exits.
     """
     is_first_run = not has_state(config)
     with lock_node(config):
@@ -82,7 +83,7 @@ async def run(config: Config) -> None:
 
 
 async def run_over(kernel: Kernel, config: Config, stop: asyncio.Event) -> None:
-    """Run the agent over a kernel until told to stop."""
+    """Run all subsystems on a loaded data plane until ``stop`` is set."""
     metrics = Metrics()
     async with (
         open_bus(config.nats, cluster=config.cluster, name=f"agent.{config.node}") as bus,
@@ -152,7 +153,7 @@ async def open_subsystems(
     """Open the subsystems in dependency order, restore their state, and connect them.
 
     Args:
-        stack: Closes them.
+        stack: Closes the subsystems on exit.
     """
     events = EventSubsystem(bus, config.node)
     store = PodStore(config)
@@ -280,7 +281,9 @@ def _dns_process(config: Config, kernel: Kernel, policy: PolicySubsystem) -> Sub
 
 
 def _optional_subsystems(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:
-    """Yield the subsystems whose imports a node pays for only if it wants them."""
+    """Yield the enabled Hubble subsystems. They are imported here so that other nodes save the
+    cost.
+    """
     if config.hubble_socket:
         from services.agent.hubble.subsystem import HubbleSubsystem
 

@@ -10,46 +10,46 @@ from typing import Final, NamedTuple
 
 HOST_BITS: Final = 128
 MAPPED: Final = 0xFFFF << 32
-"""Prefix of mapped addresses, to which an IPv4 address is added."""
+"""The prefix ::ffff:0:0/96. Adding an IPv4 address to it gives the IPv4-mapped address."""
 MAPPED_BITS: Final = 96
 
 
 class Prefix(NamedTuple):
-    """A prefix; the address in host order, without bits behind ``length``."""
+    """An IP prefix. The address is in host byte order, and its host bits are zero."""
 
     address: int
     length: int = HOST_BITS
 
     def holds(self, inner: "Prefix") -> bool:
-        """Tell whether ``inner`` is a part of it, or it itself."""
+        """Return True if this prefix contains or equals ``inner``."""
         behind = HOST_BITS - self.length
         return self.length <= inner.length and self.address >> behind == inner.address >> behind
 
 
 def number(address: str) -> int:
-    """Return an address as a number in host order.
+    """Parse an IP address into a 128-bit integer in host byte order.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The text is not an IP address.
     """
-    try:  # by far the most, and ipaddress takes ten times as long
+    try:  # IPv4 is the common case, and ipaddress takes ten times as long
         return int.from_bytes(inet_pton(AF_INET, address), "big") | MAPPED
     except OSError:
         return int(ip_address(address))
 
 
 def ipv4_number(address: str) -> int:
-    """Return an IPv4 address as the 32 bits that it has outside of the maps, in host order."""
+    """Parse an IPv4 address into a 32-bit integer in host byte order."""
     return int(IPv4Address(address))
 
 
 def is_ipv4(number: int) -> bool:
-    """Tell whether an address is a mapped one."""
+    """Return True if the address is IPv4-mapped."""
     return number >> 32 == 0xFFFF
 
 
 def text(number: int) -> str:
-    """Return what :func:`number` was given."""
+    """Format a 128-bit address as text. This is the inverse of :func:`number`."""
     return str(IPv4Address(number ^ MAPPED) if is_ipv4(number) else IPv6Address(number))
 
 
@@ -59,7 +59,7 @@ def packed(number: int) -> bytes:
 
 
 def parse_packed(address: str) -> bytes:
-    """Return the text of an address as ``struct address``; raises OSError if it is none."""
+    """Parse an IP address into ``struct address``; raise OSError if it is invalid."""
     return inet_pton(AF_INET6, address if ":" in address else "::ffff:" + address)
 
 
@@ -69,10 +69,10 @@ def unpacked(address: bytes) -> int:
 
 
 def prefix(cidr: str) -> Prefix:
-    """Return a network such as ``10.0.0.0/8`` or ``fd00::/64``.
+    """Parse a CIDR such as ``10.0.0.0/8`` or ``fd00::/64``.
 
     Raises:
-        ValueError: It is none, or has bits behind its length.
+        ValueError: The CIDR is invalid, or has host bits set.
     """
     network = ip_network(cidr)
     length = network.prefixlen + (MAPPED_BITS if network.version == 4 else 0)
@@ -80,6 +80,6 @@ def prefix(cidr: str) -> Prefix:
 
 
 def cidr_of(prefix: Prefix) -> str:
-    """Return a prefix as CIDR, with the length that its family has outside of the maps."""
+    """Format a prefix as a CIDR. An IPv4-mapped prefix gets its IPv4 length, such as /24."""
     is_mapped = prefix.length >= MAPPED_BITS and is_ipv4(prefix.address)
     return f"{text(prefix.address)}/{prefix.length - (MAPPED_BITS if is_mapped else 0)}"

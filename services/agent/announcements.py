@@ -1,4 +1,8 @@
-"""Follows this node's row of the table ``announcements``, for the L2 announcer and for BGP."""
+"""Subscribes to the list of addresses that this node must announce through L2 or BGP.
+
+The list is this node's row in the ``announcements`` table. The L2 announcer and BGP share the
+subscription.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable

@@ -14,23 +14,25 @@ from cilia.datapath.objects import LoadedObject
 
 
 class ChangeWord:
-    """The map cilia_change, for one of its writers."""
+    """One writer's handle on the change counter in cilia_change."""
 
     def __init__(self, objects: LoadedObject) -> None:
         self._memory = objects.array(maps.CHANGE)
 
     def close(self) -> None:
-        """Give the memory back."""
+        """Unmap the counter."""
         self._memory.close()
 
     def note(self) -> None:
-        """Have nothing believed that was found to hold before a change, which was made."""
+        """Invalidate all cached results. Call this after a change."""
         self._memory.add_u32(0, ChangePart.DONE)
 
     @contextmanager
     def under_way(self) -> Iterator[None]:
-        """Make a change within the block: each of its stores takes effect at once, and nothing that
-        was found to hold before is believed after it.
+        """Mark a change as in progress for the duration of the block.
+
+        Each write in the block takes effect immediately, and all earlier cached results become
+        invalid.
         """
         self._memory.add_u32(0)
         try:
@@ -40,7 +42,9 @@ class ChangeWord:
 
 
 def settle_changes(objects: LoadedObject) -> None:
-    """End the changes that a former agent left under way, before there is a writer."""
+    """Clear the in-progress marks that a previous agent left. Call this before any writer
+    starts.
+    """
     with objects.array(maps.CHANGE) as memory:
         word = memory.load_u32(0) & ~ChangePart.UNDER_WAY
         memory.store_u32(0, (word + ChangePart.DONE) % (1 << 32))

@@ -1,4 +1,7 @@
-"""Starts and queries the processes that run beside the agent, and that outlive it."""
+"""Starts and queries the node's DNS and proxy components.
+
+They run as detached processes, so that they keep serving while the agent restarts.
+"""
 
 import asyncio
 import os

@@ -5,24 +5,24 @@
     AgentError
     +-- PoolExhausted          no free pod address on this node
     +-- UnknownBlock           an address lies in none of this node's blocks
-    +-- AddressTaken           a pod can't have the address that it wants
+    +-- AddressTaken           the requested address is not available
     +-- NodeDrains             the node takes no new pods
-    +-- NoEndpointId           65,535 endpoints
-    +-- UnknownEndpoint        nothing lives here under that id or name
-    +-- ExistsOtherwise        the pod is there already, and not as it is asked for
+    +-- NoEndpointId           all 65,535 endpoint IDs are in use
+    +-- UnknownEndpoint        no local endpoint has that ID or name
+    +-- ExistsOtherwise        the endpoint exists with other labels or addresses
     +-- NameTaken              the pod's name belongs to another network namespace
     +-- BadField               a field of a request has an impossible value
-    +-- InterfaceTaken         the pod has a device of the wanted name already
-    +-- LinkFailed           the kernel refused a link, an address or a route
+    +-- InterfaceTaken         the pod already has a device with the requested name
+    +-- LinkFailed             the kernel refused a link, an address or a route
     |   +-- DefaultRouteTaken  the pod is on another network, which has its default route
-    +-- NotRecorded            the disk takes no record of a new endpoint
-    +-- NoSlot                 4,095 identities live here
+    +-- NotRecorded            a new endpoint's record cannot be written to disk
+    +-- NoSlot                 the node already has 4,095 local identities
     +-- PatternsDoNotFit       an identity's DNS name patterns exceed their maps
     +-- PolicyDoesNotFit       an identity's entries exceed what is free in cilia_policy
     +-- RulesNotInEnvoy        Envoy has not confirmed an identity's HTTP or TLS rules
     +-- TooSlow                a step of a call took longer than its caller would wait
 
-    CannotStart                (a Failure) the node's devices or programs can't be had
+    CannotStart                (a Failure) the node's devices or programs cannot be set up
     AgentRuns                  (a Failure) the node has an agent already
     ForeignState               (a Failure) the state directory is another node's
 """
@@ -34,17 +34,14 @@ from cilia.errors import Failure
 
 
 class CannotStart(Failure):
-    """The kernel refuses what the agent can't do without; pods keep what is in place."""
+    """The data plane cannot be set up. Pods keep using the programs that are already attached."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"failed to set up the node's data plane: {reason}")
 
 
 class AgentRuns(Failure):
-    """Another agent has what this one needs for itself alone.
-
-    ``pid`` is 0 where it isn't known.
-    """
+    """Another agent holds a resource that must not be shared. ``pid`` is 0 if unknown."""
 
     def __init__(self, held: str, pid: int) -> None:
         who = f"another agent (process {pid})" if pid else "another agent"
@@ -54,9 +51,7 @@ class AgentRuns(Failure):
 
 
 class ForeignState(Failure):
-    """The state directory was written by the agent of another node, or of another cluster: its pods
-    would be taken from that one.
-    """
+    """The state directory belongs to another node or cluster, whose pods must not be adopted."""
 
     def __init__(self, directory: str, owner: str, own: str) -> None:
         super().__init__(
@@ -90,7 +85,7 @@ class UnknownBlock(AgentError):
 
 
 class AddressTaken(AgentError):
-    """A pod wants an address that it can't have."""
+    """The address that a pod requests is not available."""
 
     def __init__(self, address: str, reason: str) -> None:
         super().__init__(f"address {address}: {reason}")
@@ -98,7 +93,7 @@ class AddressTaken(AgentError):
 
 
 class NodeDrains(AgentError):
-    """The node takes no new pods, since somebody said so."""
+    """An administrator has drained the node, so it accepts no new pods."""
 
     def __init__(self, node: NodeName) -> None:
         super().__init__(f"node {node} is drained and accepts no new pods; run 'cilia node undrain {node}'")
@@ -132,7 +127,7 @@ class NameTaken(AgentError):
 
 
 class ExistsOtherwise(AgentError):
-    """A pod is there already, with another value of a field."""
+    """The endpoint already exists, with a different value in one field."""
 
     def __init__(self, name: str, field: str, value: str) -> None:
         super().__init__(
@@ -152,7 +147,7 @@ class BadField(AgentError):
 
 
 class InterfaceTaken(AgentError):
-    """The pod has a device of the wanted name already."""
+    """The pod already has a device with the requested name."""
 
     def __init__(self, interface: str, netns: str) -> None:
         super().__init__(f"{netns} already has a device {interface!r}")
@@ -177,7 +172,7 @@ class DefaultRouteTaken(LinkFailed):
 
 
 class NotRecorded(AgentError):
-    """The disk takes no record of a new endpoint, and what has none would be left behind."""
+    """A new endpoint's record cannot be written. Without it, a restart would leak the endpoint."""
 
     def __init__(self, directory: Path, error: OSError) -> None:
         super().__init__(f"no new pods: failed to write endpoint state to {directory}: {error.strerror}")
@@ -185,7 +180,7 @@ class NotRecorded(AgentError):
 
 
 class NoSlot(AgentError):
-    """More identities live here than cilia_policy_slots holds."""
+    """The node has more local identities than cilia_policy_slots can hold."""
 
     def __init__(self, identity: Identity, limit: int) -> None:
         super().__init__(
@@ -196,7 +191,7 @@ class NoSlot(AgentError):
 
 
 class PolicyDoesNotFit(AgentError):
-    """An identity's entries exceed what cilia_policy has free; its old policy stays in force."""
+    """An identity's entries do not fit into cilia_policy; its old policy stays enforced."""
 
     def __init__(self, identity: Identity, wanted: int, free: int) -> None:
         super().__init__(f"policy of identity {identity} needs {wanted} entries, but map cilia_policy has {free} free")
@@ -221,7 +216,7 @@ class RulesNotInEnvoy(AgentError):
 
 
 class TooSlow(AgentError):
-    """A call gave up; what it had begun is undone."""
+    """A call timed out and was rolled back."""
 
     def __init__(self, step: str, seconds: float) -> None:
         super().__init__(f"{step} took longer than {seconds:g} s")

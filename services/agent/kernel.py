@@ -34,11 +34,11 @@ from services.agent.subsystem import Subsystem
 
 
 class Kernel(Subsystem):
-    """Devices, programs and maps of the node, and what the programs count.
+    """The node's devices, BPF programs, maps and packet counters.
 
     Attributes:
-        links: Thread for what blocks on RTNL.
-        readers: Thread for what blocks on an RCU grace period, or reads whole maps.
+        links: Thread for calls that block on RTNL.
+        readers: Thread for calls that wait for an RCU grace period or read entire maps.
         is_first_run: No agent has run on this node before.
         saved_plan: The encryption plan with which the programs were first loaded.
     """
@@ -87,15 +87,15 @@ class Kernel(Subsystem):
         return self.host.errors()
 
     def looks(self, pods: Callable[[], Mapping[int, str]]) -> dict[str, Look]:
-        """Return the look that repairs what somebody else changed of the programs.
+        """Return the drift check of the programs' attachments.
 
         Args:
-            pods: Gives the devices of pods: index -> name.
+            pods: Returns the devices of pods: index -> name.
         """
         return {"programs": ProgramDrift(self._programs, pods, self.links.run).look}
 
     async def hook_sockets(self) -> None:
-        """Have sockets balanced from now on; what keeps them from it stands in the status."""
+        """Enable socket-level load balancing. A failure is reported in the status."""
         await self.links.run(self._programs.hook_sockets)
 
     async def socket_peers(self) -> set[bytes]:
@@ -103,11 +103,11 @@ class Kernel(Subsystem):
         return await self.readers.run(socket_peers)
 
     def statuses(self) -> Iterable[LoopStatus]:
-        """Return the state of the hooks of sockets and of XDP, where they are wanted."""
+        """Return the status of the socket hooks and of XDP, if they are enabled."""
         return (each.status() for each in self._programs.companions if each.is_wanted)
 
     def notices(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Notices:
-        """Return notices of changes in the node's namespace, which the caller closes."""
+        """Subscribe to netlink notifications. The caller must close the result."""
         return Notices(subject, kind, ignores)
 
     def missing_features(self) -> tuple[str, ...]:
@@ -115,22 +115,22 @@ class Kernel(Subsystem):
         return missing_features()
 
     def defences_off(self) -> tuple[str, ...]:
-        """Return the defences of the programs that it has no means for, a sentence each."""
+        """Describe each protection that is off because this kernel does not support it."""
         return defences_off(reads_offload=reads_kernel_context())
 
     def live(self) -> Iterable[Live[Config]]:
-        """Return the settings of the programs' reports."""
+        """Return the flow event settings, which can be changed at run time."""
         yield Live(("event_limit", "node_event_limit", "trace_seconds"), self._reconfigure)
 
     async def _reconfigure(self, config: Config) -> None:
         await self.links.run(self._programs.reconfigure, config)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show what became of packets."""
+        """Register the packet counters."""
         self.packets.measure(metrics)
 
     def close(self) -> None:
-        """Give programs and maps back; they stay pinned."""
+        """Close the programs and maps. They stay attached and pinned."""
         self.packets.close()
         self._programs.close()
         self.objects.close()
@@ -140,10 +140,13 @@ class Kernel(Subsystem):
 
 @asynccontextmanager
 async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
-    """Have devices and programs in place; what a former agent left goes on meanwhile, and after.
+    """Create the devices and attach the programs.
+
+    The previous agent's programs forward traffic until they are replaced. The new programs stay
+    attached after exit.
 
     Raises:
-        CannotStart: The kernel refuses.
+        CannotStart: The kernel refused a step.
     """
     blocks = TcBlocks(config.block, config.block + 1)
     async with open_worker("links") as links, open_worker("readers") as readers:

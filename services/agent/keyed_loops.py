@@ -10,7 +10,7 @@ K = TypeVar("K")
 
 
 class KeyedLoops(Generic[K]):
-    """One loop for each key that is wanted; one that fails ends ``run``."""
+    """Runs one loop for each active key. If a loop fails, ``run`` fails too."""
 
     def __init__(self, loop: Callable[[K], Coroutine[object, object, None]]) -> None:
         self._loop = loop
@@ -18,12 +18,12 @@ class KeyedLoops(Generic[K]):
         self._changed = Wakeup()
 
     def set(self, key: K, *, is_wanted: bool) -> None:
-        """Have a key's loop run, or end; it begins anew only after it has ended."""
+        """Start or stop a key's loop. A loop is restarted only after it has ended."""
         self._changes[key] = is_wanted
         self._changed.set()
 
     async def run(self) -> None:
-        """Start and cancel loops, until cancelled with all of them."""
+        """Start and stop loops until cancelled, which also cancels all running loops."""
         running: dict[K, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:

@@ -26,14 +26,13 @@ _LOCK: Final = re.compile(r"FLOCK +\S+ +WRITE (\d+) ([0-9a-f]+):([0-9a-f]+):(\d+
 
 @contextmanager
 def lock_node(config: Config) -> Iterator[None]:
-    """Have the node for ourselves: the directories of its records and of its pinned maps, each of
-    which another agent may share with us by itself.
+    """Lock both the state directory and the pin directory, because another agent may share either.
 
     Raises:
-        AgentRuns: Another has one of them, or answers at our socket; says who.
-        ForeignState: The records are another node's; nothing is changed.
+        AgentRuns: Another agent holds one of the locks, or listens on the API socket.
+        ForeignState: The records belong to another node; nothing is changed.
         UnsupportedFormat: A newer release wrote one of the directories; nothing is changed.
-        CannotStart: A directory can't be had.
+        CannotStart: A directory cannot be created, opened or written.
     """
     with ExitStack() as locked:
         try:
@@ -69,7 +68,7 @@ def _lock(directory: Path) -> int:
 
 
 def _holder(locked: os.stat_result) -> int:
-    """Return the process that has the lock on a file; 0 where the kernel doesn't tell."""
+    """Return the PID that holds the lock on a file; 0 if /proc/locks does not show it."""
     wanted = (os.major(locked.st_dev), os.minor(locked.st_dev), locked.st_ino)
     for process, major, minor, inode in _LOCK.findall(_LOCKS.read_text()):
         if (int(major, 16), int(minor, 16), int(inode)) == wanted:

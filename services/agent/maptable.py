@@ -12,19 +12,19 @@ Object = TypeVar("Object")
 State = TypeVar("State")
 
 
-def _nobody(_: Iterable[object]) -> None:
+def _ignore(_: Iterable[object]) -> None:
     return
 
 
 class MapTable(Generic[Object, State, K, V]):
     """A pinned map, which outlives the agent.
 
-    ``read`` is for one thread at a time, which may be another than the writer's: it uses a
-    descriptor of its own.
+    ``read`` has its own file descriptor, so it may run outside the writer's thread, but only in one
+    thread at a time.
 
     Args:
-        pack_key, pack_value: Return key and value of an object and its state.
-        unpack: Returns the object and its state of an entry.
+        pack_key, pack_value: Convert an object to a map key, and its state to a map value.
+        unpack: Converts a map entry to an object and its state.
         written: Called with the objects that were written or removed.
     """
 
@@ -36,7 +36,7 @@ class MapTable(Generic[Object, State, K, V]):
         pack_key: Callable[[Object], K],
         pack_value: Callable[[State], V],
         unpack: Callable[[K, V], tuple[Object, State]],
-        written: Callable[[Iterable[Object]], None] = _nobody,
+        written: Callable[[Iterable[Object]], None] = _ignore,
     ) -> None:
         self._map, self._read_map = objects.map(layout), objects.map(layout)
         self._pack_key = pack_key
@@ -45,7 +45,7 @@ class MapTable(Generic[Object, State, K, V]):
         self._written = written
 
     def close(self) -> None:
-        """Give the map back."""
+        """Close the map's file descriptors."""
         self._map.close()
         self._read_map.close()
 
@@ -54,7 +54,9 @@ class MapTable(Generic[Object, State, K, V]):
         return dict(self._unpack(key, value) for key, value in self._read_map.items())
 
     def write(self, changes: Mapping[Object, State | None]) -> WriteResult[Object]:
-        """Remove objects (None), then write those for which there is room."""
+        """Delete the objects whose state is None, and then write the others until the map is
+        full.
+        """
         upserts = [(each, state) for each, state in changes.items() if state is not None]
         self._map.delete_many(self._pack_key(each) for each, state in changes.items() if state is None)
         try:

@@ -1,6 +1,7 @@
-"""The format version of the pinned maps.
+"""Records and checks the format version of the pinned BPF maps, to reject an incompatible release.
 
-It is the target of a symbolic link beside the pins, because bpffs cannot hold a regular file.
+The version is the target of a symbolic link beside the pins, because bpffs cannot hold a regular
+file.
 """
 
 import os

@@ -48,10 +48,10 @@ def has_state(config: Config) -> bool:
 
 
 def claim_state(config: Config) -> None:
-    """Make sure that the state directory is this node's, and have it say so.
+    """Check that the state directory belongs to this node, and record this node as its owner.
 
     Raises:
-        ForeignState: It is another's.
+        ForeignState: It belongs to another node.
         UnsupportedFormat: A newer release wrote it.
     """
     path, own = owner_file(config), StateOwner(config.cluster, config.node, FORMAT_VERSION)
@@ -63,12 +63,12 @@ def claim_state(config: Config) -> None:
     try:
         replace_file(path, msgspec.json.encode(own))
         path.with_name(LEASE_FILE).unlink(missing_ok=True)
-    except OSError as error:  # a full disk keeps no agent from starting; the next start tries again
-        log.warning("failed to write %s: %s", path, error)
+    except OSError as error:  # a full disk must not stop the agent; the next start tries again
+        log.warning("failed to write %s, will retry at the next start: %s", path, error)
 
 
 def read_owner(path: Path) -> StateOwner | None:
-    """Return the owner that a file names; None if nobody is known.
+    """Return the recorded owner; None if the file is missing or corrupt.
 
     Raises:
         UnsupportedFormat: A newer release wrote the file.

@@ -36,11 +36,11 @@ class Subsystem:
         return {}
 
     def statuses(self) -> Iterable[LoopStatus]:
-        """Return what its reconcilers want and what failed."""
+        """Return the desired, pending and failed counts of each reconciler."""
         return ()
 
     def errors(self) -> Iterable[str]:
-        """Return why it can't do all of its work; empty texts count for nothing."""
+        """Return the reasons why the subsystem is degraded; empty strings are ignored."""
         return ()
 
     def warnings(self) -> Iterable[str]:
@@ -48,25 +48,25 @@ class Subsystem:
         return ()
 
     def measure(self, metrics: Metrics) -> None:
-        """Show its counters and gauges."""
+        """Register the subsystem's metrics."""
 
     def map_entries(self) -> Entries:
         """Return how full its maps are."""
         return {}
 
     def live(self) -> Iterable[Live[Config]]:
-        """Return the settings that it takes while it runs."""
+        """Return the settings that can be changed at run time."""
         return ()
 
     def close(self) -> None:
-        """Give maps, sockets and memory back; what is in the kernel stays."""
+        """Close maps and sockets. The kernel's state remains."""
 
 
 def join_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:
     """Return the loops of all subsystems by their names.
 
     Raises:
-        ValueError: Two have one name: one of them would never run.
+        ValueError: Two loops have the same name, so one would never run.
     """
     joined: dict[str, Loop] = {}
     delays: dict[str, asyncio.Event] = {}

@@ -54,11 +54,11 @@ log = logging.getLogger(__name__)
 
 DEVICES: Final = (HOST, VXLAN)
 LEAVE_SECONDS: Final = 5.0
-"""Time to find the bus, and time for the answer."""
+"""Timeout for connecting to the bus, and again for ipam's response."""
 
 
 async def run(config: Config) -> None:
-    """Do it in a thread, as netlink wants it, and then leave the cluster."""
+    """Remove the node's kernel state in a worker thread, and then unregister the node."""
     membership = Path(config.state_directory) / MEMBERSHIP_FILE
     read_owner(owner_file(config))  # refuses a newer format before its files are taken as damaged
     kept = read_membership(membership)
@@ -71,7 +71,7 @@ async def run(config: Config) -> None:
 
 
 async def leave(config: Config, incarnation: Incarnation) -> None:
-    """Have ipam remove the node; where it can't be asked, somebody has to say so later."""
+    """Unregister the node from ipam. On failure, log the command that does so manually."""
     request, nats = (
         UnregisterNode(config.node, incarnation),
         structs.replace(config.nats, connect_seconds=LEAVE_SECONDS),
@@ -84,10 +84,10 @@ async def leave(config: Config, incarnation: Incarnation) -> None:
 
 
 def tear_down(config: Config) -> None:
-    """Remove it all; what is gone already is fine.
+    """Remove all of Cilia's state from the node, skipping anything that is already gone.
 
     Raises:
-        AgentRuns: Nothing is removed: the node's agent would make everything anew.
+        AgentRuns: Nothing is removed, because the running agent would recreate it.
     """
     with lock_node(config):
         uninstall(config.cni)
@@ -135,7 +135,9 @@ def remove_encryption(state: Path) -> None:
 
 
 def _remove_pins(directory: Path) -> None:
-    """Remove the maps that agents pin; other agents of this machine may have directories below."""
+    """Remove the pins. Subdirectories are kept, because other agents on this machine may use
+    them.
+    """
     for unfinished in (NEXT, SWITCHING):
         shutil.rmtree(directory / unfinished, ignore_errors=True)
     for pin in (*directory.glob(f"{OURS}*"), *directory.glob(f"{OWN_MAPS}*"), *directory.glob("inspect_dns*")):
