@@ -212,7 +212,9 @@ class EndpointState(StrEnum):
     """The policy for its identity is not programmed yet, so all its packets are dropped."""
     READY = "ready"
     DISCONNECTING = "disconnecting"
-    """Its kernel state is removed, or about to be. Its row and its record are deleted next."""
+    """The endpoint's kernel state is removed, or about to be. Its row in the endpoints table and
+    its record on the node are deleted next.
+    """
 
 
 class AgentState(StrEnum):
@@ -246,7 +248,9 @@ class LocalEndpoint(Message, frozen=True):
     ifindex: int
     netns: str
     policy_revision: int = 0
-    """Sequence of RESOLVED that is enforced. If it is 0, all the pod's packets are dropped."""
+    """Revision of the pod's resolved policy that the node enforces (the sequence of the table
+    ``resolved``). If it is 0, all the pod's packets are dropped.
+    """
     ipv6: str = ""
     gateway_ipv6: str = ""
     audit: bool = False
@@ -400,4 +404,4 @@ class AgentStatus(Message, frozen=True):
     warnings: tuple[str, ...] = ()
     """Problems that do not make the agent unready, such as a BGP session that is down."""
     encryption: NodeEncryption | None = None
-    """None while encryption is off."""
+    """The node's encryption state; None while encryption is off."""

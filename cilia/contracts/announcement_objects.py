@@ -9,7 +9,7 @@ from cilia.contracts.specs import Spec
 
 
 class L2PolicySpec(Spec, frozen=True, kw_only=True):
-    """``CiliumL2AnnouncementPolicy``."""
+    """A parsed CiliumL2AnnouncementPolicy: which nodes announce which Service addresses."""
 
     kind: ClassVar[str] = "CiliumL2AnnouncementPolicy"
     node_selector: str = ""
@@ -26,7 +26,7 @@ class ClusterConfigSpec(Spec, frozen=True, kw_only=True):
 
 
 class PeerConfigSpec(Spec, frozen=True, kw_only=True):
-    """``CiliumBGPPeerConfig``."""
+    """A parsed CiliumBGPPeerConfig: session settings and advertisements that peers share."""
 
     kind: ClassVar[str] = "CiliumBGPPeerConfig"
     options: PeerOptions = PeerOptions()
@@ -48,9 +48,11 @@ class Advertisement(Message, frozen=True, omit_defaults=True):
 
     type: AdvertisementType
     selector: str | None = None
-    """None selects nothing, and an empty selector selects all."""
+    """Selector of Services or pools. None selects nothing, and an empty selector selects all."""
     addresses: tuple[str, ...] = ()
-    """``LoadBalancerIP``, ``ExternalIP`` or ``ClusterIP``."""
+    """Kinds of Service address to advertise: ``LoadBalancerIP``, ``ExternalIP`` or
+    ``ClusterIP``.
+    """
     aggregation_ipv4: int | None = None
     aggregation_ipv6: int | None = None
     interface: str = ""
@@ -58,7 +60,7 @@ class Advertisement(Message, frozen=True, omit_defaults=True):
 
 
 class AdvertisementSpec(Spec, frozen=True, kw_only=True):
-    """``CiliumBGPAdvertisement``."""
+    """A parsed CiliumBGPAdvertisement: the routes to advertise, with their attributes."""
 
     kind: ClassVar[str] = "CiliumBGPAdvertisement"
     labels: dict[str, str] = {}
@@ -76,7 +78,7 @@ class InstanceOverride(Message, frozen=True, omit_defaults=True):
 
 
 class OverrideSpec(Spec, frozen=True, kw_only=True):
-    """``CiliumBGPNodeConfigOverride``. It has the name of its node."""
+    """A parsed CiliumBGPNodeConfigOverride. It applies to the node that has the same name."""
 
     kind: ClassVar[str] = "CiliumBGPNodeConfigOverride"
     instances: dict[str, InstanceOverride] = {}

@@ -14,7 +14,9 @@ from cilia.contracts.tables import ONE_SHARD, Row, Table
 L2_CLASS: Final = "io.cilium/l2-announcer"
 BGP_CLASS: Final = "io.cilium/bgp-control-plane"
 DEFAULT_CLASS: Final = "kubernetes.io/default"
-"""Stands in for the absent class of an imported Service whose addresses another program assigns."""
+"""Placeholder ``loadBalancerClass`` for a Kubernetes Service that specifies no class, and whose
+addresses are assigned by a load balancer other than Cilia.
+"""
 
 
 @lru_cache(maxsize=1024)
@@ -38,16 +40,16 @@ class ServiceChoice(Row, frozen=True):
     """Selects Services, and some of their addresses."""
 
     balancer_class: str
-    """The ``loadBalancerClass`` that a selected Service may have, if it has one."""
+    """A Service matches if it has this ``loadBalancerClass``, or no class."""
     selector: str = ""
     balancer_ips: bool = False
     external_ips: bool = False
 
     def addresses_of(self, name: str, service: Service) -> tuple[str, ...]:
         """Return the selected addresses of the Service ``namespace/name``."""
-        is_ours = service.balancer_class in ("", DEFAULT_CLASS, self.balancer_class)
-        found = service.balancer_ips if self.balancer_ips and is_ours else ()
-        if self.external_ips and (is_ours or self.balancer_class == BGP_CLASS):  # as in Cilium
+        has_class = service.balancer_class in ("", DEFAULT_CLASS, self.balancer_class)
+        found = service.balancer_ips if self.balancer_ips and has_class else ()
+        if self.external_ips and (has_class or self.balancer_class == BGP_CLASS):  # as in Cilium
             found += service.external_ips
         namespace, _, short = name.partition("/")
         names = {"io.kubernetes.service.name": short, "io.kubernetes.service.namespace": namespace}
@@ -67,12 +69,12 @@ class Attributes(Row, frozen=True, order=True):
     """Path attributes of a route."""
 
     communities: tuple[tuple[int, ...], ...] = ()
-    """Sorted. A standard community has two numbers, and a large one has three."""
+    """BGP communities, sorted. A standard community has two numbers, and a large one has three."""
     local_preference: int = -1
-    """-1 means the default."""
+    """BGP local preference; -1 means the default."""
 
     def merge(self, other: "Attributes") -> "Attributes":
-        """Return the communities of both, with the higher preference."""
+        """Return the union of both sets of communities, with the higher local preference."""
         communities = tuple(sorted({*self.communities, *other.communities}))
         return Attributes(communities, max(self.local_preference, other.local_preference))
 
@@ -108,7 +110,7 @@ class Peering(Row, frozen=True):
     name: str
     local_asn: int
     peer_asn: int
-    """0 accepts any external AS."""
+    """The peer's AS number; 0 accepts any external AS."""
     address: str = ""
     gateway_family: int = 0
     """If there is no address, the peer is the default gateway of this IP family."""
@@ -140,7 +142,7 @@ class Announcements(Row, frozen=True):
     exports: tuple[Export, ...] = ()
     draining: bool = False
     unknown: str = ""
-    """Why the row cannot be computed. The node then keeps what it has."""
+    """Why the row cannot be computed. If this is set, the node keeps its current announcements."""
 
 
 class Condition(Row, frozen=True):
@@ -154,7 +156,7 @@ class Condition(Row, frozen=True):
 
 
 ANNOUNCEMENTS: Final = Table[str, Announcements]("announcements", "loadbalancer", str, Announcements, lambda key: key)
-"""One shard per node. A node that announces nothing has no row."""
+"""The announcements table, one shard per node. A node that announces nothing has no row."""
 CONDITIONS: Final = Table[str, tuple[Condition, ...]](
     "conditions", "loadbalancer", str, tuple[Condition, ...], lambda _: ONE_SHARD
 )

@@ -68,4 +68,4 @@ class Passwords(Message, frozen=True):
 
     found: dict[str, str] = {}
     missing: dict[str, str] = {}
-    """Why a secret gives no password."""
+    """Name of a secret -> the reason why no password could be read from it."""

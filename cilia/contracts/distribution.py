@@ -23,8 +23,8 @@ class Delta(Row, Generic[K, V], frozen=True):
     """
 
     epoch: int
-    """Identifies one history of the kvstore. A restore starts a new history with a higher number,
-    and the higher epoch always wins.
+    """Identifies one history of etcd. Restoring etcd from a backup starts a new history with a
+    higher number, and the higher epoch always wins.
     """
     previous: int
     sequence: int

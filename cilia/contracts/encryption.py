@@ -67,7 +67,7 @@ class Rotation(IntEnum):
 
 
 class Step(Message, frozen=True):
-    """A state that a node can be in."""
+    """An encryption state that nodes apply: a phase, and the progress of key rotations."""
 
     phase: Phase = Phase.OFF
     key_step: int = 0
@@ -118,7 +118,7 @@ class Plan(Message, frozen=True):
     A remote node is named ``<cluster>/<node>``.
     """
     changed_ns: int = 0
-    """Unix time in ns at which ``step`` began."""
+    """Unix time in ns at which the current ``step`` began."""
     keys_ns: int = 0
     """Unix time in ns at which encryption was enabled, or the latest rotation began."""
     is_syncing: bool = False
@@ -152,17 +152,17 @@ class Progress(Message, frozen=True):
 
     @property
     def lowest(self) -> Phase:
-        """The earliest phase that one of its nodes may be in."""
+        """The earliest phase that a node of the cluster may be in."""
         return min(self.step.phase, self.previous.phase, key=lambda phase: phase.rank)
 
     @property
     def highest(self) -> Phase:
-        """The latest phase that one of its nodes may be in."""
+        """The latest phase that a node of the cluster may be in."""
         return max(self.step.phase, self.previous.phase, key=lambda phase: phase.rank)
 
     @property
     def key_step(self) -> int:
-        """The key step that all its nodes have reached."""
+        """The key rotation step that all nodes of the cluster have reached."""
         return min(self.step.key_step, self.previous.key_step)
 
 
@@ -191,7 +191,7 @@ class PublishKeys(NodeMessage, frozen=True):
     node: NodeName
     incarnation: Incarnation
     keys: tuple[WireguardKey, ...] | None = None
-    """None only requests the plan."""
+    """The node's public keys. None leaves the keys unchanged, and only requests the plan."""
 
 
 class SyncEncryption(Message, frozen=True):
@@ -221,11 +221,11 @@ class NodeEncryption(Message, frozen=True):
     version: int = 0
     """Version of the latest plan that the node has applied completely."""
     step: Step = Step()
-    """The step of that plan."""
+    """The step of the latest plan that the node has applied completely."""
     waiting: str = ""
     """Why the node has not applied a newer plan, or cannot keep this one; empty if all is well."""
     implementation: str = ""
-    """``kernel`` or ``wireguard-go``; empty without a device."""
+    """WireGuard implementation, ``kernel`` or ``wireguard-go``; empty if the node has no device."""
     devices: tuple[DeviceState, ...] = ()
 
 
@@ -256,8 +256,8 @@ class EncryptionStatus(Message, frozen=True):
     plan: Plan
     nodes: int = 0
     waiting: int = 0
-    """Number of stragglers."""
+    """Number of nodes and remote clusters that have not acknowledged the current step."""
     stragglers: tuple[Straggler, ...] = ()
-    """The first 100 of them."""
+    """The first 100 nodes and remote clusters that have not acknowledged the current step."""
     warnings: tuple[str, ...] = ()
     """Problems such as a remote cluster that does not encrypt, one sentence each."""

@@ -21,7 +21,7 @@ class PeerSelector(Message, frozen=True):
     identity, an entity such as ``host``, or an address. A destination can also be a DNS name.
     """
     labels: tuple[str, ...] = ()
-    """``key=value`` or ``source:key=value``."""
+    """Labels of a hypothetical pod, each as ``key=value`` or ``source:key=value``."""
     namespace: str = "default"
 
 
@@ -39,7 +39,7 @@ class ExplainFlow(Message, frozen=True):
     query: str = ""
     """Evaluate a DNS query for this name. The destination is the DNS server."""
     request: HttpRequest | None = None
-    """Evaluate this request instead of only its connection."""
+    """HTTP request or TLS server name to evaluate, in addition to the connection."""
 
 
 class RulePath(Message, frozen=True):
@@ -56,7 +56,7 @@ class RuleClause(Message, frozen=True):
     policy: str
     rule: str
     allows: str
-    """Its conditions in words."""
+    """The clause's conditions, as readable text."""
 
 
 class Criterion(StrEnum):
@@ -67,7 +67,9 @@ class Criterion(StrEnum):
     PEER = "peer"
     PORT = "port"
     REQUEST = "request"
-    """Occurs only if a request was given, so older clients never receive it or its kinds."""
+    """The HTTP request or TLS server name. This value and its mismatch kinds occur only if the
+    caller gave a request, so older clients never receive them.
+    """
 
 
 class MismatchKind(StrEnum):
@@ -117,7 +119,7 @@ class NearRule(Message, frozen=True):
     rule: str
     mismatches: tuple[Mismatch, ...]
     allows: str = ""
-    """The HTTP rule or server name within it that a request was compared with."""
+    """The rule's HTTP clause or server name that the request was compared with."""
 
 
 class VerdictReason(StrEnum):
@@ -180,7 +182,7 @@ class Side(Message, frozen=True):
     clauses: tuple[RuleClause, ...] = ()
     """The first HTTP and TLS rules that allow the request, or else those of the connection."""
     assumption: str = ""
-    """A claim about a secret that must hold for the rules to allow the request."""
+    """A statement about a secret that must be true for the rules to allow the request."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "suggestion", self.suggestion or self.remedy)
@@ -221,7 +223,7 @@ class Explained(Message, frozen=True):
 
     @property
     def is_proxied(self) -> bool:
-        """Whether HTTP or TLS rules apply on a side."""
+        """Whether HTTP or TLS rules apply at the source or at the destination."""
         return self.egress.is_proxied or self.ingress.is_proxied
 
     @property
@@ -231,7 +233,7 @@ class Explained(Message, frozen=True):
 
     @property
     def assumption(self) -> str:
-        """What must hold for an allowed request to pass; empty if the verdict is certain."""
+        """The condition under which an allowed request passes; empty if the verdict is certain."""
         claims = dict.fromkeys(filter(None, (self.egress.assumption, self.ingress.assumption)))
         return " and ".join(claims) if self.allowed else ""
 

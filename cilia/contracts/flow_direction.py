@@ -6,8 +6,9 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind
 
 ALL_KINDS: Final = tuple(FlowKind)
-"""A filter with these ``kinds`` compares its ``direction`` by :func:`has_direction`. A new field
-would not do, because older agents must compute the same name for the stream.
+"""All kinds of flow event. In a filter with exactly these ``kinds``, ``direction`` means the
+direction of the connection (:func:`has_direction`). This is not a separate field, because older
+agents must compute the same stream name from the filter.
 """
 _OUTWARD_HOOKS: Final = frozenset({"from-pod", "to-overlay", "to-uplink"})
 
@@ -28,8 +29,8 @@ def traffic_direction(flow: Flow) -> Direction:
 
 
 def has_direction(flow: Flow, direction: Direction | None) -> bool:
-    """Return True if a flow's connection has a direction; None matches both.
+    """Return True if a flow's connection has the given direction; None matches both directions.
 
-    A flow with verdicts of two sides has both directions.
+    A flow that carries both an egress and an ingress verdict has both directions.
     """
     return direction is None or flow.egress is not None or direction is traffic_direction(flow)

@@ -19,7 +19,7 @@ from cilia.contracts.messages import Count, Message, Natural
 UNASSIGNED: Final = "reserved:unassigned"
 """Label of a pod address that is not assigned to any pod. It appears only in flows."""
 TCP_FLAGS: Final = ("FIN", "SYN", "RST", "PSH", "ACK", "URG", "ECE", "CWR")
-"""Flags from the lowest bit on (RFC 9293, 3.1)."""
+"""Names of the TCP flags, starting with the lowest bit (RFC 9293, 3.1)."""
 LABEL_CHARACTERS: Final = 1500
 """Maximum total length of the labels of a flow's source or destination, so that one pod's labels
 cannot fill a message that also carries other flows.
@@ -38,10 +38,10 @@ def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
 
     If they exceed LABEL_CHARACTERS, keep the namespace, the cluster and the shortest other labels.
     """
-    kept, room = [], LABEL_CHARACTERS
+    kept, remaining = [], LABEL_CHARACTERS
     for label in sorted(labels, key=lambda label: (not label.startswith(_ALWAYS_KEPT), len(label))):
-        room -= len(label)
-        if room >= 0:
+        remaining -= len(label)
+        if remaining >= 0:
             kept.append(label)
     return tuple(sorted(kept))
 
@@ -79,10 +79,10 @@ class Totals(Message, frozen=True, gc=False):
 
 
 class DnsDetails(Message, frozen=True, omit_defaults=True, gc=False):
-    """A DNS query, or an answer if its flow is a reply.
+    """A DNS query, or a DNS response if its flow is a reply.
 
-    Names are in lower case, without the final dot; the root is ``.``. A character that no host
-    name has is ``?``.
+    Names are in lower case, without the final dot; the root is ``.``. Characters that are not valid
+    in a host name are replaced by ``?``.
     """
 
     query: str
@@ -94,11 +94,11 @@ class DnsDetails(Message, frozen=True, omit_defaults=True, gc=False):
     rrtypes: tuple[str, ...] = ()
     """Type of each record in the answer section."""
     ttl: Count = 0
-    """Least TTL of the addresses and CNAMEs, in seconds."""
+    """Lowest TTL of the address and CNAME records, in seconds."""
     latency_us: Count = 0
     """Time from the query to this answer."""
     is_partial: bool = False
-    """The answer has more records than the event had room for."""
+    """The DNS response has more records than fit into the event."""
 
 
 class HttpDetails(Message, frozen=True, omit_defaults=True, gc=False):
@@ -113,9 +113,9 @@ class HttpDetails(Message, frozen=True, omit_defaults=True, gc=False):
     path: str = ""
     """The normalised path that the rules were applied to."""
     query: str = ""
-    """Empty unless the agent's setting ``proxy.flow_query`` is on."""
+    """The URL's query string; empty unless the agent's setting ``proxy.flow_query`` is on."""
     protocol: str = ""
-    """Such as ``HTTP/1.1`` or ``HTTP/2``."""
+    """HTTP version, such as ``HTTP/1.1`` or ``HTTP/2``."""
     status: Count = 0
     """Status code of a response."""
     latency_us: Count = 0
@@ -124,7 +124,7 @@ class HttpDetails(Message, frozen=True, omit_defaults=True, gc=False):
     """The headers of a request that the agent's setting ``proxy.flow_headers`` names."""
     server_name: str = ""
     is_truncated: bool = False
-    """The path or the query is longer than this."""
+    """The path or the query string was too long, and has been truncated."""
 
     @property
     def layer(self) -> str:
@@ -159,7 +159,9 @@ class EgressVerdict(Message, frozen=True, omit_defaults=True, gc=False):
     isolated_by: tuple[str, ...] = ()
     is_audited: bool = False
     is_ingress_audited: bool = False
-    """The flow's verdict is ``audit`` if either side is audited, so it does not tell them apart."""
+    """Audit mode forwarded the flow at ingress. The flow's own verdict does not show this, because
+    it is ``audit`` if either side is audited.
+    """
 
 
 class Flow(Message, frozen=True, omit_defaults=True, gc=False):
@@ -230,20 +232,21 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     which its TTL and grace period ended.
     """
     dns: DnsDetails | None = None
-    """The message of a *DNS flow*, whose kind is ``drop`` or ``trace``. DNS flows come in addition
-    to the flows of their packets, and only to observers that ask (:meth:`ObserveFlows.with_dns`).
+    """The DNS message of a *DNS flow*, whose kind is ``drop`` or ``trace``. DNS flows are sent in
+    addition to the flows of their packets, and only to observers that request them
+    (:meth:`ObserveFlows.with_dns`).
     """
     source_owner: str = ""
     """The sender's workload as ``Kind/name``, such as ``Deployment/web``. It is ``Pod/<name>`` for
-    a pod without a controller, and empty if the runtime has not said.
+    a pod without a controller, and empty if the runtime did not report it.
     """
     destination_owner: str = ""
     icmp_code: int = 0
     match: PolicyMatch = PolicyMatch.NONE
     """What the deciding rule of ``policy`` selects."""
     egress: EgressVerdict | None = None
-    """The other verdict of a flow that this node checked on both sides. ``direction``, ``policy``,
-    ``match`` and ``isolated_by`` then describe ingress.
+    """The egress verdict, if this node evaluated both egress and ingress policy for the flow.
+    ``direction``, ``policy``, ``match`` and ``isolated_by`` then describe ingress.
     """
     next_hop: str = ""
     """Where a forwarded packet went: ``pod``, ``overlay``, ``host`` (its stack), ``uplink`` or
@@ -252,8 +255,8 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     encrypted: bool = False
     """The packet reached this node through WireGuard, or was sent into the encrypted tunnel."""
     http: HttpDetails | None = None
-    """The request or response of an *HTTP flow*, whose kind is ``drop`` or ``trace``. HTTP flows go
-    only to observers that ask (:meth:`ObserveFlows.with_layer7`).
+    """The request or response of an *HTTP flow*, whose kind is ``drop`` or ``trace``. HTTP flows
+    are sent only to observers that request them (:meth:`ObserveFlows.with_layer7`).
     """
 
     @property
@@ -273,7 +276,9 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def expired_name(self) -> str:
-        """The name that had expired when no rule allowed this packet out; otherwise empty."""
+        """The destination's expired DNS name, if policy denied or audited the packet; else
+        empty.
+        """
         is_unallowed = self.reason == "policy-denied" or self.verdict is FlowVerdict.AUDIT
         applies = self.names_expired_ns and is_unallowed and not self.is_layer7
         return "".join(self.destination_names) if applies else ""
@@ -288,13 +293,14 @@ class AgentRun(Message, frozen=True, gc=False):
     """One process of a node's agent. Sequence numbers restart with each run."""
 
     started_ns: Natural = 0
-    """Unix time in ns."""
+    """Unix time in ns at which the agent started."""
     is_first: bool = False
     """No agent has run on this node before, so the node has no earlier flows."""
 
 
 class StreamPosition(Message, frozen=True, gc=False):
-    """Where a batch is in its stream, so that an observer can fetch missed flows from the ring.
+    """Position of a batch in its stream. An observer uses it to fetch the flows that it missed from
+    the agent's ring of recent flows.
 
     Times are Unix time in ns by the agent's clock.
     """
@@ -328,7 +334,9 @@ class FlowBatch(Message, frozen=True):
     is_refused: bool = False
     """The agent does not serve this stream, because it has reached its limit of streams."""
     position: StreamPosition | None = None
-    """None from older agents, and outside of observers' streams."""
+    """Position of the batch in an observer's stream. It is None if the batch belongs to no such
+    stream, or if the agent is too old to report it.
+    """
 
 
 class PeerFilter(Message, frozen=True, omit_defaults=True):
@@ -437,10 +445,10 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
         return any(DNS in each.headers or each.queries for group in (self.filters, *self.required) for each in group)
 
     def with_dns(self) -> "ObserveFlows":
-        """Return an announcement that also wants the DNS flows that match these filters.
+        """Return an announcement that also requests the DNS flows that match these filters.
 
-        This is a group of filters that matches every flow. A new field would not do, because older
-        agents must compute the same :attr:`stream`.
+        The request is encoded as an extra group of filters that matches every flow. It is not a
+        separate field, because older agents must compute the same :attr:`stream`.
         """
         return self if self.wants_dns else msgspec.structs.replace(self, required=(*self.required, ANY_WITH_DNS))
 
@@ -478,9 +486,9 @@ class RecallFlows(Message, frozen=True, omit_defaults=True):
     last: int
     since_ns: int = 0
     until_ns: int = 0
-    """Unix times in ns; 0: no limit."""
+    """End of the period as Unix time in ns. Like ``since_ns``, it is 0 for no limit."""
     before: int = 0
-    """``next`` of the previous response."""
+    """Cursor for paging: the field ``next`` of the previous response."""
     oldest_first: bool = False
     """Start with the oldest flow instead of the latest. ``last`` is the limit in both cases."""
 
@@ -495,7 +503,7 @@ class RingState(Message, frozen=True):
     oldest_ns: Natural = 0
     now_ns: Natural = 0
     run: AgentRun | None = None
-    """None from older agents."""
+    """The agent process that owns the ring; None if the agent is too old to report it."""
 
     @property
     def overwritten(self) -> int:
@@ -521,7 +529,7 @@ class HistoryGap(Message, frozen=True, order=True, gc=False):
     since_ns: Natural
     until_ns: Natural
     node: NodeName = NodeName("")
-    """Empty means all nodes."""
+    """Node whose flows may be missing; empty means all nodes."""
 
 
 class RecalledFlows(Message, frozen=True):

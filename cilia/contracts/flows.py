@@ -35,7 +35,9 @@ class FlowPeer(Message, frozen=True, omit_defaults=True, cache_hash=True):
     names: tuple[str, ...] = ()
     """Sorted DNS names by which the source had looked up an external destination."""
     has_more_addresses: bool = False
-    """The names have too many addresses to record. ``address`` is an example of the remaining."""
+    """The names have too many addresses to record separately. This peer represents all addresses
+    over the quota, and ``address`` is one example.
+    """
 
 
 class DistinctFlow(Message, frozen=True, omit_defaults=True):
@@ -86,9 +88,13 @@ class RecordFlows(NodeMessage, frozen=True):
     lost: int = 0
     """Number of distinct flows that the agent dropped for lack of capacity."""
     queries: tuple[DistinctFlow, ...] = ()
-    """Flows with a ``query``. In ``flows``, an older recorder would count them as connections."""
+    """Flows that count DNS queries. They are separate from ``flows``, because an older recorder
+    would count them as connections.
+    """
     requests: tuple[DistinctFlow, ...] = ()
-    """Flows with a ``request``, which an older recorder must also ignore."""
+    """Flows that count HTTP requests or TLS connections. They are separate from ``flows``, so that
+    an older recorder ignores them.
+    """
 
 
 class RecordedPeer(Message, frozen=True, omit_defaults=True):
@@ -109,7 +115,9 @@ class RecordedPeer(Message, frozen=True, omit_defaults=True):
     names: tuple[str, ...] = ()
     """Sorted DNS names by which the source had looked up an external destination."""
     has_more_addresses: bool = False
-    """The names have too many addresses to record. ``address`` is an example of the remaining."""
+    """The names have too many addresses to record separately. This peer represents all addresses
+    over the quota, and ``address`` is one example.
+    """
 
 
 class RecordedFlow(Message, frozen=True, omit_defaults=True):

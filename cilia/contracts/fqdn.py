@@ -4,7 +4,7 @@ from cilia.contracts.messages import Message, Natural
 
 
 class ListFqdns(Message, frozen=True, omit_defaults=True):
-    """Request for one page. An empty filter matches every record."""
+    """``fqdn-list``: list one page of DNS records. An empty filter matches every record."""
 
     namespace: str = ""
     endpoint: Natural = 0
@@ -17,7 +17,7 @@ class ListFqdns(Message, frozen=True, omit_defaults=True):
     expired: bool = False
     """Include expired records."""
     start: tuple[Natural, Natural] = (0, 0)
-    """``next`` of the previous page."""
+    """Cursor for paging: the field ``next`` of the previous page."""
 
 
 class FqdnRecord(Message, frozen=True):
@@ -33,7 +33,9 @@ class FqdnRecord(Message, frozen=True):
     """End of the TTL and the grace period."""
     is_expired: bool
     counts_for_policy: bool
-    """``toFQDNs`` applies to it, because the answer came under a DNS rule and has not expired."""
+    """``toFQDNs`` rules use this record, because a DNS rule covered the lookup and the record has
+    not expired.
+    """
 
 
 class FqdnPage(Message, frozen=True):

@@ -1,4 +1,4 @@
-"""Results of ``cilia node check``."""
+"""Results of ``cilia node check``, which tests whether a host can run Cilia."""
 
 from enum import StrEnum
 from typing import Self
@@ -11,7 +11,7 @@ class HostVerdict(StrEnum):
 
     OK = "ok"
     SKIPPED = "skipped"
-    """The check lacked an option or a tool."""
+    """The check could not run, because an option or a tool is missing."""
     WARNING = "warning"
     """Cilia starts, but some traffic may fail."""
     PROBLEM = "problem"

@@ -5,7 +5,7 @@ from typing import Final
 from cilia.contracts.messages import Message
 
 UNKNOWN: Final = "?"
-"""Stands for a method or a server name that cannot be recorded."""
+"""Placeholder for a method or a server name that cannot be recorded."""
 
 
 class HttpRequest(Message, frozen=True, omit_defaults=True):
@@ -13,15 +13,17 @@ class HttpRequest(Message, frozen=True, omit_defaults=True):
 
     method: str = ""
     path: str = ""
-    """Includes the query."""
+    """The path, including the query string."""
     host: str = ""
     headers: tuple[tuple[str, str], ...] = ()
     server_name: str = ""
     is_tls: bool | None = None
-    """By default, the client uses TLS if it has a server name, or if all the rules require TLS."""
+    """Whether the client uses TLS. With None, TLS is assumed if there is a server name, or if all
+    the rules require TLS.
+    """
 
     def __str__(self) -> str:
-        """Describe it without its headers, which may be credentials."""
+        """Describe the request without its headers, which may contain credentials."""
         return _describe(self.method, self.host + self.path, self.server_name, self.is_tls)
 
 
@@ -32,13 +34,13 @@ class RequestSummary(Message, frozen=True, omit_defaults=True):
     path: str = ""
     """The normalised path, without its query."""
     server_name: str = ""
-    """Names over the quota are counted as ``*.<parent domain>``, or as ``*``."""
+    """TLS server name. Names over the quota are counted as ``*.<parent domain>``, or as ``*``."""
     is_tls: bool = False
     path_pattern: str = ""
     """An RE2 expression for paths that are counted together. ``path`` is then an example."""
 
     def __str__(self) -> str:
-        """Describe it for a table."""
+        """Describe the request in one cell of a table."""
         return _describe(self.method, self.path_pattern or self.path, self.server_name, self.is_tls)
 
 

@@ -25,11 +25,13 @@ class Reserved(IntEnum):
     WORLD_IPV4 = 9
     WORLD_IPV6 = 10
     POD = 255
-    """Any pod of the cluster that no policy on the peer's node distinguishes. Not in Cilium."""
+    """Any pod of the cluster whose real identity a node does not need, because no policy on that
+    node selects it. Cilium has no such identity.
+    """
 
     @cached_property
     def label(self) -> str:
-        """The label that selects it, such as ``reserved:remote-node``."""
+        """The label that selects this identity, such as ``reserved:remote-node``."""
         return f"reserved:{self.name.lower().replace('_', '-')}"
 
 
@@ -77,10 +79,10 @@ CLUSTER_ID_BITS: Final = range(2, 13)
 
 
 class Numbering(Struct, frozen=True):
-    """A cluster's share of the pod identities: the upper bits of the 24 hold its cluster ID."""
+    """A cluster's range of pod identities. The upper bits of each identity are the cluster ID."""
 
     cluster_id: int = 0
-    """0 if the cluster is not part of a mesh."""
+    """ID of the cluster in its mesh; 0 if the cluster is not part of a mesh."""
     cluster_id_bits: int = 8
     """Width of the cluster ID: one of CLUSTER_ID_BITS, and equal in all clusters of a mesh."""
 
@@ -96,7 +98,9 @@ class Numbering(Struct, frozen=True):
 
     @property
     def unknown_pod(self) -> Identity:
-        """Identity in other clusters of this cluster's pods that are unknown or not selected."""
+        """The identity that other clusters use for a pod of this cluster if they do not know the
+        pod, or if their policies do not select it.
+        """
         return Identity(self.cluster_id << self.shift | Reserved.POD)
 
     def unknown_pod_of(self, identity: Identity) -> Identity | None:

@@ -101,7 +101,7 @@ class PreviousPod(Message, frozen=True):
     address: str
     endpoint: Endpoint
     began_seconds: float | None
-    """None if the pod is older than the replica."""
+    """When the pod got the address; None if that was before the responding replica started."""
     ended_seconds: float
 
 
@@ -110,7 +110,7 @@ class PodsLocated(Message, frozen=True):
 
     endpoints: tuple[Endpoint, ...]
     labels: dict[Identity, tuple[str, ...]] = {}
-    """Labels of their identities, as flows carry them."""
+    """Labels of the endpoints' identities, in the form that flows carry."""
     ages: dict[str, float] = {}
     """Address -> seconds since its current pod got it, unless the pod is older than the replica."""
     previous: tuple[PreviousPod, ...] = ()
@@ -132,7 +132,7 @@ class PodsChanged(Message, frozen=True):
 
 
 class CheckOwners(Message, frozen=True):
-    """``identity.owners``: find the addresses whose owner is not the one that the caller has."""
+    """``identity.owners``: find the addresses that have changed pods since the caller saw them."""
 
     owners: tuple[tuple[str, int], ...]
     """Pairs of address and owner number (:func:`~.tables.owner_number`); 0 if unknown."""
@@ -141,7 +141,9 @@ class CheckOwners(Message, frozen=True):
 
 
 class OwnersChanged(Message, frozen=True):
-    """Response to ``identity.owners``: each address with a new owner, or none, and that number."""
+    """Response to ``identity.owners``: each address that now belongs to another pod or to no pod,
+    with its current owner number.
+    """
 
     owners: tuple[tuple[str, int], ...]
 

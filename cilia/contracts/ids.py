@@ -17,7 +17,7 @@ NodeName = NewType("NodeName", str)
 """Name of a node, unique in the cluster; an RFC 1123 label of at most 63 characters."""
 
 Revision = NewType("Revision", int)
-"""Position in the kvstore's history: ``history number * REVISIONS + etcd revision``."""
+"""Position in etcd's history: ``history number * REVISIONS + etcd revision``."""
 
 REVISIONS: Final = 10**12
 """Number of revisions reserved for one history. It is more than etcd ever produces, and still exact

@@ -48,7 +48,7 @@ class PolicyState(Message, frozen=True):
     """The first few nodes that have not applied the policy yet."""
     unenforced: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
-    """Warnings about its DNS, HTTP and TLS rules. Only a request that counts nodes gets them."""
+    """Warnings about the policy's DNS, HTTP and TLS rules; set only with ``counts_nodes``."""
 
 
 class Spread(Message, frozen=True):

@@ -3,7 +3,9 @@
 from typing import Final
 
 ADMIN_SECRET: Final = "cilia-admin"
-"""Secret with an admin's credentials. URLS_KEY and CLUSTER_KEY in it say where they are valid."""
+"""Secret with an admin's credentials. Its items URLS_KEY and CLUSTER_KEY contain the NATS URLs and
+the name of the cluster.
+"""
 AUTHORITY_SECRET: Final = "cilia-authority"
 """Secret with the certificate authorities and their keys (:mod:`cilia.pki.secret`)."""
 TRUST_SECRET: Final = "cilia-trust"

@@ -68,7 +68,9 @@ class Registered(Message, frozen=True):
     revision: Revision
     """The etcd revision at which this response was true."""
     encryption: Plan | None = None
-    """The plan, read after the row was written; None from an ipam that cannot encrypt."""
+    """The cluster's encryption plan, read after the node's row was written; None if ipam is too old
+    to support encryption.
+    """
 
 
 class Heartbeat(NodeMessage, frozen=True):
@@ -109,7 +111,9 @@ class Granted(Message, frozen=True):
 
 
 MAX_NODE_ADDRESSES: Final = 64
-"""Maximum number of addresses published for a node. A node with more has them for services."""
+"""Maximum number of host addresses that a node publishes. A node usually has more only if Service
+addresses are assigned to its devices.
+"""
 
 
 class TellAddresses(NodeMessage, frozen=True):
@@ -155,8 +159,8 @@ class LabelNode(Message, frozen=True):
     labels: dict[str, str] | None
     """The complete set. None deletes the labels of a node that is no longer registered."""
     based_on: Revision = Revision(0)
-    """Revision that wrote the stored labels; 0 if there are none. Any other fails with
-    ``conflict``, so that a late request cannot undo a newer one.
+    """Revision that wrote the stored labels; 0 if there are none. With any other value the request
+    fails with ``conflict``, so that a late request cannot undo a newer one.
     """
 
 

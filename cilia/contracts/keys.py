@@ -7,7 +7,7 @@ same transaction.
 =============================================  =========================  =========  ==============
 key                                            value                      lease      writer
 =============================================  =========================  =========  ==============
-``<root>/histories/<service>``                 number of etcd's history   none       each service,
+``<root>/histories/<service>``                 number of etcd's history   none       each component
                                                (text), since a restore               after a restore
 ``<root>/nodes/<node>``                        :class:`~.tables.Node`     none       ipam
 ``<root>/ipam/pools/<pool>``                   :class:`~.tables.Pool`     none       ipam
@@ -43,10 +43,10 @@ key                                            value                      lease 
 ``<root>/fences/<owner>``                      empty: its revision is     none       kubernetes
                                                a :class:`~.origins.
                                                Fence`'s token
-``<root>/progress/<service>``                  empty: forces a revision   none       each service
+``<root>/progress/<service>``                  empty: forces a revision   none       each component
 ``<root>/progress/policy/layout``              engine and its settings    none       policy
-``<root>/progress/<service>/format``           format version (text)      none       each service
-``<root>/leaders/<service>``                   replica's name             replica    each service
+``<root>/progress/<service>/format``           format version (text)      none       each component
+``<root>/leaders/<service>``                   replica's name             replica    each component
 ``cilia/history/v1/<cluster>/policies/         zlib of a                  none       policy
 <time>-<random>``                              :class:`~.history.
                                                PolicyRevision`
@@ -127,7 +127,7 @@ class RecordSummary(Struct, frozen=True):
 
 
 class ExportKeys:
-    """Keys of a cluster's export."""
+    """Builds the etcd keys of a cluster's export, which remote clusters read."""
 
     def __init__(self, cluster: str) -> None:
         self.root = f"cilia/export/v1/{cluster}/"
@@ -141,7 +141,7 @@ class ExportKeys:
 
 
 class Keys:
-    """Keys of one cluster."""
+    """Builds the etcd keys and key prefixes of one cluster."""
 
     def __init__(self, cluster: str) -> None:
         self.root = f"cilia/v1/{cluster}/"
@@ -166,9 +166,9 @@ class Keys:
         self.policies = self.root + "policies/"
         self.policy_cause = self.root + "policy-cause"
         self.policy_revisions = f"cilia/history/v1/{cluster}/policies/"
-        """This prefix is outside the root, so that watchers of the root do not get the history."""
+        """Prefix of the policy history. It is outside the root, so that watches skip it."""
         self.policy_secrets = f"cilia/policy-secrets/v1/{cluster}/"
-        """This prefix is outside the root, because every component may read the root."""
+        """Prefix of secrets. It is outside the root, because every component may read the root."""
         self.secrets_version = self.root + "secrets-version"
         self.services = self.root + "services/"
         self.loadbalancer = self.root + "loadbalancer/"
@@ -176,7 +176,7 @@ class Keys:
         """Prefix followed by ``<namespace>/<name>``. The value's ``service`` is a service row."""
         self.service_revisions = f"cilia/history/v1/{cluster}/services/"
         self.flows = f"cilia/flows/v1/{cluster}/"
-        """This prefix is outside the root, so that watchers of the root do not get the flows."""
+        """Prefix of the recorded flows. It is outside the root, so that watches skip them."""
         self.flow_summary = self.flows + "summary"
         self.mesh = self.root + "mesh/"
         """Prefix of all keys about remote clusters. A cluster name follows each prefix below."""
@@ -240,7 +240,7 @@ class Keys:
         return f"{self.endpoints_of(node)}{endpoint}"
 
     def finding(self, name: str) -> str:
-        """Key of a finding."""
+        """Key of a finding, which is a warning that the operator reports about the cluster."""
         return self.findings + name
 
     def policy(self, object_key: str) -> str:

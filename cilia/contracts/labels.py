@@ -36,7 +36,7 @@ numbers therefore get different identities.
 MAX_LABELS: Final = 256
 """Maximum labels per set, because each set is an etcd key and is sent to identity subscribers."""
 MAX_LABEL_LENGTH: Final = 1024
-"""Maximum length of a label. The longest Kubernetes label has 420 characters with our prefixes."""
+"""Maximum length of a label. With its prefixes, the longest Kubernetes label has 420 characters."""
 
 _OF_CLUSTER: Final = f"{DEFAULT_SOURCE}:{CLUSTER}="
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")

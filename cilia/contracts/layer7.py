@@ -10,11 +10,13 @@ from typing import Final
 from msgspec import Struct
 
 MAX_NAMED_PEERS: Final = 31
-"""Distinct ``toFQDNs`` lists among the rules of one entry. The data plane has a bit for each."""
+"""Maximum number of distinct ``toFQDNs`` lists among the rules of one policy entry. The data plane
+uses one bit for each list.
+"""
 
 
 class _Part(Struct, frozen=True, array_like=True, gc=False, cache_hash=True):
-    """A part of a row."""
+    """Base class of the immutable structs that are nested in a table row."""
 
 
 class SecretRef(_Part, frozen=True):
@@ -43,13 +45,18 @@ class HeaderMatch(_Part, frozen=True):
 
     name: str
     value: str = ""
-    """The exact value, or the substitute for a missing secret. With neither, any value matches."""
+    """The exact value that the header must have. With ``secret``, it is the fallback for a missing
+    secret. If neither is set, any value matches.
+    """
     secret: SecretRef | None = None
     mismatch: HeaderMismatch = HeaderMismatch.FAIL
 
 
 class HttpRule(_Part, frozen=True):
-    """Conditions that a request must all meet. An expression is RE2 for a whole value."""
+    """An HTTP rule. A request must meet all its conditions.
+
+    ``method``, ``path`` and ``host`` are RE2 expressions that must match the entire value.
+    """
 
     method: str = ""
     path: str = ""
@@ -68,10 +75,10 @@ class TlsContext(_Part, frozen=True):
 
 
 class Layer7Rule(_Part, frozen=True):
-    """What one element of ``toPorts`` allows beyond its ports."""
+    """The HTTP and TLS rules of one element of ``toPorts``."""
 
     cookie: int = 0
-    """Cookie of its policy."""
+    """Cookie of the policy that contains the rule (:func:`~.tables.policy_cookie`)."""
     peers: int = 0
     """A 63-bit hash of its peer selectors, ``fqdns`` and port names. A node resets a proxied
     connection only if the set of these hashes changes, so no other edit may alter it.
@@ -83,11 +90,13 @@ class Layer7Rule(_Part, frozen=True):
     terminating: TlsContext | None = None
     originating: TlsContext | None = None
     fqdns: tuple[str, ...] = ()
-    """If any, the rule applies only to external addresses that the pod learnt for these names."""
+    """If not empty, the rule applies only to external addresses that the pod received in DNS
+    responses for these names.
+    """
 
     @property
     def secrets(self) -> set[SecretRef]:
-        """The secrets that it needs."""
+        """The secrets that the rule refers to."""
         in_headers = {header.secret for rule in self.http for header in rule.headers if header.secret}
         return in_headers | {context.secret for context in (self.terminating, self.originating) if context}
 
@@ -98,7 +107,7 @@ class Unmatched(StrEnum):
     DENY = "deny"
     AUDIT = "audit"
     ALLOW = "allow"
-    """The direction has no default deny."""
+    """The request is forwarded, because the direction has no default deny."""
 
 
 class Layer7(_Part, frozen=True):

@@ -44,7 +44,7 @@ class MarkBackend(AuthoredMessage, frozen=True):
     """``loadbalancer.mark``: override a backend's state or weight until the backend is removed."""
 
     service: str
-    """``namespace/name``."""
+    """The Service, as ``namespace/name``."""
     backend: str
     """The backend's address or pod name; ``<cluster>/<pod>`` for a remote backend."""
     state: BackendState | None = None
@@ -75,7 +75,7 @@ class GetObjects(Message, frozen=True):
     """``loadbalancer.get``: return a service with its slices, all pools, or objects by kind."""
 
     service: str = ""
-    """``namespace/name``; empty to get the pools."""
+    """The Service, as ``namespace/name``; empty to get the pools."""
     kinds: tuple[str, ...] = ()
     """If not empty, return one page of the objects of these kinds instead, sorted by key."""
     after: str = ""
@@ -95,7 +95,9 @@ class ObjectsGot(Message, frozen=True):
     conditions: dict[str, tuple[Condition, ...]] = {}
     """With the pools: object key -> conditions, of all objects that have any."""
     sharing: dict[str, Sharing] | None = None
-    """By ``namespace/name``; None if it was not requested, or the component is too old."""
+    """Summaries of backends, by the Service's ``namespace/name``; None if they were not requested,
+    or if the component is too old to provide them.
+    """
 
 
 class ReportHealth(NodeMessage, frozen=True):
@@ -107,7 +109,9 @@ class ReportHealth(NodeMessage, frozen=True):
 
 
 class AwaitServices(Message, frozen=True):
-    """``services-await``: wait until an agent has programmed both tables, or until the timeout."""
+    """``services-await``: wait until an agent has programmed the given sequences of the services
+    and backends tables, or until the timeout.
+    """
 
     services: dict[str, Revision] = {}
     """Shard -> sequence to wait for."""
@@ -132,7 +136,7 @@ class TraceService(Message, frozen=True):
     port: int
     protocol: int = 6
     source_port: int = 0
-    """0 if unknown."""
+    """The client's port; 0 if it is unknown."""
     is_external: bool = False
     """The flow arrives on an uplink, not from a pod or the node itself."""
 

@@ -58,7 +58,7 @@ class SharedBackend(Message, frozen=True, omit_defaults=True):
     """An exported backend of a global service, with all its ports at one address."""
 
     service: str
-    """``namespace/name``."""
+    """The Service, as ``namespace/name``."""
     address: str
     ports: tuple[tuple[str, int, int], ...]
     """For each service port: its name, its IP protocol, and the backend's port."""
@@ -135,7 +135,7 @@ class Cluster(Row, frozen=True):
 
     @property
     def numbering(self) -> Numbering:
-        """The cluster's share of the identities."""
+        """The cluster's range of pod identities."""
         return Numbering(self.cluster_id, self.cluster_id_bits)
 
 

@@ -24,7 +24,7 @@ class Connect(Message, frozen=True):
 
     remote: Remote
     credentials: PeerCredentials | None = None
-    """None if the remote etcd does not use TLS."""
+    """Credentials for the remote cluster's etcd; None if that etcd does not use TLS."""
     dry_run: bool = False
 
 
@@ -58,14 +58,16 @@ class RemoteReport(Message, frozen=True):
     refusals: tuple[str, ...] = ()
     """Some of the rejected rows, each with its key and the reason."""
     expires_ns: int = 0
-    """Unix time in ns at which our certificate for this cluster expires; 0 if there is none."""
+    """Unix time in ns at which the certificate for connecting to the remote cluster expires; 0 if
+    there is no certificate.
+    """
 
 
 class MeshReport(Message, frozen=True):
     """Response to ``mesh.survey``."""
 
     membership: Membership
-    """Claims of this cluster."""
+    """The name, ID and networks of the local cluster."""
     endpoints: tuple[str, ...]
     """``host:port`` addresses at which other clusters reach this cluster's etcd."""
     exported: Counts

@@ -91,7 +91,7 @@ class Reply(Message, Generic[T], frozen=True, omit_defaults=True):
 
 
 class Empty(Message, frozen=True):
-    """A request or an answer without content."""
+    """A request or a response without content."""
 
 
 class OwnCertificate(Message, frozen=True):

@@ -1,4 +1,4 @@
-"""The results of ``cilia migrate``, and the kinds of ``cilium.io`` that no user writes."""
+"""The results of ``cilia migrate``, and the ``cilium.io`` kinds that need no migration."""
 
 from enum import StrEnum
 from typing import Any, Final
@@ -18,7 +18,7 @@ class Support(StrEnum):
 
     UNSUPPORTED = "unsupported"
     UNKNOWN = "unknown"
-    """The check cannot read or does not know it."""
+    """The check cannot read the item, or does not recognise it."""
     DIFFERENT = "different"
     UNCHANGED = "unchanged"
 
@@ -28,10 +28,10 @@ class MigrationFinding(Message, frozen=True):
 
     support: Support
     subject: str
-    """``Kind namespace/name``, ``value KEY``, or ``file``."""
+    """The item that was checked: ``Kind namespace/name``, ``value KEY``, or ``file``."""
     detail: str
     source: str
-    """``file:line``, or ``cluster``."""
+    """Where the item was found: ``file:line``, or ``cluster``."""
 
 
 class MigrationReport(Message, frozen=True):
@@ -46,10 +46,10 @@ class Outcome(StrEnum):
     """What ``cilia migrate cleanup`` did with an item."""
 
     FOUND = "found"
-    """It would be removed, but this is a dry run."""
+    """The item would be removed, but this is a dry run."""
     REMOVED = "removed"
     KEPT = "kept"
-    """It may belong to another program."""
+    """The item was not removed, because it may belong to another program."""
     FAILED = "failed"
 
 
@@ -60,7 +60,7 @@ class CleanupItem(Message, frozen=True):
     kind: str
     name: str
     reason: str = ""
-    """Why it was kept, or why the removal failed."""
+    """Why the item was kept, or why its removal failed."""
     node: str = ""
     """Name of the Kubernetes Node; empty for the local host."""
 

@@ -83,7 +83,7 @@ def workload_of(pod: str, owner: str) -> str:
 
 
 def display_key(key: str) -> str:
-    """Return an object's key for people: ``Kind/name`` if the object has no namespace."""
+    """Return an object's key for display: ``Kind/name`` if the object has no namespace."""
     return key.replace("//", "/", 1)
 
 

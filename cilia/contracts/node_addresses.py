@@ -31,7 +31,7 @@ class CriterionKind(StrEnum):
     BLOCK = "block"
     """A prefix of an ``ipBlock``."""
     CIDR = "cidr"
-    """A prefix of one of Cilium's kinds. It counts only with ``policy_cidr_match_mode``."""
+    """A CIDR in a Cilium policy. It applies to nodes only with ``policy_cidr_match_mode``."""
     LABEL = "label"
     """``key`` or ``key=value`` of a node selector."""
     LISTED_SERVER = "listed"
@@ -68,5 +68,5 @@ def address_keys(keys: Keys) -> str:
 
 
 def held_keys(keys: Keys) -> str:
-    """Return the prefix of the keys of held criteria."""
+    """Return the key prefix of the criteria that stay in effect until their key expires."""
     return keys.all_identities + "held/"

@@ -251,14 +251,14 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
 
 def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return the bus permissions of a read-only user."""
-    asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "edits", "wait", "known")]
-    asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation", "services")]
-    asked += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
-    asked += [subjects.request("loadbalancer", call) for call in ("get", "history", "wait")]
+    calls = [subjects.request("policy", call) for call in ("explain", "blame", "history", "edits", "wait", "known")]
+    calls += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation", "services")]
+    calls += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
+    calls += [subjects.request("loadbalancer", call) for call in ("get", "history", "wait")]
     shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get", "flows")
     return Permissions(
         publish=(
-            *asked,
+            *calls,
             subjects.request("policy", "secret-list"),
             *(subjects.request("hubble", call) for call in ("flows", "status", "settings-get")),
             subjects.node(NodeName("*"), "flow-status"),
@@ -282,10 +282,10 @@ def of_hubble(subjects: Subjects) -> Permissions:
     """Return the bus permissions of hubble's replicas. They may observe, call each other, and reply
     to the roles that may call them.
     """
-    askers = (Role.ADMIN, Role.OBSERVER, Role.HUBBLE, Role.OPERATOR)
+    callers = (Role.ADMIN, Role.OBSERVER, Role.HUBBLE, Role.OPERATOR)
     mutual = subjects.request("history")
     return Permissions(
-        publish=(*of_observer(subjects, "*").publish, mutual, *(f"{inbox(f'{role}.*')}.>" for role in askers)),
+        publish=(*of_observer(subjects, "*").publish, mutual, *(f"{inbox(f'{role}.*')}.>" for role in callers)),
         subscribe=(*_seen(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble"), mutual),
     )
 

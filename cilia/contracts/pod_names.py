@@ -13,14 +13,14 @@ from cilia.contracts.tables import EndpointKey, Row, Table
 SHARDS: Final = 16
 MAX_ALIASES: Final = 30
 MAX_NAMES: Final = MAX_ALIASES + 1
-"""A pod's own name and its aliases."""
+"""Maximum number of DNS names of a pod: its own name and its aliases."""
 NAME_IN_WORDS: Final = "dot-separated labels of up to 63 lowercase letters, digits, '-' and '_', at most 120 characters"
-# The length leaves room for the longest namespace and domain.
+# The length limit leaves space for the longest namespace and domain.
 _NAME: Final = re.compile(r"(?=.{1,120}\Z)[-\w]{1,63}(\.[-\w]{1,63})*", re.ASCII)
 
 
 class PodNames(Row, frozen=True):
-    """A pod's names within its namespace. PTR records have the first. Writer: identity."""
+    """A pod's DNS names within its namespace. PTR records use the first name. Writer: identity."""
 
     namespace: str
     names: tuple[str, ...]

@@ -18,7 +18,7 @@ MAX_NAME_LENGTH: Final = 253
 
 
 class PodPoolSpec(Spec, frozen=True, kw_only=True):
-    """``cilium.io/v2alpha1 CiliumPodIPPool``."""
+    """A parsed ``cilium.io/v2alpha1`` CiliumPodIPPool: networks for pod addresses."""
 
     kind: ClassVar[str] = "CiliumPodIPPool"
     families: tuple[Pool, ...]

@@ -120,9 +120,11 @@ class NodeForecast(Message, frozen=True):
     """Entries during the change, when the changed subjects' old and new entries coexist."""
     capacity: int
     name_states: int = 0
-    """Automaton states after the change; 0 if the change leaves the node's name patterns alone."""
+    """Number of states of the node's DNS name matcher (:mod:`cilia.dns.automaton`) after the
+    change; 0 if the change does not affect the node's name patterns.
+    """
     name_patterns: int = 0
-    """Name patterns after the change; 0 if the change leaves them alone."""
+    """Number of DNS name patterns after the change; 0 if the change does not affect them."""
 
 
 class PoliciesChanged(Message, frozen=True):

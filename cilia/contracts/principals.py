@@ -26,7 +26,7 @@ class Role(StrEnum):
     MESH = "mesh"
     """Component that exports this cluster and imports others. Only meshed clusters have it."""
     PEER = "peer"
-    """The named remote cluster. It may only read our export, through the mesh gateway."""
+    """The named remote cluster. It may only read the local export, through the mesh gateway."""
     HUBBLE = "hubble"
     """Flow relay. It is an observer on the bus and a server to users."""
     AGENT = "agent"

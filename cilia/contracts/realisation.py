@@ -44,8 +44,8 @@ class Realised(Message, frozen=True):
     stragglers: tuple[NodeName, ...] = ()
     """Affected nodes that have not acknowledged the revision yet."""
     storing_milliseconds: float = 0.0
-    """Time from accepting the change until it was stored in the kvstore; 0 if unknown. Each node's
-    time includes it.
+    """Time from accepting the change until it was stored in etcd; 0 if unknown. Each node's time
+    includes it.
     """
 
 

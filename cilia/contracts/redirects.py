@@ -10,7 +10,9 @@ from cilia.contracts.specs import Spec
 from cilia.contracts.tables import Row
 
 ROW_SUFFIX: Final = ".local-redirect"
-"""Follows the policy's name in the key of its own row. No Service's name has a dot."""
+"""Suffix of the key of a redirect policy's own row. It cannot collide with a Service, because a
+Service's name has no dot.
+"""
 
 
 class RedirectPort(Row, frozen=True):
@@ -23,7 +25,7 @@ class RedirectPort(Row, frozen=True):
 
 
 class Redirect(Row, frozen=True):
-    """A policy with its ports resolved."""
+    """A local redirect policy, with each frontend port paired with its backend port."""
 
     namespace: str
     name: str
@@ -31,7 +33,7 @@ class Redirect(Row, frozen=True):
     """Selects the backends among the pods of the namespace; empty selects all."""
     ports: tuple[RedirectPort, ...]
     skips_backends: bool = False
-    """``skipRedirectFromBackend``."""
+    """Traffic from the backends themselves is not redirected (``skipRedirectFromBackend``)."""
     address: str = ""
     """Address of the frontend; empty for the ClusterIPs of the Service."""
 

@@ -11,7 +11,7 @@ from cilia.contracts.messages import AuthoredMessage, Message, NodeMessage
 from cilia.contracts.policies import ChangeAction
 
 MAX_SECRET_BYTES: Final = 512 << 10
-"""Size of a secret's values together. In base64, they still fit into one bus message."""
+"""Maximum total size of a secret's values. In base64, they still fit into one bus message."""
 MAX_ITEMS: Final = 32
 MAX_SECRETS: Final = 1000
 MAX_LISTED_USERS: Final = 10
@@ -35,7 +35,7 @@ class ApplySecret(AuthoredMessage, frozen=True):
     author: str = ""
     must_be_new: bool = False
     source_version: str = ""
-    """UID and resource version of the Kubernetes Secret that it is a copy of."""
+    """UID and resource version of the Kubernetes Secret from which the secret was copied."""
 
 
 class DeleteSecret(AuthoredMessage, frozen=True):
@@ -99,7 +99,9 @@ class SecretsFetched(Message, frozen=True):
     """Pairs of revision and secret."""
     missing: tuple[str, ...] = ()
     denied: tuple[str, ...] = ()
-    """Secrets that the resolved policy of no pod on the node names, as far as the replica knows."""
+    """Secrets that are withheld, because no resolved policy of the node's pods refers to them, as
+    far as the replica knows.
+    """
     postponed: tuple[str, ...] = ()
     """Secrets that did not fit into this response."""
 
@@ -108,6 +110,6 @@ class SecretsBeacon(Message, frozen=True):
     """Sent after each change of a secret, and every second while secrets are in use."""
 
     version: int
-    """Differs after each change of any secret."""
+    """A number that changes whenever any secret changes."""
     policies: int = 0
     """Revision of the policies at which the set of named secrets last changed."""

@@ -74,7 +74,7 @@ class SliceSpec(Spec, frozen=True, kw_only=True):
 
 
 class PoolSpec(Spec, frozen=True, kw_only=True):
-    """``cilium.io/v2 CiliumLoadBalancerIPPool``."""
+    """A parsed ``cilium.io/v2`` CiliumLoadBalancerIPPool: addresses for LoadBalancer Services."""
 
     kind: ClassVar[str] = "CiliumLoadBalancerIPPool"
     ranges: tuple[tuple[str, str], ...]

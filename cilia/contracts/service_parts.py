@@ -15,7 +15,7 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
     """A Service, or one of its EndpointSlices."""
 
     service: str
-    """``namespace/name``."""
+    """The Service, as ``namespace/name``."""
     is_slice: bool = False
     labels: dict[str, str] = {}
     selector: dict[str, str] = {}

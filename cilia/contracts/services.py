@@ -21,11 +21,13 @@ DEFAULT_WEIGHT: Final = 100
 MAX_BACKENDS: Final = 0xFFFF
 """Maximum backends per service and IP family, because Maglev tables index them in 16 bits."""
 HOST_PORT_IDS: Final = 0xFFFF_0000
-"""Above all services' IDs. A pod's host ports use this value plus its endpoint ID."""
+"""Base of the IDs for host ports, which is above the IDs of all Services. A pod's host ports use
+this value plus the pod's endpoint ID.
+"""
 HEALTH_PORT_ID: Final = HOST_PORT_IDS
 """ID of the health endpoint's host port. No pod has the endpoint ID 0."""
 RESOLVER_ID: Final = HOST_PORT_IDS - 1
-"""ID of the redirect from port 53 to the node's resolver. No service gets it either."""
+"""ID of the redirect from port 53 to the node's resolver. It is never given to a Service."""
 AGENT_IDS: Final = frozenset({HEALTH_PORT_ID, RESOLVER_ID})
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
@@ -109,9 +111,11 @@ class Balancing(Row, frozen=True):
     denies_ranges: bool = False
     """The source ranges are a deny list instead of an allow list."""
     internal_local: bool = False
-    """``internalTrafficPolicy: Local``."""
+    """Clients in the cluster use only their node's backends (``internalTrafficPolicy: Local``)."""
     external_local: bool = False
-    """``externalTrafficPolicy: Local``."""
+    """External clients use only the backends of the node at which they arrive
+    (``externalTrafficPolicy: Local``).
+    """
     preference: Preference = Preference.NONE
     rejects: bool = True
     """Without a backend, reply with a TCP reset or an ICMP error. If false, drop silently."""
@@ -158,7 +162,7 @@ class Service(Row, frozen=True):
     announced_ips: tuple[str, ...] = ()
     """The service's addresses from pools with ``announce``, which need no L2 policy."""
     health_port: int = 0
-    """``healthCheckNodePort``."""
+    """The Service's ``healthCheckNodePort``; 0 if it has none."""
     pending: str = ""
     """Why the service has no LoadBalancer address yet."""
     is_imported: bool = False
@@ -166,9 +170,11 @@ class Service(Row, frozen=True):
     labels: tuple[tuple[str, str], ...] = ()
     """Labels for L2 and BGP selectors; empty without LoadBalancer or external addresses."""
     balancer_class: str = ""
-    """``loadBalancerClass``; empty without such addresses."""
+    """The ``loadBalancerClass``; empty if the Service has no LoadBalancer or external addresses."""
     redirects: tuple[Redirect, ...] = ()
-    """Local redirect policies for the service, or the policy for an address that this row is."""
+    """Local redirect policies for the Service. A policy with an ``addressMatcher`` has a row of its
+    own, which lists only that policy.
+    """
 
 
 class BackendKey(Row, frozen=True):
@@ -189,7 +195,7 @@ class Backend(Row, frozen=True):
     weight: int = DEFAULT_WEIGHT
     """Relative share of new flows, up to 65535; 0 means no new flows."""
     node: str = ""
-    """Empty if the backend is outside the cluster."""
+    """Node that runs the backend; empty if the backend is outside the cluster."""
     zone: str = ""
     pod: str = ""
     """Name of the backend's pod, for display."""

@@ -18,7 +18,7 @@ from cilia.contracts.tables import FIRST_PEER_SET, PolicyEntry, PolicyKey
 SHARED_SET: Final = Identity(252)
 """Pseudo-identity of the entry whose ``cookie`` is the number of a subject's shared set."""
 REFERENCE_KEYS: Final = tuple(PolicyKey(egress, SHARED_SET, 0, 0, 0) for egress in (False, True))
-"""Keys of that entry, for ingress and egress."""
+"""Keys of the entries that refer to a subject's shared set, for ingress and for egress."""
 WORD_BITS: Final = 64
 """Identities per row. ``precedence`` has the lower 32 bits, and ``cookie`` the upper."""
 
@@ -34,7 +34,7 @@ def word_key(index: int) -> PolicyKey:
 
 
 def word_entry(bits: int) -> PolicyEntry:
-    """Return the row for one word of a bitmap."""
+    """Return the row that stores 64 bits of a set's bitmap."""
     return PolicyEntry(deny=False, precedence=bits & 0xFFFFFFFF, cookie=bits >> 32)
 
 

@@ -5,14 +5,15 @@ from typing import Final
 
 MAX_TYPOS: Final = 2
 MIN_LENGTHS: Final = (3, 8)
-"""Length from which a word may have one typo, and two typos."""
+"""Minimum length of a name in which one typo is tolerated, and in which two are."""
 
 
 def count_typos(wrong: str, right: str) -> int | None:
-    """Return the number of typos between two names, ignoring case; None if they are not near.
+    """Return the number of typos between two names, ignoring case; None if there are too many.
 
-    A typo is a missing, extra or wrong character, or a swap of two neighbours. Parts between
-    slashes are compared separately, so that a shared namespace does not make two names near.
+    A typo is a missing, extra or wrong character, or a swap of two adjacent characters. Parts
+    between slashes are compared separately, so that a shared namespace does not make two names
+    similar.
     """
     ours, theirs = (name.lower().lstrip("-").split("/") for name in (wrong, right))
     if len(ours) != len(theirs):

@@ -36,7 +36,7 @@ EVERY_SHARD = "_"
 
 
 class Subjects:
-    """Subjects of one cluster."""
+    """Builds the NATS subjects of one cluster."""
 
     def __init__(self, cluster: str) -> None:
         self._prefix = f"cilia.{VERSION}.{cluster}"
@@ -73,7 +73,7 @@ class Subjects:
         return f"{self._prefix}.snapshot.{table.name}.{shard}"
 
     def request(self, service: str, call: str = "*") -> str:
-        """Subject of a call to any replica of a service."""
+        """Subject of a call to any replica of a component."""
         return f"{self._prefix}.request.{service}.{call}"
 
     def node(self, node: NodeName, call: str = "*") -> str:

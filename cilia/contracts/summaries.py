@@ -17,9 +17,9 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 
 SMALL_CLUSTER_NODES: Final = 100
-"""Up to this many nodes, agents send no summaries, and readers ask each agent."""
+"""In a cluster of up to this many nodes, agents send no summaries, and readers query each agent."""
 MAX_SUMMARY_BYTES: Final = 8192
-"""ipam does not keep a longer summary, so readers ask that agent."""
+"""Maximum size of a summary. ipam discards a larger one, so readers query that agent directly."""
 
 
 class SummarizedCall(StrEnum):
@@ -45,7 +45,7 @@ class SummaryPage(Message, frozen=True):
     overdue: tuple[NodeName, ...] = ()
     """Nodes that have missed a heartbeat."""
     next: str = ""
-    """Empty on the last page."""
+    """Value of ``after`` for the next page; empty on the last page."""
 
 
 def encode_summaries(status: AgentStatus, flows: FlowStatus) -> dict[str, Raw]:

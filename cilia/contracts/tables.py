@@ -130,7 +130,7 @@ class Endpoint(Row, frozen=True):
 
     @property
     def generation(self) -> tuple[str, int, str]:
-        """The fields that distinguish the pod from the next one at its address."""
+        """The fields that distinguish the pod from a later pod with the same address."""
         return self.node, self.id, self.name
 
 
@@ -310,7 +310,7 @@ class PolicyEntry(Row, frozen=True):
       these names. Every entry that matches the protocol and port counts, not only the longest.
     - Under one of DNS_PROTOCOLS and a single port, it allows flows to the peer, and queries for
       these names. The peer's entry and that for any peer both count. The pod learns from the
-      answers. If an ordinary entry allows the flow too, all names may be asked.
+      answers. If an ordinary entry allows the flow too, all names may be queried.
     """
     layer7: Layer7 | None = None
     """Rules under which Envoy forwards TCP connections. The key has PROXY_PROTOCOL, so an agent

@@ -55,7 +55,7 @@ class ListAt(Message, frozen=True):
 
     time_ns: int
     after: str = ""
-    """``next`` of the previous response."""
+    """Cursor for paging: the field ``next`` of the previous response."""
 
 
 class Page(Message, Generic[T], frozen=True):
@@ -67,7 +67,7 @@ class Page(Message, Generic[T], frozen=True):
 
 
 class PastPolicy(Message, frozen=True):
-    """Item of ``hubble.policies-at``."""
+    """A policy as it was at the requested time; an item of ``hubble.policies-at``."""
 
     kind: str
     namespace: str
@@ -79,14 +79,14 @@ class PastPolicy(Message, frozen=True):
 
 
 class PastIdentity(Message, frozen=True):
-    """Item of ``hubble.identities-at``."""
+    """An identity as it was at the requested time; an item of ``hubble.identities-at``."""
 
     identity: Identity
     labels: tuple[str, ...]
 
 
 class PastEndpoint(Message, frozen=True):
-    """Item of ``hubble.endpoints-at``."""
+    """An endpoint as it was at the requested time; an item of ``hubble.endpoints-at``."""
 
     namespace: str
     name: str
