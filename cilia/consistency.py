@@ -16,15 +16,15 @@ _parse_network: Final = lru_cache(maxsize=65_536)(ip_network)
 
 
 class Contradiction(NamedTuple):
-    """Two facts that can't both be right."""
+    """An inconsistency in the cluster's address allocations."""
 
     subject: str
-    """Block or address that it is about."""
+    """The affected block or address."""
     text: str
 
 
 def check_blocks(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Iterator[Contradiction]:
-    """Yield blocks of nodes that overlap, or that are of no pool."""
+    """Yield an inconsistency for each block that overlaps another block, or is in no pool."""
     held = sorted(
         ((_parse_network(cidr), node.name) for node in nodes for cidr in node.pod_cidrs),
         key=lambda each: (each[0].version, int(each[0][0]), each[0].prefixlen),
@@ -43,7 +43,7 @@ def check_blocks(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Iterator[C
 def check_endpoints(
     pools: Mapping[str, Pool], nodes: Iterable[Node], endpoints: Iterable[Endpoint]
 ) -> Iterator[Contradiction]:
-    """Yield addresses that two pods have, or one that can't."""
+    """Yield an inconsistency for each pod address that is duplicated or must not be assigned."""
     members = {node.name: node for node in nodes}
     excluded = [_parse_network(cidr) for pool in pools.values() for cidr in pool.excluded]
     owners: dict[str, str] = {}

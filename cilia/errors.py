@@ -30,9 +30,9 @@ class Failure(Exception):
 
 
 class BadConfig(Failure):
-    """A setting is wrong.
+    """A setting is invalid.
 
-    ``source`` says where its value is from, such as ``environment CILIA_NATS_URLS``.
+    ``source`` is the origin of its value, such as ``environment CILIA_NATS_URLS``.
     """
 
     exit_code = 2
@@ -46,7 +46,7 @@ class BadConfig(Failure):
 
 
 class BadInput(Failure):
-    """A file or an argument can't be read, or makes no sense."""
+    """A file or an argument is unreadable or invalid."""
 
     exit_code = 2
 
@@ -55,7 +55,7 @@ class BadInput(Failure):
 
 
 class Unknown(Failure):
-    """No object of a kind, such as ``node``, has a name; says which has one like it."""
+    """No object of the given kind has this name. The message suggests a similar name, if any."""
 
     exit_code = 2
 
@@ -64,7 +64,7 @@ class Unknown(Failure):
 
 
 class Unavailable(Failure):
-    """``who`` (a service, the bus, the kvstore) does not answer; the same may succeed later."""
+    """A dependency (``who``: a component, NATS or etcd) does not respond. A retry may succeed."""
 
     exit_code = 3
 
@@ -75,7 +75,7 @@ class Unavailable(Failure):
 
 
 class NoResponders(Unavailable):
-    """The bus knows nobody who serves a call."""
+    """No process subscribes to the subject of a call."""
 
     def __init__(self, service: str, call: str) -> None:
         super().__init__(service, f"no running instance serves {call!r}")
@@ -91,7 +91,7 @@ class Refused(Failure):
 
 
 class TooLarge(Refused):
-    """A message has more bytes than the bus takes; it was not sent."""
+    """A message was not sent, because it exceeds the size limit of the bus."""
 
     def __init__(self, what: str, size_bytes: int, most_bytes: int) -> None:
         text = f"{what} has {size_bytes:,} bytes; the bus allows at most {most_bytes:,} (max_payload of nats-server)"

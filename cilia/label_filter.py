@@ -43,14 +43,14 @@ _RULE: Final = re.compile(r"(?P<out>!)?(?:(?P<source>[a-z0-9-]+):(?P<inner>!)?)?
 
 @dataclass(frozen=True, slots=True)
 class LabelRule:
-    """One rule; an empty source stands for all."""
+    """One rule that includes or excludes labels. An empty source matches all sources."""
 
     source: str
     key: re.Pattern[str]
     leaves_out: bool
 
     def matched(self, label: Label) -> int:
-        """Return how much of the label's key matches; 0: it is not this rule's."""
+        """Return the length of the match in the label's key; 0 if the rule does not match."""
         if self.source and self.source != label.source:
             return 0
         found = self.key.match(label.key)
@@ -59,13 +59,13 @@ class LabelRule:
 
 @dataclass(frozen=True, eq=False, slots=True)
 class LabelFilter:
-    """Rules in force; ``is_closed``: what no rule takes in is left out."""
+    """A list of rules. With ``is_closed``, a label is excluded unless a rule includes it."""
 
     rules: tuple[LabelRule, ...]
     is_closed: bool
 
     def identity_labels(self, labels: Labels) -> Labels:
-        """Return the labels that count."""
+        """Return the labels that are relevant for an identity."""
         return frozenset(filter(self._counts, labels))
 
     def _counts(self, label: Label) -> bool:
@@ -76,10 +76,12 @@ class LabelFilter:
 
 
 def read_label_filter(texts: Sequence[str], *, field: str = "labels") -> LabelFilter:
-    """Read a user's rules, which stand beside the defaults. One without ``!`` closes the filter.
+    """Parse the user's rules, and add them to the defaults.
+
+    If any of the user's rules has no ``!``, only labels that a rule includes are relevant.
 
     Raises:
-        BadConfig: One is no regular expression, or empty; names the setting and its value.
+        BadConfig: A rule is empty, or is not a valid regular expression.
     """
     own = _read(texts, field)
     return LabelFilter((*_read(DEFAULTS, field), *own), any(not rule.leaves_out for rule in own))

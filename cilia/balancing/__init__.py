@@ -1,1 +1,5 @@
-"""Parses and validates Service, EndpointSlice and LoadBalancer pool manifests. No I/O."""
+"""Parses and validates the manifests that the loadbalancer component stores. No I/O.
+
+These are Services, EndpointSlices, address pools, local redirect policies, and Cilium's L2
+announcement and BGP objects.
+"""

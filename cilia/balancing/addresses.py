@@ -22,11 +22,13 @@ _SPECIAL: Final = {
     for network in networks
 }
 USUAL: Final = re.compile(r"(?:10|100|172|192|198)(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
-"""Most backends' addresses, canonical and not special: a tenth of the time of :mod:`ipaddress`."""
+"""Matches common IPv4 backend addresses that are canonical and not special-purpose. This fast path
+takes a tenth of the time of :mod:`ipaddress`.
+"""
 
 
 def family_of(address: str) -> int:
-    """Return 4 or 6."""
+    """Return the IP version of an address, 4 or 6."""
     return 6 if ":" in address else 4
 
 
@@ -46,7 +48,7 @@ def read_address(at: Field) -> str:
 
 
 def refuse_special(at: Field, first: Address, last: Address) -> None:
-    """Refuse a range that holds an address which no service can use."""
+    """Reject a range that contains special-purpose addresses, which a Service cannot use."""
     if special := describe_special(first, last):
         at.refuse(f"Services cannot use {special}")
 
@@ -62,7 +64,7 @@ def describe_special(first: Address, last: Address) -> str:
 
 
 def read_network(at: Field) -> str:
-    """Read a network of clients, around which Kubernetes allows spaces."""
+    """Read a source range as a CIDR. Surrounding spaces are allowed, as in Kubernetes."""
     network = read_prefix(Field(at.document, at.path, at.text().strip()), bare=False)
     if isinstance(first := network.network_address, IPv6Address) and first.ipv4_mapped:
         at.refuse("is IPv4-mapped; write it as IPv4")

@@ -1,4 +1,7 @@
-"""Parses Service annotations: Cilium's where one exists, otherwise Cilia's. Values are strings."""
+"""Parses the annotations of Services, whose values are always strings.
+
+An option uses Cilium's annotation if there is one, and otherwise one under ``service.cilia.io``.
+"""
 
 import re
 from collections import abc
@@ -30,7 +33,7 @@ FORMER_NAMES: Final = {
     SHARED: "io.cilium/shared-service",
     AFFINITY: "io.cilium/service-affinity",
 }
-"""Cilium's names before 1.13, which count where the present ones are missing."""
+"""Annotation -> its name before Cilium 1.13. The old name applies if the current one is absent."""
 OF_MESH: Final = (*FORMER_NAMES, *FORMER_NAMES.values(), CLUSTERS)
 OF_CHECKS: Final = tuple(f"{CHECK}-{each}" for each in ("path", "port", "interval", "timeout", "rise", "fall"))
 OF_IPAM: Final = (IPS, SHARING_KEY, SHARING_NAMESPACES, POOL)
@@ -50,7 +53,11 @@ _MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000}
 
 
 def read_annotations(body: Mapping, known: Sequence[str]) -> Mapping:
-    """Return an object's annotations; refuse those that seem meant for us, and would do nothing."""
+    """Return an object's annotations.
+
+    An unknown annotation is rejected if its domain resembles one that Cilia reads, because it is
+    probably a typo and would have no effect.
+    """
     annotations = body.inner("metadata").inner("annotations")
     for key, item in annotations:
         domain, _, name = key.partition("/")
@@ -85,17 +92,19 @@ def used_by_service(annotations: abc.Mapping[str, str], *, uses_pools: bool) -> 
 
 
 def as_number(at: Field) -> Field:
-    """Return a text of digits as a field that has their number, and any other as it is."""
+    """Convert a field with a string of digits to an integer field; return other fields
+    unchanged.
+    """
     return Field(at.document, at.path, int(at.text())) if re.fullmatch("[0-9]{1,18}", at.text()) else at
 
 
 def as_list(at: Field) -> list[Field]:
-    """Return the parts of a text between its commas."""
+    """Split a comma-separated string into one field per item."""
     return [Field(at.document, at.path, part.strip()) for part in at.text().split(",")]
 
 
 def read_seconds(at: Field) -> float:
-    """Read a duration."""
+    """Read a duration such as ``500ms``, ``2s`` or ``1m``, and return it in seconds."""
     found = _DURATION.fullmatch(at.text())
     if found is None:
         at.refuse("must be a duration, such as 2s or 500ms")

@@ -1,4 +1,4 @@
-"""Backends that are named by their addresses: ``spec.backends``, and EndpointSlices."""
+"""Parses backends that are listed by address, in ``spec.backends`` or in an EndpointSlice."""
 
 from functools import partial
 from typing import Final
@@ -111,7 +111,11 @@ def _endpoint(at: Field, family: int, weight: int) -> ListedBackend:
 
 
 def _state(at: Field) -> BackendState:
-    """Read conditions as kube-proxy does: ready wins, as ``publishNotReadyAddresses`` needs it."""
+    """Return the backend state for an endpoint's conditions.
+
+    As in kube-proxy, ``ready`` overrides the other conditions, because ``publishNotReadyAddresses``
+    depends on that.
+    """
     body = at.mapping().only("ready", "serving", "terminating")
     is_serving = body.read("serving", Field.boolean, True)
     is_terminating = body.read("terminating", Field.boolean, False)

@@ -26,7 +26,7 @@ T = TypeVar("T")
 AFFINITY_SECONDS: Final = 10_800
 MAX_AFFINITY_SECONDS: Final = 86_400
 MAX_RANGES: Final = 8192
-"""An eighth of cilia_source_ranges; Kubernetes has no limit."""
+"""Maximum source ranges per Service: an eighth of cilia_source_ranges. Kubernetes has no limit."""
 MAX_CLUSTERS: Final = 255
 _AFFINITIES: Final = {each.value: each for each in Affinity}
 _TRUTHS: Final = {"true": True, "false": False}
@@ -36,11 +36,11 @@ _PREFERENCES: Final = {each.value: each for each in Preference if each} | {"Pref
 _SIZES: Final = {str(size): size for size in MAGLEV_SIZES}
 _IS_LOCAL: Final = {"Cluster": False, "Local": True}
 _PATH: Final = re.compile(r"/[-A-Za-z0-9._~!$&'()*+,;=:@/?%]{0,1023}")
-"""RFC 3986's path and query: nothing that could end a request's line."""
+"""A path and query as in RFC 3986. It excludes all characters that could end the request line."""
 
 
 def read_balancing(spec: Mapping, annotations: Mapping, ports: Sequence[ServicePort]) -> Balancing:
-    """Read them from a service's spec and annotations."""
+    """Read the load-balancing options from a Service's spec and annotations."""
     usual = Balancing()
     algorithm = choose(annotations, names.ALGORITHM, _ALGORITHMS, usual.algorithm)
     if algorithm is not Algorithm.MAGLEV:
@@ -65,7 +65,7 @@ def read_balancing(spec: Mapping, annotations: Mapping, ports: Sequence[ServiceP
 
 
 def _of_mesh(annotations: Mapping, key: str, choices: dict[str, T], default: T) -> T:
-    """Read a word as Cilium does: by its former name too, and in small or capital letters."""
+    """Read a mesh annotation as Cilium does: accept its old name, and ignore the value's case."""
     at = annotations.get(key) or annotations.get(names.FORMER_NAMES[key])
     if at is None:
         return default

@@ -10,7 +10,9 @@ HEADLESS = "None"
 
 
 class Stack(NamedTuple):
-    """Fields of :class:`~cilia.contracts.service_objects.ServiceSpec` of the same names."""
+    """A Service's IP families and ClusterIPs. The fields are those of
+    :class:`~cilia.contracts.service_objects.ServiceSpec`.
+    """
 
     families: tuple[int, ...]
     prefers_dual_stack: bool
@@ -18,7 +20,7 @@ class Stack(NamedTuple):
     is_headless: bool
 
     def read_frontend(self, at: Field) -> str:
-        """Read a further address of the service, which must be of a family that it may have."""
+        """Read an external or LoadBalancer address, whose IP family the Service must allow."""
         address = read_address(at)
         if self.families and not self.prefers_dual_stack and family_of(address) not in self.families:
             at.refuse(f"the Service has only IPv{self.families[0]}; see spec.ipFamilies")

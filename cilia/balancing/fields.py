@@ -1,4 +1,4 @@
-"""Readers of the fields that services, slices and pools have in common."""
+"""Parses and validates the fields that Services, EndpointSlices and pools have in common."""
 
 from collections.abc import Hashable, Iterable
 from typing import Final, TypeVar
@@ -27,14 +27,14 @@ def read_port(at: Field) -> int:
 
 
 def read_protocol(at: Field) -> int:
-    """Read a protocol that is balanced; return its number."""
+    """Read TCP or UDP, and return its IP protocol number."""
     if at.value == "SCTP":
         at.refuse("SCTP is not supported; use TCP or UDP")
     return int(TRANSPORTS[at.one_of(("TCP", "UDP"))])
 
 
 def read_label(at: Field) -> str:
-    """Read a name without dots, or an empty text."""
+    """Read an RFC 1123 label (a name without dots), or an empty string."""
     if at.text() and not is_label(at.text()):
         at.refuse(f"is not a valid name: {LABEL_IN_WORDS}")
     return at.text()
@@ -48,7 +48,7 @@ def read_subdomain(at: Field) -> str:
 
 
 def read_labels(at: Field) -> dict[str, str]:
-    """Read labels. One without a value is refused: a selector that lacked it would select more."""
+    """Read labels. A null value is rejected, because dropping the label would widen a selector."""
     labels = at.mapping()
     fields = {key: labels.require(key) for key in (at.value if isinstance(at.value, dict) else ())}
     return {kubernetes_key(item, key)[1]: read_label_value(item) for key, item in fields.items()}
@@ -67,13 +67,13 @@ def read_spec(body: Mapping, *fields: str, annotations: tuple[str, ...] = ()) ->
 
 
 def choose(body: Mapping, key: str, choices: dict[str, T], default: T) -> T:
-    """Read a field that is one of a few words; return what the word stands for."""
+    """Read a field whose value must be a key of ``choices``, and return the value for that key."""
     found = body.get(key)
     return default if found is None else choices[found.one_of(tuple(choices))]
 
 
 def forbid(body: Mapping, keys: Iterable[str], reason: str) -> None:
-    """Refuse fields that would have no effect; one that is empty, 0 or false asks for none."""
+    """Reject the given fields with ``reason``, unless they are absent, empty, 0 or false."""
     for key in keys:
         if (found := body.get(key)) is not None and found.value:
             found.refuse(reason)
@@ -86,11 +86,11 @@ def limit(body: Mapping, key: str, most: int) -> None:
 
 
 def refuse_twice(body: Mapping, key: str, field: str, values: Iterable[Hashable]) -> None:
-    """Refuse an element of a list that repeats a former one.
+    """Reject a list element that duplicates an earlier element.
 
     Args:
-        field: Field of the element at which that is told, if it has it.
-        values: One for each element; those that are None repeat nothing.
+        field: Field of the element at which the error is reported, if the element has that field.
+        values: The value to compare for each element. None never counts as a duplicate.
     """
     seen: dict[Hashable, int] = {}
     for index, value in enumerate(values):

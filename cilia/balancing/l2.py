@@ -12,7 +12,9 @@ from cilia.policy.language.documents import Field, Mapping
 MAX_PATTERNS: Final = 32
 MAX_PATTERN_LENGTH: Final = 128
 MAX_REPEATS: Final = 6
-"""Python's engine backtracks, so patterns are limited to what it matches quickly."""
+"""Maximum repetitions in an interface pattern. Python's regex engine backtracks, so a more complex
+pattern could be slow.
+"""
 
 
 def read_l2_policy(body: Mapping, name: str, _namespace: str) -> L2PolicySpec:

@@ -1,4 +1,4 @@
-"""Services, slices and pools in files that may hold other objects, too."""
+"""Reads load-balancing objects from manifest files that may contain other kinds too."""
 
 from difflib import get_close_matches
 
@@ -9,16 +9,16 @@ from cilia.policy.language.manifests import Manifests
 
 
 class ServiceManifests(Manifests[ServiceObject]):
-    """Objects of load balancing in files."""
+    """The load-balancing objects in a set of manifest files."""
 
     noun = "service"
     kinds = KINDS
 
     def parse(self, at: Field) -> tuple[str, ServiceObject]:
-        """Read a service, a slice or a pool."""
+        """Parse one load-balancing object, and return its key and the object."""
         found = parse_object(at, self.namespace)
         return found.spec.key, found
 
     def is_foreign(self, kind: str) -> bool:
-        """Tell whether a kind is more than a slip away from ours, as ServiceAccount is."""
+        """Return True for an unrelated kind, such as ServiceAccount, that is not a likely typo."""
         return not get_close_matches(kind.lower(), map(str.lower, KINDS), 1, 0.85)

@@ -45,7 +45,7 @@ KINDS: Final[dict[str, tuple[tuple[str, ...], Callable[[Mapping, str, str], AnyS
     PodPoolSpec.kind: (_CILIUM, read_pod_pool),
     RedirectSpec.kind: (("cilium.io/v2",), read_redirect),
 }
-"""Kind -> its versions, and its reader."""
+"""Kind -> its accepted API versions, and the function that parses it."""
 
 
 def parse_objects(
@@ -56,16 +56,16 @@ def parse_objects(
     is_imported: bool = False,
     warn: Callable[[str], None] = lambda _: None,
 ) -> list[ServiceObject]:
-    """Read YAML or JSON: one or many documents, each an object or a List of them.
+    """Parse one or more YAML or JSON documents. Each is an object or a List of objects.
 
     Args:
         source: Origin of the text, for messages.
-        namespace: Namespace of objects that name none.
-        is_imported: They come from an API server of Kubernetes.
+        namespace: Namespace for objects that do not specify one.
+        is_imported: The objects come from the Kubernetes API server.
         warn: Receives a warning for each field that has no effect and is not stored.
 
     Raises:
-        BadPolicy: Something is wrong, or an object comes twice; nothing should be applied.
+        BadPolicy: An object is invalid or is defined twice. Nothing should be applied.
     """
     check_namespace(namespace, source)
     parsed: dict[str, ServiceObject] = {}
@@ -81,10 +81,10 @@ def parse_objects(
 
 
 def parse_object(at: Field, default_namespace: str) -> ServiceObject:
-    """Read one object; its document reads as the same again.
+    """Parse one object. Parsing the returned ``document`` again gives the same object.
 
     Raises:
-        BadPolicy: It is wrong.
+        BadPolicy: The object is invalid.
     """
     at.document.name = ""
     body = at.mapping()

@@ -14,12 +14,13 @@ from cilia.policy.language.documents import Field, Mapping
 
 MAX_CIDRS: Final = 32
 MAX_RESERVED: Final = 256
-"""Prefixes that the reserved ranges of one family may need. Agents check each address against all.
+"""Maximum number of prefixes for the reserved ranges of one IP family, because agents check each
+address against all of them.
 """
 MAX_IPV4_MASK: Final = 30
 MAX_IPV6_MASK: Final = 126
 MASK_LENGTH_LIMITS: Final = {4: MAX_IPV4_MASK, 6: MAX_IPV6_MASK}
-"""A smaller block has no address between its first and its last."""
+"""IP version -> longest prefix of a block. A smaller block would have no usable address."""
 EDGE_FIELDS: Final = ("allowFirstIP", "allowLastIP")
 Network = IPv4Network | IPv6Network
 

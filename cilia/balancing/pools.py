@@ -1,4 +1,4 @@
-"""Cilium's pool of addresses for services of the type LoadBalancer."""
+"""Parses a CiliumLoadBalancerIPPool, which provides addresses for LoadBalancer Services."""
 
 from ipaddress import ip_address
 from itertools import pairwise
@@ -41,7 +41,7 @@ def read_pool(body: Mapping, name: str, namespace: str) -> PoolSpec:
 
 
 def _is_yes(at: Field) -> bool:
-    """Read Yes or No, which without quotes are booleans of YAML."""
+    """Read Yes or No. Booleans are accepted too, because YAML reads the unquoted words as such."""
     return at.value if isinstance(at.value, bool) else at.one_of(("Yes", "No")) == "Yes"
 
 

@@ -1,4 +1,4 @@
-"""Ports of a service."""
+"""Parses and validates the ports of a Service."""
 
 from functools import partial
 from typing import Final
@@ -10,13 +10,13 @@ from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import LAST_PORT, read_port_name
 
 MAX_PORTS: Final = 4096
-"""Kubernetes has no limit. This covers all NodePorts, and leaves each port 128 characters of the
-largest object that is stored.
+"""Maximum ports per Service; Kubernetes has no limit. This is enough for all NodePorts, and allows
+128 characters per port in the largest object that can be stored.
 """
 
 
 def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:
-    """Read ``spec.ports``, of which no two share a name or a frontend."""
+    """Read ``spec.ports``. Names must be unique, and so must the port numbers of each protocol."""
     limit(spec, "ports", MAX_PORTS)
     ports = spec.each("ports", partial(_port, kind=kind))
     if len(ports) < 2:
@@ -36,7 +36,10 @@ def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:
 
 
 def read_node_port(at: Field) -> int:
-    """Read a port of all nodes; 0 asks for any. An API server has a range of its own."""
+    """Read a NodePort; 0 means that one is allocated.
+
+    A Service from Kubernetes may use any port, because the API server has its own NodePort range.
+    """
     if at.document.is_imported:
         return at.integer(0, LAST_PORT)
     return 0 if at.value == 0 else at.integer(NODE_PORTS[0], NODE_PORTS[-1])

@@ -59,7 +59,7 @@ def read_redirect(body: Mapping, name: str, namespace: str) -> RedirectSpec:
 
 
 def _read_frontend_address(at: Field) -> str:
-    """Read an address. Unlike a Service's, it may be IPv4 link-local, as a node cache's is."""
+    """Read a frontend address. It may be IPv4 link-local, as for a node-local DNS cache."""
     try:
         is_link_local = IPv4Address(at.text()).is_link_local
     except ValueError:

@@ -1,4 +1,6 @@
-"""Kubernetes' Service, and ``spec.backends`` for clusters without Kubernetes."""
+"""Parses a Kubernetes Service, including the extension ``spec.backends``, which lists backends in
+clusters without Kubernetes.
+"""
 
 from typing import Final
 
@@ -19,13 +21,13 @@ from cilia.policy.language.objects import name_field
 from cilia.policy.language.selectors import kubernetes_key, read_label_value
 
 MAX_ADDRESSES: Final = 1024
-"""External addresses of a service, and those of its balancer."""
+"""Maximum number of a Service's external addresses, and of its LoadBalancer addresses."""
 MAX_PUBLIC_PORTS: Final = 32_768
-"""Ports times external addresses. Each takes two entries of cilia_frontends, and one service may
-fill a quarter of that map.
+"""Maximum product of a Service's ports and its external and LoadBalancer addresses. Each pair takes
+two entries of cilia_frontends, and one Service may fill a quarter of that map.
 """
 OUR_CLASSES: Final = (L2_CLASS, BGP_CLASS)
-"""Classes that get their addresses from pools, as in Cilium."""
+"""Values of ``loadBalancerClass`` whose Services get addresses from pools, as in Cilium."""
 _TYPES: Final = {each.value: each for each in ServiceType}
 _OF_BALANCERS: Final = ("loadBalancerIP", "loadBalancerClass", "allocateLoadBalancerNodePorts")
 _FIELDS: Final = (
@@ -73,7 +75,7 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
 
 
 def _refuse_idle_fields(service: ServiceSpec, spec: Mapping, annotations: Mapping) -> None:
-    """Refuse what concerns frontends that the service hasn't: it would promise, and do nothing."""
+    """Reject fields that would have no effect, because the Service lacks that kind of frontend."""
     is_balancer, is_inner = service.type is ServiceType.LOAD_BALANCER, service.type is ServiceType.CLUSTER_IP
     if service.is_headless:
         reason = "is not allowed for a headless Service (clusterIP: None)"
@@ -130,6 +132,9 @@ def _in_status(body: Mapping) -> list[Field]:
 
 
 def _ingress(at: Field) -> Field | None:
-    """Return the address that a foreign balancer gave, unless clients must pass through it."""
+    """Return the address that a third-party load balancer assigned.
+
+    Return None for ``ipMode: Proxy``, because traffic must then pass through that load balancer.
+    """
     body = at.mapping()
     return None if body.read("ipMode", Field.text, "") == "Proxy" else body.get("ip")

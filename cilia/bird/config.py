@@ -25,7 +25,9 @@ SCAN_SECONDS: Final = 5
 RECOVERY_SECONDS: Final = 15
 """Time for all peers to reconnect after a graceful restart. Until then, none gets updates."""
 SPARE_PORT: Final = 10179
-"""BIRD always listens. Without ``localPort`` it does so here, and leaves port 179 to the host."""
+"""Port on which BIRD listens if no ``localPort`` is set. BIRD must listen on some port, and this
+leaves port 179 free for the host.
+"""
 
 RouteClass = tuple[tuple[str, Attributes], ...]
 """Names of peer configs, sorted, each with the attributes that its peers get."""

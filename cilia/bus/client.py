@@ -27,12 +27,12 @@ log = logging.getLogger(__name__)
 R = TypeVar("R")
 Deliver = Callable[[Msg], Awaitable[None]]
 _BROKEN: Final = (nats.errors.Error, ConnectionError, RuntimeError)
-"""Errors of a connection; uvloop has a RuntimeError for one that closed a moment ago."""
+"""Errors of a broken connection. uvloop raises RuntimeError if the connection has just closed."""
 
 
 @dataclass(slots=True)
 class BusCounters:
-    """Losses of one connection."""
+    """Counters of the failures of one NATS connection."""
 
     disconnects: int = counter("connections to the bus that were lost")
     reconnects: int = counter("reconnections to the bus")
@@ -56,7 +56,7 @@ class Bus:
 
     @property
     def connected(self) -> bool:
-        """Tell whether the connection stands."""
+        """Whether the connection is up."""
         return self._connected.is_set()
 
     @property
@@ -66,11 +66,11 @@ class Bus:
         return version.major, version.minor, version.patch
 
     async def wait_connected(self) -> None:
-        """Wait until the connection stands."""
+        """Wait until the connection is up."""
         await self._connected.wait()
 
     def on_reconnect(self, listener: Callable[[], None]) -> None:
-        """Call ``listener`` whenever the connection is back: messages may have been missed."""
+        """Call ``listener`` after each reconnection, because messages may have been missed."""
         self._listeners.append(listener)
 
     def new_inbox(self) -> str:
@@ -80,11 +80,11 @@ class Bus:
     async def publish(
         self, subject: str, payload: bytes, *, headers: Mapping[str, str] | None = None, reply: str = ""
     ) -> None:
-        """Send a message; it may be lost, as all on the bus. The current span's context goes along.
+        """Publish a message with the current trace context. Delivery is not guaranteed.
 
         Raises:
-            Unavailable: The connection is away, and its buffer full; or there was none yet; or the
-                message is too large.
+            Unavailable: The client has not connected yet, or it is disconnected and its buffer is
+                full, or the message is too large.
         """
         self._require_opened()
         carried = with_trace(headers)
@@ -97,18 +97,18 @@ class Bus:
             raise Unavailable("bus", f"failed to publish on {subject}: {error or type(error).__name__}") from error
 
     def check_size(self, what: str, payload: bytes, headers: Mapping[str, str] | None = None) -> None:
-        """Let a message pass that the server takes; one that it doesn't would cost the connection.
+        """Check a message's size, because the server closes the connection if it is too large.
 
         Raises:
-            TooLarge: It has too many bytes, headers included; says how many, and the limit.
+            TooLarge: The message, including its headers, exceeds the server's ``max_payload``.
         """
         require_fit(what, payload, headers, self._client.max_payload)
 
     async def subscribe(self, subject: str, deliver: Deliver, *, queue: str = "") -> Subscription:
-        """Have ``deliver`` called with each message; it must be quick, and hand over to a loop.
+        """Call ``deliver`` for each message. It must be quick, and leave slow work to a loop.
 
-        Waits for the first connection; subscriptions outlive later losses of it. Messages that
-        arrive faster than ``deliver`` returns are dropped beyond the library's limits: a gap.
+        This waits for the first connection. The subscription then survives reconnections. If
+        ``deliver`` falls behind, nats-py drops the messages that exceed its queue limits.
         """
         await self._opened.wait()
         return await heed(self._client.subscribe(subject, queue=queue, cb=deliver))
@@ -143,10 +143,10 @@ class Bus:
             log.debug("failed to unsubscribe: %s", error)
 
     async def flush(self, timeout: float = 5.0) -> None:
-        """Wait until the server has seen all that was sent.
+        """Wait until the server has received all messages sent so far.
 
         Raises:
-            Unavailable: The connection is away or broke meanwhile, or ``timeout`` seconds passed.
+            Unavailable: The connection is down or broke, or ``timeout`` seconds passed.
         """
         self._require_opened()
         if not self.connected:  # nats-py would ask nobody, and say that all is well
@@ -164,15 +164,16 @@ class Bus:
         raise Unavailable("bus", f"not flushed within {timeout:g} s" if self.connected else "the connection broke")
 
     async def request(self, subject: str, message: Message, reply_type: type[R], *, timeout: float = 5.0) -> R:
-        """Ask and await the answer.
+        """Send a request, and return the decoded response.
 
         Args:
-            timeout: Seconds; less where whoever waits for us has less.
+            timeout: Seconds to wait. It is shortened to the deadline of the request that this task
+                is serving, if there is one.
 
         Raises:
-            Refused: The service answered with a problem, or the bus doesn't permit to ask.
-            TooLarge: The request has more bytes than the bus takes.
-            Unavailable: Nobody serves the call, or nobody answered in time.
+            Refused: The component responded with an error, or NATS does not permit the request.
+            TooLarge: The request exceeds the message size limit of the bus.
+            Unavailable: No process serves the call, or no response arrived in time.
         """
         self._require_opened()
         require_time()
@@ -204,7 +205,7 @@ class Bus:
             raise Unavailable("bus", "not connected yet")
 
     async def on_disconnect(self) -> None:
-        """Note that the connection is lost; called by nats-py, also for one that was closed."""
+        """Record a lost connection. nats-py calls this, also after a deliberate close."""
         self.refusals.subscriptions.clear()  # the next server may permit them
         if self._connected.is_set():
             self.counters.disconnects += 1
@@ -213,7 +214,7 @@ class Bus:
         self._lost.set()
 
     async def on_reconnected(self) -> None:
-        """Note that the connection is back; called by nats-py."""
+        """Record a reconnection, and notify the listeners. nats-py calls this."""
         self.counters.reconnects += 1
         log.info("reconnected to the bus", extra={"url": self._client.connected_url.netloc.rpartition("@")[2]})
         self.on_connect()
@@ -221,13 +222,13 @@ class Bus:
             listener()
 
     def on_connect(self) -> None:
-        """Note that the connection stands."""
+        """Record that the connection is up."""
         self._lost.clear()
         self._opened.set()
         self._connected.set()
 
     async def on_error(self, error: Exception) -> None:
-        """Count or log what nats-py reports."""
+        """Count or log an error that nats-py reports."""
         if isinstance(error, nats.errors.SlowConsumerError):
             self.counters.slow_consumer_drops += 1
         elif self.refusals.note_probe(str(error)):
@@ -242,7 +243,7 @@ class Bus:
             log.error("a subscription's callback failed", exc_info=error)
 
     async def close(self) -> None:
-        """Flush, for a second at most, and close."""
+        """Flush for at most one second, and then close the connection."""
         if self.connected:
             try:
                 await self.flush(timeout=1.0)

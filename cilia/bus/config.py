@@ -56,7 +56,7 @@ class BusConfig(Struct, frozen=True, kw_only=True):
 
 
 def authentication(config: BusConfig) -> dict[str, object]:
-    """Return the options of nats-py that show who connects."""
+    """Return the nats-py options that authenticate the client."""
     options: dict[str, object] = {}
     if config.credentials:
         options["tls_handshake_first"] = True

@@ -25,15 +25,18 @@ log = logging.getLogger(__name__)
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 2.0
 PINGS: Final = 2
-"""Pings without an answer, after which the server is taken to be gone."""
+"""Number of unanswered pings after which the client considers the connection dead."""
 
 
 @asynccontextmanager
 async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterator[Bus]:
-    """Connect as ``name``, which begins with its principal's (:mod:`cilia.contracts.principals`).
+    """Connect to NATS for the duration of the block.
+
+    Args:
+        name: Client name, which starts with its principal (:mod:`cilia.contracts.principals`).
 
     Raises:
-        BadConfig: No cluster can be called so.
+        BadConfig: The cluster name is not valid.
         Unavailable: No server accepted the client within ``config.connect_seconds``.
     """
     client = Link(config.credentials)
@@ -52,9 +55,9 @@ async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIte
 
 @asynccontextmanager
 async def open_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterator[Bus]:
-    """Connect as :func:`connect_bus` does, but beside the block and for ever.
+    """Yield a bus immediately, and connect it in the background, retrying indefinitely.
 
-    Until it stands, requests and publications raise Unavailable, and subscriptions wait.
+    Until the first connection, requests and publications raise Unavailable, and subscriptions wait.
     """
     client = Link(config.credentials)
     bus = Bus(client, _subjects(cluster), has_tls=config.has_tls)
@@ -113,7 +116,7 @@ async def _connect(client: Link, bus: Bus, config: BusConfig, name: str) -> None
 
 
 def next_server(servers: list[Any], _info: object) -> tuple[Any, float]:
-    """Choose the server that failed least; wait longer with each of its failures, with jitter."""
+    """Return the server with the fewest failures, and a jittered backoff delay for it."""
     server = min(servers, key=lambda each: (each.reconnects, random.random()))
     backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     backoff.failures = server.reconnects

@@ -21,7 +21,7 @@ FAREWELL_SECONDS: Final = 1.0
 
 
 class Link(Client):  # type: ignore[misc]
-    """Client that takes new credentials at its next handshake, and that no refusal ends.
+    """A NATS client that reloads its credentials for each handshake, and reconnects if rejected.
 
     Args:
         tls: Directory of credentials for mutual TLS, or single files. With single files the server
@@ -37,9 +37,9 @@ class Link(Client):  # type: ignore[misc]
 
     @property
     def ssl_context(self) -> ssl.SSLContext:
-        """Context of the next handshake.
+        """The TLS context for the next handshake, with the current credentials.
 
-        nats-py makes one for all, and would show an expired certificate for ever.
+        nats-py would reuse one context, and so keep presenting an expired certificate.
         """
         if self._credentials is None:
             raise nats.errors.Error("the server requires TLS, but no credentials are configured")
@@ -51,9 +51,9 @@ class Link(Client):  # type: ignore[misc]
     async def ask_node(
         self, node: str, subject: str, payload: bytes, *, timeout: float, headers: dict[str, str]
     ) -> Msg:
-        """Ask a node's agent, as ``request`` asks a service.
+        """Send a request to a node's agent, and return the response.
 
-        It is answered in an inbox that names the node, which is where its agent may publish
+        The reply inbox contains the node's name, because an agent may publish only to such inboxes
         (:func:`cilia.contracts.permissions.answers_of`).
         """
         inbox = f"{self._inbox_prefix.decode()}.{node}.{self._nuid.next().decode()}"
@@ -73,7 +73,7 @@ class Link(Client):  # type: ignore[misc]
         return answer
 
     async def close(self) -> None:
-        """Close, also if the server doesn't."""
+        """Close the connection. Abort it if the server does not close its end in time."""
         if self._flush_queue is None:  # never begun, as with a URL that is none: nats-py would assert
             return
         impatience = asyncio.get_running_loop().call_later(FAREWELL_SECONDS, self._abort)
@@ -83,7 +83,7 @@ class Link(Client):  # type: ignore[misc]
             impatience.cancel()
 
     async def _process_pong(self) -> None:
-        """Take the answer to a flush that was given up, too: nats-py's reader would fail at it."""
+        """Handle a PONG, even for a cancelled flush, which would crash nats-py's reader."""
         if self._pongs and self._pongs[0].cancelled():
             self._pongs[0] = asyncio.Future()
         await super()._process_pong()
@@ -108,7 +108,7 @@ class Link(Client):  # type: ignore[misc]
                     await heed(self._send_ping())
 
     async def _read_loop(self) -> None:
-        """Connect again after a failure of the reader: nats-py stays deaf until it misses pings."""
+        """Reconnect as soon as the reader fails. nats-py would notice only after missed pings."""
         reader = self._reading_task
         await super()._read_loop()
         if self.is_connected and not reader.cancelling():
@@ -119,15 +119,15 @@ class Link(Client):  # type: ignore[misc]
         await super()._attempt_reconnect()
 
     def _abort(self) -> None:
-        """Cut the connection: TLS would wait half a minute for a server that hangs to end it."""
+        """Abort the connection, because a TLS shutdown would wait 30 s for a hung server."""
         if self._transport:
             self._transport._bare_io_writer.transport.abort()
 
     async def _process_connect_init(self) -> None:
-        """Drop a connection that doesn't come to stand.
+        """Perform the handshake, and close the socket if the handshake fails.
 
-        nats-py waits until it has ended, which is for ever once a TLS handshake has failed: asyncio
-        tells nobody.
+        nats-py would wait for the connection to close. After a failed TLS handshake it would wait
+        forever, because asyncio does not report that close.
         """
         try:
             await super()._process_connect_init()
@@ -141,15 +141,16 @@ class Link(Client):  # type: ignore[misc]
             raise
 
     def _connect_command(self) -> bytes:
-        """Refuse to go on in plain text if TLS is configured: nats-py leaves that to the server."""
+        """Reject a clear-text connection if TLS is configured. nats-py lets the server decide."""
         if self._tries_both_orders and self._transport._io_writer.get_extra_info("ssl_object") is None:
             raise nats.errors.Error("TLS is configured, but the server does not require it")
         command: bytes = super()._connect_command()
         return command
 
     async def _process_err(self, err_msg: str) -> None:
-        """Connect again after a refusal of the server: nats-py closes for good, as when a user is
-        removed for a moment.
+        """Reconnect after an error from the server, unless it is a permission violation.
+
+        nats-py would close permanently, for example if the user is removed for only a moment.
         """
         if PERMISSIONS_ERR in err_msg:
             await super()._process_err(err_msg)

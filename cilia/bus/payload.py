@@ -14,18 +14,18 @@ from cilia.errors import Refused, TooLarge, Unavailable
 R = TypeVar("R")
 
 PATIENCE: Final = "Cilia-Patience"
-"""Header of a request: seconds for which whoever asks waits for the answer."""
+"""Request header with the caller's timeout in seconds."""
 
 _HEADERS_BYTES: Final = len("NATS/1.0\r\n\r\n")
 _HEADER_BYTES: Final = len(": \r\n")
-"""Bytes around a header's name and value, which the server counts, too."""
+"""Framing bytes of each header, which count towards the server's size limit."""
 
 
 def address(subject: str, message: Message) -> str:
-    """Return the subject of a request: a signed one ends with its signer's name.
+    """Return the subject for a request. A signed request's subject ends with the signer's name.
 
     Raises:
-        Refused: No node or person can be called so.
+        Refused: The signer is not a valid name for a node or a user.
     """
     if not isinstance(message, SignedMessage):
         return subject
@@ -36,10 +36,10 @@ def address(subject: str, message: Message) -> str:
 
 
 def require_fit(what: str, payload: bytes, headers: Mapping[str, str] | None, most_bytes: int) -> None:
-    """Let a message pass that the server takes; one that it doesn't would cost the connection.
+    """Check a message's size, because the server closes the connection if it is too large.
 
     Raises:
-        TooLarge: It has too many bytes, headers included; says how many, and the limit.
+        TooLarge: The message, including its headers, exceeds the limit.
     """
     size = len(payload) + sum(len(name) + len(value) + _HEADER_BYTES for name, value in (headers or {}).items())
     size += _HEADERS_BYTES if headers else 0
@@ -56,12 +56,12 @@ def with_trace(headers: Mapping[str, str] | None) -> dict[str, str] | None:
 
 
 def with_patience(seconds: float) -> dict[str, str]:
-    """Return the headers of a request that is answered in time or not at all."""
+    """Return the headers of a request: its timeout and the current trace context."""
     return {**(with_trace(None) or {}), PATIENCE: f"{seconds:g}"}
 
 
 def patience_of(headers: Mapping[str, str] | None) -> float:
-    """Return for how many seconds an answer is awaited; for ever where that isn't said."""
+    """Return a request's timeout in seconds; infinity if the header is missing or invalid."""
     try:
         return float((headers or {}).get(PATIENCE, "inf"))
     except ValueError:
@@ -69,11 +69,11 @@ def patience_of(headers: Mapping[str, str] | None) -> float:
 
 
 def read_reply(payload: bytes, reply_type: type[R], *, service: str, call: str) -> R:
-    """Decode the reply to a call.
+    """Decode the response to a call.
 
     Raises:
-        Refused: The service answered with a problem.
-        Unavailable: The reply is garbled, or empty.
+        Refused: The component responded with an error.
+        Unavailable: The response is malformed or empty.
     """
     try:
         reply: Reply[R] = _decoder(reply_type).decode(payload)  # type: ignore[arg-type]

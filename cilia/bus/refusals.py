@@ -15,17 +15,18 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 
 _REFUSAL: Final = re.compile(r'permissions violation for (publish|subscription) to "([^"]+)"')
-"""Words of nats-server, in small letters, as nats-py gives them."""
+"""Matches nats-server's error text, which nats-py converts to lower case."""
 
 
 class Refusals:
-    """Refusals of one connection."""
+    """Tracks the permission violations of one connection."""
 
     def __init__(self) -> None:
         self.subscriptions: set[str] = set()
-        """Subjects that this client may not hear.
+        """Subjects to which the server has denied a subscription.
 
-        What it may not publish is no ailment: others choose on what subject they want an answer.
+        Denied publications are not recorded as a health problem, because any caller can cause one
+        by its choice of reply subject.
         """
         self.probes: dict[str, bool] = {}
         """Subject of a trial subscription -> whether it is permitted so far."""
@@ -40,7 +41,7 @@ class Refusals:
         return False
 
     def note(self, error: str) -> bool:
-        """Take note of an error of the server; tell whether it is a refusal."""
+        """Record an error from the server. Return True if it is a permission violation."""
         found = _REFUSAL.search(error)
         if found is None:
             return False
@@ -53,10 +54,10 @@ class Refusals:
 
     @asynccontextmanager
     async def heeded(self, subject: str) -> AsyncIterator[None]:
-        """Have the block end at once when the server refuses what it publishes on ``subject``.
+        """Abort the block as soon as the server denies a publication on ``subject``.
 
         Raises:
-            Refused: It did.
+            Refused: The server denied the publication.
         """
         waiting = self._waiting[subject.lower()]
         limit = asyncio.timeout(None)

@@ -1,1 +1,1 @@
-"""The former place of the local cluster, which is now in :mod:`cilia.localcluster`."""
+"""Keeps the old import path of :mod:`cilia.localcluster` working."""

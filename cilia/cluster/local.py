@@ -1,4 +1,4 @@
-"""The former module of ``LocalCluster``, which is now in :mod:`cilia.localcluster.cluster`."""
+"""Keeps the old import path of :class:`cilia.localcluster.cluster.LocalCluster` working."""
 
 from cilia.aliases import keep_old_names
 

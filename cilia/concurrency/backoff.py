@@ -7,16 +7,16 @@ from typing import Final
 
 GROWTH: Final = 2.0
 MIN_FRACTION: Final = 0.5
-"""A pause is a random part of its full length, at least this much of it."""
+"""Jitter multiplies each delay by a random factor between this value and 1."""
 
 
 class Backoff:
-    """Pauses that double from attempt to attempt, up to a longest one.
+    """Retry delays that double after each failure, up to a maximum.
 
     Args:
-        first_seconds: Full length of the first pause.
-        longest_seconds: Full length that no pause exceeds.
-        uniform: Randomness; gives a number between its two arguments.
+        first_seconds: First delay, before jitter.
+        longest_seconds: Maximum delay.
+        uniform: Returns a random number between its two arguments.
     """
 
     def __init__(
@@ -32,15 +32,15 @@ class Backoff:
         """Attempts that failed since the last success."""
 
     def next_seconds(self) -> float:
-        """Return how long to pause after another failure."""
+        """Count a failure, and return the delay before the next attempt."""
         full = min(self._longest, self._first * GROWTH ** min(self.failures, 64))
         self.failures += 1
         return full * self._uniform(MIN_FRACTION, 1.0)
 
     def reset(self) -> None:
-        """Begin with the first pause again: an attempt succeeded."""
+        """Return to the first delay. Call this after a successful attempt."""
         self.failures = 0
 
     async def pause(self) -> None:
-        """Sleep after another failure."""
+        """Count a failure, and sleep until the next attempt is due."""
         await asyncio.sleep(self.next_seconds())

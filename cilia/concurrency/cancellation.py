@@ -1,9 +1,9 @@
 """Helpers that keep asyncio cancellations from being lost.
 
-``asyncio.wait_for`` of Python 3.11 returns its result, and forgets the cancellation, where both
-come at once (https://github.com/python/cpython/issues/86296). nats-py waits with it, so that a
-cancelled loop would keep running. nats-py also swallows a cancellation that arrives while it waits
-for space in its send buffer.
+In Python 3.11, ``asyncio.wait_for`` loses a cancellation that arrives together with the result
+(https://github.com/python/cpython/issues/86296). nats-py uses that function, so a cancelled loop
+could keep running. nats-py also swallows a cancellation that arrives while it waits for space in
+its send buffer.
 """
 
 import asyncio
@@ -14,14 +14,14 @@ T = TypeVar("T")
 
 AGAIN_SECONDS: Final = 0.2
 CLEANUP_SECONDS: Final = 10.0
-"""Time that a loop has to clean up, before it is taken to have missed its cancellation."""
+"""Time that a cancelled loop gets to clean up, before it is cancelled again."""
 
 
 async def heed(call: Awaitable[T]) -> T:
-    """Return what ``call`` returns, unless this task was cancelled meanwhile.
+    """Await ``call`` and return its result. Re-raise a cancellation that the call swallowed.
 
     Raises:
-        asyncio.CancelledError: It was; what the call returned is lost.
+        asyncio.CancelledError: The task was cancelled during the call. The result is discarded.
     """
     task = asyncio.current_task()
     assert task is not None
@@ -33,7 +33,7 @@ async def heed(call: Awaitable[T]) -> T:
 
 
 async def end(*tasks: "asyncio.Future[Any]", again_seconds: float = AGAIN_SECONDS) -> None:
-    """Cancel tasks in order, as often as it takes, and wait for their end, whatever that is."""
+    """Cancel the tasks in order, repeatedly, until all have ended. Ignore their exceptions."""
     while running := [task for task in tasks if not task.done()]:
         for task in running:
             task.cancel()

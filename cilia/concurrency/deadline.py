@@ -17,7 +17,7 @@ _deadline: ContextVar[float] = ContextVar("deadline", default=inf)
 
 
 class TooLate(Unavailable):
-    """Whoever asked has given up."""
+    """The caller of the current request has already timed out."""
 
     def __init__(self) -> None:
         super().__init__("the component", "the request timed out in its queue")
@@ -25,10 +25,10 @@ class TooLate(Unavailable):
 
 @contextmanager
 def until(deadline: float) -> Iterator[None]:
-    """Have the block, and the tasks that it starts, end in time.
+    """Set the deadline for the block and for the tasks that it starts.
 
     Args:
-        deadline: Seconds on the running loop's clock, which goes on while the process is stopped.
+        deadline: Time on the event loop's clock, which keeps running while the process is stopped.
     """
     token = _deadline.set(deadline)
     try:
@@ -38,20 +38,20 @@ def until(deadline: float) -> Iterator[None]:
 
 
 def current_deadline() -> float:
-    """Return the deadline of what is being done; infinity where nobody waits for it."""
+    """Return the deadline of the current request; infinity if there is none."""
     return _deadline.get()
 
 
 def seconds_left() -> float:
-    """Return the time until the deadline; below 0 after it."""
+    """Return the seconds until the deadline; negative if it has passed."""
     return _deadline.get() - asyncio.get_running_loop().time()
 
 
 def require_time() -> None:
-    """Let go on what somebody still waits for.
+    """Check that the caller of the current request is still waiting.
 
     Raises:
-        TooLate: Nobody does.
+        TooLate: The deadline has passed.
     """
     if seconds_left() <= 0:
         raise TooLate

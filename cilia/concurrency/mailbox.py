@@ -7,22 +7,18 @@ T = TypeVar("T")
 
 
 class Inbox(Generic[T]):
-    """A queue of at most ``limit`` items; what does not fit is refused and counted, never waited
-    for.
-    """
+    """A queue of at most ``limit`` items. When it is full, new items are rejected and counted."""
 
     def __init__(self, limit: int) -> None:
         self._queue: asyncio.Queue[T] = asyncio.Queue(limit)
         self.refused = 0
-        """Items that found no room: requests to answer with ``busy``, or telemetry that was
-        dropped.
-        """
+        """Number of items that were rejected because the queue was full."""
 
     def __len__(self) -> int:
         return self._queue.qsize()
 
     def offer(self, item: T) -> bool:
-        """Put an item in, or return False when the queue is full."""
+        """Append an item and return True, or return False if the queue is full."""
         if self._queue.full():
             self.refused += 1
             return False
@@ -30,11 +26,11 @@ class Inbox(Generic[T]):
         return True
 
     async def take(self) -> T:
-        """Wait for the oldest item."""
+        """Remove and return the oldest item, waiting if the queue is empty."""
         return await self._queue.get()
 
     async def take_all(self) -> list[T]:
-        """Wait for at least one item and take all there are, oldest first."""
+        """Wait for at least one item, and then remove and return all items, oldest first."""
         items = [await self._queue.get()]
         while not self._queue.empty():
             items.append(self._queue.get_nowait())

@@ -9,22 +9,22 @@ from collections.abc import Callable
 
 
 class Wakeup:
-    """Work for the one loop that waits: calls between two of its rounds become one."""
+    """Wakes up a single loop. Several wake-ups between two iterations are coalesced into one."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
 
     @property
     def is_set(self) -> bool:
-        """Tell whether the loop has been woken and hasn't begun its round."""
+        """Whether a wake-up is pending."""
         return self._event.is_set()
 
     def set(self) -> None:
-        """Have the loop do another round."""
+        """Request another iteration of the loop."""
         self._event.set()
 
     async def wait(self, timeout_seconds: float | None = None) -> bool:
-        """Wait until woken, or for so long; tell which. Another round needs another ``set``."""
+        """Wait for a wake-up and consume it. Return False if the timeout expires first."""
         try:
             if timeout_seconds is None:  # entering a timeout costs more than the wait
                 await self._event.wait()
@@ -38,28 +38,31 @@ class Wakeup:
 
 
 class Broadcast:
-    """News for all who wait at the moment of the call; who comes later waits for the next."""
+    """Wakes up all tasks that are currently waiting. A notification is not kept for later tasks."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
 
     def notify(self) -> None:
-        """Wake all who wait."""
+        """Wake up all waiting tasks."""
         self._event.set()
         self._event = asyncio.Event()
 
     async def wait(self) -> None:
-        """Wait for the next call of ``notify``; bound it with ``asyncio.timeout``."""
+        """Wait for the next :meth:`notify`. Use ``asyncio.timeout`` to limit the wait."""
         await self._event.wait()
 
     async def wait_until(self, holds: Callable[[], bool]) -> None:
-        """Wait until ``holds`` does, looking again after each notification; bound it likewise."""
+        """Wait, without a timeout, until ``holds()`` is true. Check it after each notification."""
         while not holds():
             await self._event.wait()
 
 
 async def wait_readable(opened: socket.socket) -> None:
-    """Wait for data or an error at a socket; after an error uvloop calls a reader no more."""
+    """Wait until a socket has data or an error.
+
+    The reader is registered again for each wait, because uvloop stops calling it after an error.
+    """
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(opened, readable.set)
     try:

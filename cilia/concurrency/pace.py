@@ -7,17 +7,17 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
-"""Work that may pause wherever it yields, and returns what it found."""
+"""A long computation, as a generator that yields wherever it may pause and returns its result."""
 
 TURN_SECONDS: Final = 0.02
-"""Time that a loop goes on without a pause."""
+"""Time slice after which long-running work yields to the event loop."""
 
 
 class Pace:
-    """Pace of one piece of work, from now on.
+    """Measures how long a task has run without yielding to the event loop.
 
     Args:
-        clock: Seconds of a monotonic clock.
+        clock: Returns monotonic time in seconds.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -26,18 +26,18 @@ class Pace:
 
     @property
     def is_due(self) -> bool:
-        """Whether the work has used up its turn."""
+        """Whether the task has used up its time slice."""
         return self._clock() - self._since > TURN_SECONDS
 
     async def keep(self) -> None:
-        """Pause for a moment if the last pause is long ago; ask after each item."""
+        """Yield to the event loop if the time slice is used up. Call this after each item."""
         if self.is_due:
             await asyncio.sleep(0)
             self._since = self._clock()
 
 
 async def in_steps(work: Steps[T]) -> T:
-    """Do work that may pause, at a pace that leaves room for others."""
+    """Run a computation to its end, and yield to the event loop after each time slice."""
     pace = Pace()
     while True:
         try:
@@ -50,7 +50,7 @@ async def in_steps(work: Steps[T]) -> T:
 
 
 def at_once(work: Steps[T]) -> T:
-    """Do work that may pause, without pausing."""
+    """Run a computation to its end, without yielding to the event loop."""
     while True:
         try:
             next(work)
@@ -60,7 +60,7 @@ def at_once(work: Steps[T]) -> T:
 
 
 def collect(items: Iterable[T]) -> Steps[list[T]]:
-    """Return the items of a slow iterator."""
+    """Collect the items of a slow iterator into a list, one item per step."""
     found = []
     for item in items:
         found.append(item)

@@ -30,7 +30,10 @@ async def wait_for_beat(period_seconds: float) -> None:
 
 
 class Tempo:
-    """State that a replica's election, watches and health checks share."""
+    """Tracks whether a replica has a standby, and whether it is starved of CPU time.
+
+    The replica's election, watches and health checks choose their intervals from this state.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock

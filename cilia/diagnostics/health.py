@@ -17,14 +17,14 @@ log = logging.getLogger(__name__)
 
 REQUEST_SECONDS = 5.0
 SCRAPE_SHARE = 0.25
-"""Part of the loop's time that scrapes may take, however many ask."""
+"""Maximum fraction of the event loop's time that metrics scrapes may use."""
 TEXT = "text/plain; charset=utf-8"
 PROMETHEUS = "text/plain; version=1.0.0; charset=utf-8; escaping=underscores"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
 
 class _Turns:
-    """Turns of scrapes: one at a time, each after a rest that goes by the former one's cost."""
+    """Runs one scrape at a time, each after a delay proportional to the previous one's CPU time."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -40,10 +40,11 @@ class _Turns:
 
 
 async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], str]) -> None:
-    """Answer on ``listen`` (``host:port``; empty: idle) until cancelled.
+    """Serve ``/healthz`` and ``/metrics`` until cancelled.
 
     Args:
-        unhealthy: Returns why the process can't do its work, or an empty text.
+        listen: Address as ``host:port``. If it is empty, nothing is served.
+        unhealthy: Returns why the process is unhealthy, or an empty string if it is healthy.
     """
     if not listen:
         await asyncio.Event().wait()
@@ -87,7 +88,7 @@ def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> byt
 
 
 def _prefers_openmetrics(head: bytes) -> bool:
-    """Tell whether ``Accept`` weighs OpenMetrics no less than plain text (RFC 9110, 12.5.1)."""
+    """Return True if ``Accept`` ranks OpenMetrics at least as high as text (RFC 9110, 12.5.1)."""
     offers = b",".join(re.findall(rb"\naccept:(.*)", head.lower())).replace(b" ", b"").split(b",")
 
     def weight(kind: bytes) -> float:
@@ -98,6 +99,6 @@ def _prefers_openmetrics(head: bytes) -> bool:
 
 
 def http_response(status: HTTPStatus, kind: str, body: bytes, *headers: str) -> bytes:
-    """Return an answer after which the connection is closed."""
+    """Return a complete HTTP response with ``Connection: close``."""
     head = f"HTTP/1.1 {status} {status.phrase}\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\n"
     return (head + "\r\n".join((*headers, "Connection: close\r\n\r\n"))).encode() + body

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 REMEMBERED: Final = 1000
-"""Lines of the log that a component keeps, for a report (:mod:`cilia.rpc.reports`)."""
+"""Number of recent log lines that a component keeps for ``cilia sysdump``."""
 COMPONENT: Final = ContextVar("component", default="")
 """The current task's component, if several share the process. Otherwise it is empty."""
 
@@ -37,7 +37,10 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
 
 
 class TextFormatter(logging.Formatter):
-    """``2026-11-22T23:22:37.123Z info ipam cilia.bus: connected url=nats://...``."""
+    """Formats a record as time, level, component, logger, message and ``name=value`` fields.
+
+    Example: ``2026-11-22T23:22:37.123Z info ipam cilia.bus: connected url=nats://...``.
+    """
 
     def __init__(self, service: str) -> None:
         super().__init__()
@@ -52,8 +55,10 @@ class TextFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line: time (RFC 3339, UTC), level, service, logger, message, the fields,
-    error.
+    """Formats a record as one JSON object per line.
+
+    Its keys are ``time`` (RFC 3339, UTC), ``level``, ``service``, ``logger``, ``message``, the
+    record's fields, and ``error`` if there is a traceback.
     """
 
     def __init__(self, service: str) -> None:
@@ -61,7 +66,7 @@ class JsonFormatter(logging.Formatter):
         self._service = service
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the record as one line; values that JSON doesn't know are written as text."""
+        """Return the record as one line. Values that have no JSON form are written as strings."""
         entry: dict[str, object] = {
             "time": _timestamp(record),
             "level": record.levelname.lower(),
@@ -99,7 +104,7 @@ class _Handler(logging.StreamHandler[TextIO]):
         return record.levelno >= _logs[COMPONENT.get()].level
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the record as it is written."""
+        """Format the record, and add the line to the component's recent lines."""
         log = _logs[COMPONENT.get()]
         line = log.formatter.format(record)
         log.latest.append(line)

@@ -23,31 +23,31 @@ Labels: TypeAlias = Mapping[str, str]
 Series: TypeAlias = Iterable[tuple[Labels, float]]
 
 SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
-"""Upper bounds of the buckets of a delay."""
+"""Default upper bounds of the buckets of a latency histogram, in seconds."""
 _SAMPLED: Final = re.compile("00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f][13579bdf]")
 """W3C ``traceparent`` of a trace that is recorded."""
 
 
 def percentile(values: Sequence[float], share: int) -> float:
-    """Return the smallest of the sorted ``values`` that ``share`` percent of them don't exceed; 0
-    if there are none.
-    """
+    """Return the ``share``-th percentile (nearest rank) of sorted values; 0 if there are none."""
     return values[max(math.ceil(len(values) * share / 100) - 1, 0)] if values else 0.0
 
 
 class Counters(Protocol):
-    """A dataclass whose int fields only grow."""
+    """A dataclass whose fields are counters."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
 
 def counter(help_text: str) -> int:
-    """Make a field that counts: ``lost: int = counter("events that found no room")``."""
+    """Declare a counter in a dataclass, as in ``lost: int = counter("events that were
+    dropped")``.
+    """
     return field(default=0, metadata={"help": help_text})
 
 
 class Exemplar(NamedTuple):
-    """Observation with the span that tells more of it; ids are hexadecimal, the time is Unix's."""
+    """A histogram observation with its trace. IDs are hexadecimal, and the time is Unix time."""
 
     value: float
     time_ns: int
@@ -65,7 +65,7 @@ class Histogram:
         self.exemplars: dict[int, Exemplar] = {}
 
     def observe(self, value: float, traceparent: str = "") -> None:
-        """Count a value; with the context of a trace that is recorded it is an exemplar, too."""
+        """Count a value. If ``traceparent`` is a sampled trace, also keep it as an exemplar."""
         bucket = bisect_left(self.bounds, value)
         self.counts[bucket] += 1
         self.sum += value
@@ -89,7 +89,7 @@ class Kind(StrEnum):
 
 
 class Family(NamedTuple):
-    """Series of one name, as they are now."""
+    """The current values of all series of one metric."""
 
     name: str
     kind: Kind
@@ -99,37 +99,38 @@ class Family(NamedTuple):
 
 
 class Metrics:
-    """All that a process counts and measures."""
+    """The registry of a process's metrics."""
 
     def __init__(self) -> None:
         self._sources: list[tuple[str, Kind, str, Callable[[], Iterable[tuple[Labels, float | Histogram]]]]] = []
 
     def count(self, part: str, counters: Counters, **labels: str) -> None:
-        """Show each int of ``counters`` as ``cilia_<part>_<field>_total``."""
+        """Export each field of ``counters`` as ``cilia_<part>_<field>_total``."""
         for each in fields(counters):
             text = str(each.metadata.get("help", each.name.replace("_", " ")))
             self.counters(f"cilia_{part}_{each.name}_total", text, _reader(counters, each.name, labels))
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float], **labels: str) -> None:
-        """Show what ``read`` returns, at each asking, as ``cilia_<name>``; the unit stands last in
-        the name.
+        """Export the gauge ``cilia_<name>``, calling ``read`` on each scrape.
+
+        If the value has a unit, the name must end with it.
         """
         self.gauges(f"cilia_{name}", help_text, lambda: [(labels, read())])
 
     def counters(self, name: str, help_text: str, read: Callable[[], Series]) -> None:
-        """Show series that only grow, and may come and go, under a full name with ``_total``."""
+        """Export a counter whose label sets vary. ``name`` is the full name, with ``_total``."""
         self._sources.append((name, Kind.COUNTER, help_text, read))
 
     def gauges(self, name: str, help_text: str, read: Callable[[], Series]) -> None:
-        """Show series that rise and fall, and may come and go, under a full name."""
+        """Export a gauge whose label sets vary. ``name`` is the full name."""
         self._sources.append((name, Kind.GAUGE, help_text, read))
 
     def histogram(self, name: str, help_text: str, histogram: Histogram, **labels: str) -> None:
-        """Show a histogram under a full name."""
+        """Export a histogram. ``name`` is the full name."""
         self._sources.append((name, Kind.HISTOGRAM, help_text, lambda: [(labels, histogram)]))
 
     def histograms(self, name: str, help_text: str, read: Callable[[], Iterable[tuple[Labels, Histogram]]]) -> None:
-        """Show histograms that may come and go, under a full name."""
+        """Export a histogram whose label sets vary. ``name`` is the full name."""
         self._sources.append((name, Kind.HISTOGRAM, help_text, read))
 
     def collect(self) -> list[Family]:
@@ -158,13 +159,13 @@ class Metrics:
 
 
 def measure_process(metrics: Metrics) -> None:
-    """Show memory and processor time of this process."""
+    """Export the resident memory and the CPU time of this process."""
     metrics.gauges("cilium_process_resident_memory_bytes", "resident memory", lambda: [({}, rss_bytes())])
     metrics.counters("cilium_process_cpu_seconds_total", "processor time", lambda: [({}, time.process_time())])
 
 
 def rss_bytes() -> int:
-    """Return the memory that this process has resident."""
+    """Return the resident set size of this process."""
     with open("/proc/self/statm") as pages:
         return int(pages.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 

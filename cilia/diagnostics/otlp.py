@@ -25,9 +25,10 @@ CUMULATIVE: Final = sdk.AggregationTemporality.CUMULATIVE
 def export_metrics(
     metrics: Metrics, exporter: sdk.MetricExporter, resource: Resource, seconds: float
 ) -> Iterator[None]:
-    """Read metrics on the running loop, every so many seconds, and send them from a thread.
+    """Periodically read the metrics on the event loop, and export them from a thread.
 
-    A turn is left out while the former one is under way: sums are cumulative, so none is lost.
+    An export is skipped while the previous one is still running. No counts are lost, because they
+    are cumulative.
     """
     loop, start_ns = asyncio.get_running_loop(), time.time_ns()
     sending: Future[sdk.MetricExportResult] | None = None
@@ -49,7 +50,7 @@ def export_metrics(
 
 
 def as_otlp(families: Sequence[Family], resource: Resource, start_ns: int, now_ns: int) -> sdk.MetricsData:
-    """Return those families that have series in OpenTelemetry's terms; times are Unix times."""
+    """Convert the metrics that have series to OpenTelemetry's data model. Times are Unix time."""
     shown = (family for family in families if family.numbers or family.histograms)
     found = [
         sdk.Metric(each.name.removesuffix("_total"), each.help, "", _data(each, start_ns, now_ns)) for each in shown

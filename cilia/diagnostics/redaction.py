@@ -22,11 +22,11 @@ _PATTERNS: Final = tuple(
     )
 )
 _SEED: Final = re.compile(r"\bS[ACNOUPX][A-Z2-7]{56}\b")
-"""Seed of an nkey of NATS."""
+"""Matches a NATS NKey seed."""
 
 
 def redact(text: str) -> str:
-    """Return a text without the secrets that have a known form, or a name that says so."""
+    """Replace secrets that have a known format, or that follow a name such as ``password``."""
     for pattern, replacement in _PATTERNS:
         text = pattern.sub(replacement, text)
     return _SEED.sub(GONE, text)

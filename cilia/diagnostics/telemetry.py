@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 TRACEPARENT: Final = "traceparent"
 EXPORT_SECONDS: Final = 5.0
-"""Longest wait for a collector, also of a process that ends."""
+"""Timeout of an export to the collector, including the last export at shutdown."""
 
 
 class TelemetryConfig(Struct, frozen=True, kw_only=True):
@@ -52,7 +52,7 @@ _tracers: Final[dict[str, "Tracer"]] = {}
 
 
 def tracing() -> bool:
-    """Tell whether spans are recorded."""
+    """Return True if tracing is on for the current component."""
     return COMPONENT.get() in _tracers
 
 
@@ -60,10 +60,10 @@ def tracing() -> bool:
 def open_telemetry(
     config: TelemetryConfig, service: str, metrics: Metrics | None = None, instance: str = ""
 ) -> Iterator[None]:
-    """Export spans, and ``metrics`` if given, while the block runs; queued spans leave at its end.
+    """Export spans, and ``metrics`` if given, during the block. Flush queued spans at its end.
 
     Args:
-        instance: Name of the node or replica, which tells its series from those of the others.
+        instance: Name of the node or replica, which distinguishes its series from those of others.
     """
     if not config.otlp_endpoint:
         yield

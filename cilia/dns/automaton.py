@@ -13,9 +13,9 @@ from typing import Final
 from cilia.dns.patterns import EVERY_NAME, LABEL_CHARACTERS, SUBDOMAINS
 
 MAX_STATES: Final = 65_536
-"""States of one automaton, because the data plane numbers them with 16 bits."""
+"""Maximum number of states of one automaton, because the data plane numbers them with 16 bits."""
 MAX_STEPS: Final = 4_000_000
-"""Bound on the work of one compilation, which then takes a few seconds."""
+"""Maximum number of steps of one compilation. This limits it to a few seconds."""
 START: Final = 1
 
 _SYMBOLS: Final = {character: symbol for symbol, character in enumerate(LABEL_CHARACTERS + ".")}
@@ -35,14 +35,14 @@ class TooManyStates(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Automaton:
-    """States by their number. State 0 never matches."""
+    """A compiled automaton. Each list is indexed by state number. State 0 never matches."""
 
     transitions: "list[array[int]]"
     """The next state for each symbol."""
     patterns: list[str | None]
     """The most specific pattern that matches a name that ends in the state."""
     matches: list[tuple[str, ...]]
-    """All patterns that match such a name."""
+    """All patterns that match a name that ends in the state."""
 
     def match(self, name: str) -> str | None:
         """Return the most specific pattern that matches a normalized name."""

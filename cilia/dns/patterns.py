@@ -33,7 +33,7 @@ def normalize_pattern(pattern: str) -> str:
 
 
 def count_bytes(pattern: str) -> int:
-    """Return the most that a pattern and its cookie take in a message."""
+    """Return the maximum size of a pattern and its policy cookie in a message."""
     return len(pattern) + 8
 
 

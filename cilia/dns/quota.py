@@ -1,6 +1,6 @@
-"""Bounds the distinct flows that DNS names cause, in an agent and in the recorder. No I/O.
+"""Limits how many DNS names and addresses the agent and the recorder record per source. No I/O.
 
-An object store has thousands of addresses for one name, and some clients ask for random names.
+An object store has thousands of addresses for one name, and some clients query random names.
 Without a quota, either would displace all other recorded flows.
 """
 
@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from cilia.contracts.flows import FlowPeer, RecordedPeer
 
 ADDRESSES: Final = 16
-"""Addresses of one name that are recorded for one source."""
+"""Maximum number of addresses of one name that are recorded for one source."""
 SIBLINGS: Final = 64
-"""Queried names with the same parent domain that are recorded for one source."""
+"""Maximum number of queried names with the same parent domain that are recorded for one source."""
 NAMES: Final = 512
-"""Queried names that are recorded for one source, and also names of its destinations."""
+"""Maximum number of queried names, and of destination names, that are recorded for one source."""
 
 P = TypeVar("P", FlowPeer, RecordedPeer)
 

@@ -9,12 +9,13 @@ log = logging.getLogger(__name__)
 
 
 def replace_file(path: Path, data: bytes) -> None:
-    """Write a file in place of the one before; a crash of the process leaves one of the two.
+    """Replace a file atomically, so that a process crash leaves the old or the new content.
 
-    On a full disk one that exists is written over where it is, which takes no room.
+    If that fails, as on a full disk, an existing file is overwritten in place. This is not atomic,
+    but needs no free space unless the file grows.
 
     Raises:
-        OSError: Nothing was written, or, of a file that had to grow, a part.
+        OSError: The write failed. A file that had to grow may be partly written.
     """
     fresh = path.with_name(path.name + ".new")
     try:
@@ -31,10 +32,10 @@ def replace_file(path: Path, data: bytes) -> None:
 
 
 def sync_files(paths: Iterable[Path]) -> None:
-    """Have files and their names on the disk, so that they outlive the machine's crash. Blocks.
+    """Flush files and their directories to disk, so that they survive a machine crash. Blocks.
 
     Raises:
-        OSError: The disk doesn't take them.
+        OSError: A file or directory could not be synced.
     """
     present = [path for path in paths if path.exists()]
     for path in (*present, *{path.parent for path in present}):
@@ -46,7 +47,7 @@ def sync_files(paths: Iterable[Path]) -> None:
 
 
 def set_aside(path: Path, error: Exception) -> None:
-    """Move a damaged file out of the way, beside its place, for whoever wants to look at it."""
+    """Rename a damaged file to ``<name>.damaged``, so that it can be inspected later."""
     aside = path.with_name(path.name + ".damaged")
     log.error("%s is damaged, moving it to %s: %s", path, aside.name, error)
     try:

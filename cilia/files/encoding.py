@@ -1,4 +1,4 @@
-"""Decodes the text files that users write, as editors and shells save them."""
+"""Decodes users' text files, which editors and shells save as UTF-8, UTF-16 or UTF-32."""
 
 import codecs
 from typing import Final

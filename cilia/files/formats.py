@@ -13,7 +13,9 @@ from msgspec import Struct
 from cilia.errors import Failure
 
 FORMAT_VERSION: Final = 3
-"""Raise it when a release stores something that the previous release would misread."""
+"""The format version that this release writes. Increase it when a release stores data that the
+previous release would misread.
+"""
 UNVERSIONED: Final = 0
 """The version of a store that records none."""
 

@@ -17,17 +17,18 @@ log = logging.getLogger(__name__)
 
 ANNOUNCE_SECONDS: Final = 1.0
 COMPRESSED_BYTES: Final = 2048
-"""Size of a batch from which on it is compressed, to a sixth or so."""
+"""Batches of at least this size are compressed, typically to a sixth."""
 LARGEST_BYTES: Final = 4 << 20
-"""Size of a batch beyond which it is not unpacked."""
+"""Maximum size of a batch after decompression."""
 
 _decoder = msgspec.json.Decoder(FlowBatch)
 
 
 async def announce(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
-    """Tell all agents which flows are wanted, until cancelled; a while later they forget it.
+    """Announce the wanted flows to all agents every second, until cancelled.
 
-    ``wants_position`` is sent as given in the first announcement, and is set after each reconnect.
+    Agents stop sending when the last announcement expires. ``wants_position`` is sent as given in
+    the first announcement, and is set after each reconnect.
     """
     clock = asyncio.get_running_loop().time
     began = now = clock()
@@ -47,16 +48,16 @@ async def announce(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
 
 
 def encode_batch(batch: FlowBatch) -> bytes:
-    """Return a batch as a message."""
+    """Encode a batch as JSON, and compress it with zlib if it is large."""
     payload = msgspec.json.encode(batch)
     return zlib.compress(payload, 1) if len(payload) >= COMPRESSED_BYTES else payload
 
 
 def decode_batch(payload: bytes) -> FlowBatch:
-    """Read a message: JSON begins with a brace, zlib never does.
+    """Decode a batch. A payload that does not start with ``{`` is compressed with zlib.
 
     Raises:
-        msgspec.DecodeError: It is no batch.
+        msgspec.DecodeError: The payload is not a valid batch.
     """
     try:
         text = payload if payload.startswith(b"{") else zlib.decompressobj().decompress(payload, LARGEST_BYTES)

@@ -60,7 +60,7 @@ class End(NamedTuple):
 
     @property
     def cluster(self) -> str:
-        """Remote cluster that it is a pod of; empty: it is ours, or no pod."""
+        """The pod's remote cluster; empty for a local pod, and for an end that is not a pod."""
         return cluster_in(self.labels)
 
 
@@ -104,7 +104,7 @@ def name_pattern(text: str) -> str:
 
 
 class PeerSelection:
-    """Filter of one end, ready to be compared with many."""
+    """A compiled filter on the source or the destination of flows."""
 
     def __init__(self, wanted: PeerFilter) -> None:
         self._wanted = wanted
@@ -115,7 +115,7 @@ class PeerSelection:
         self._selects = lru_cache(256)(lambda labels: any(each.selects(labels) for each in selectors))
 
     def matches(self, end: End) -> bool:
-        """Tell whether an end is wanted."""
+        """Return True if a source or destination matches the filter."""
         wanted = self._wanted
         return self._is_any or (
             (not wanted.ports or end.port in wanted.ports)
@@ -172,10 +172,10 @@ class _Filter:
 
 
 class Selection:
-    """Filters of an observer, ready to be compared with many flows.
+    """The compiled filters of an observer.
 
     Raises:
-        ValueError: They name a prefix or a selector that is none.
+        ValueError: A filter has an invalid value, such as a prefix or a label selector.
     """
 
     def __init__(self, wanted: ObserveFlows) -> None:
@@ -185,14 +185,14 @@ class Selection:
         self._wants_dns, self._wants_http = wanted.wants_dns, wanted.wants_http
 
     def matches(self, flow: Flow) -> bool:
-        """Tell whether a flow is wanted."""
+        """Return True if a flow matches the filters."""
         if (flow.dns is not None and not self._wants_dns) or (flow.http is not None and not self._wants_http):
             return False
         is_wanted = all(any(each.matches(flow) for each in group) for group in self._groups)
         return is_wanted and not any(each.matches(flow) for each in self._excluded)
 
     def select(self, flows: Sequence[Flow]) -> Sequence[Flow]:
-        """Return the flows that are wanted."""
+        """Return the flows that match the filters."""
         if self._groups or self._excluded:
             return [*filter(self.matches, flows)]
         if not self._wants_http:
@@ -201,7 +201,7 @@ class Selection:
 
 
 def too_costly(wanted: ObserveFlows) -> str:
-    """Return why no agent compares each of its flows with some filters, or an empty text."""
+    """Return why the filters are too large for agents to evaluate; empty if they are not."""
     required = [
         *wanted.required[:-2],
         *(each for each in wanted.required[-2:] if each not in (ANY_WITH_DNS, ANY_WITH_HTTP)),
@@ -212,7 +212,7 @@ def too_costly(wanted: ObserveFlows) -> str:
 
 
 def filters_by_name(wanted: ObserveFlows) -> bool:
-    """Tell whether a filter has DNS names, which older agents and histories do not apply."""
+    """Return True if a filter has DNS names, which older agents and flow histories ignore."""
     filters = chain(wanted.filters, wanted.excluded, *wanted.required)
     return any(each.queries or each.source.names or each.destination.names or each.either.names for each in filters)
 

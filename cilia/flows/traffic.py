@@ -21,13 +21,15 @@ from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import POD_OF, in_cluster, workload_of
 
 Pair = tuple[str, str]
-"""End that began, and the other: ``[cluster/]namespace/workload``, or such as ``world``."""
+"""Client and server, each as ``[cluster/]namespace/workload`` or as an entity such as ``world``."""
 
 MAX_PAIRS: Final = 10_000
 OTHERS: Final[Pair] = ("others", "others")
-"""Pair under which those are added up that find no room."""
+"""The pair that collects the traffic of all pairs over the limit."""
 MAX_NAME_LENGTH: Final = 63 + 1 + 63 + 1 + 253
-"""Characters of ``cluster/namespace/name``: a node may send megabytes, and names are kept."""
+"""Maximum length of ``cluster/namespace/name``. It is enforced because names are kept in memory,
+and a node could send names of any size.
+"""
 
 _DNS_NAME: Final = re.compile(r"[a-z0-9_.?-]{1,253}")
 _workload = lru_cache(maxsize=4096)(workload_of)
@@ -35,24 +37,27 @@ _workload = lru_cache(maxsize=4096)(workload_of)
 
 @dataclass(slots=True)
 class Traffic:
-    """Connections begun, packets dropped, and bytes of both directions, which only records tell."""
+    """Counts of new connections, dropped packets and bytes.
+
+    Bytes cover both directions, and come only from flows of the kind ``record``.
+    """
 
     flows: int = 0
     drops: int = 0
     bytes: int = 0
 
     def add(self, other: "Traffic") -> None:
-        """Count other traffic too."""
+        """Add the counts of ``other`` to these counts."""
         self.flows += other.flows
         self.drops += other.drops
         self.bytes += other.bytes
 
 
 class Tally:
-    """Traffic by pair, of at most ``limit`` pairs beside :data:`OTHERS`.
+    """Traffic by client and server, for at most ``limit`` pairs in addition to :data:`OTHERS`.
 
     Args:
-        is_one_sided: No connection is told twice, since the flows are of one node or direction.
+        is_one_sided: The flows come from one node or direction, so they need no deduplication.
         by_name: Count external addresses under their DNS names instead of ``world``.
     """
 
@@ -74,7 +79,7 @@ class Tally:
                     self._traffic_of(flow).flows += 1
 
     def take(self) -> dict[Pair, Traffic]:
-        """Return what was counted, and begin anew."""
+        """Return the counts, and reset them."""
         pairs, self._pairs = self._pairs, {}
         return pairs
 
@@ -86,7 +91,7 @@ class Tally:
 
 
 def pair_of(flow: Flow) -> Pair:
-    """Return the workloads of a flow; a reply is of the pair that it answers."""
+    """Return the client and server workloads of a flow. For a reply, the sender is the server."""
     source = _name(flow.source_endpoint, flow.source_labels, flow.source_owner)
     destination = _name(flow.destination_endpoint, flow.destination_labels, flow.destination_owner)
     return (destination, source) if flow.is_reply else (source, destination)
@@ -104,7 +109,7 @@ def named_pair_of(flow: Flow) -> Pair:
 
 
 def entity_of(labels: Collection[str]) -> str:
-    """Return what an end is that is no known pod, such as ``world``; else an empty text."""
+    """Return a display name, such as ``world``, for a peer that is not a known pod; else empty."""
     if cluster := cluster_in(labels):
         return POD_OF + cluster
     entity = next((label.removeprefix("reserved:") for label in labels if label.startswith("reserved:")), "")
@@ -119,12 +124,16 @@ def _name(pod: str, labels: tuple[str, ...], owner: str) -> str:
 
 
 def goes_on_to_a_pod(flow: Flow) -> bool:
-    """Tell whether another node of ours has the last word on a flow."""
+    """Return True if another node of the local cluster gives the flow's final verdict."""
     is_leaving = flow.direction is Direction.EGRESS and is_pod(Identity(flow.destination_identity))
     return is_leaving and not cluster_in(flow.destination_labels)
 
 
 def _is_beginning(flow: Flow) -> bool:
-    """Tell a first verdict from one after a change of policy, as far as its packet shows that."""
+    """Return True if a verdict seems to start a connection.
+
+    Verdicts also occur after a policy change. These are recognisable only if the packet is a reply,
+    or is TCP without SYN.
+    """
     may_be_first = flow.protocol != "tcp" or bool(flow.tcp_flags & TcpFlag.SYN)
     return flow.kind is FlowKind.VERDICT and not flow.is_reply and may_be_first

@@ -44,40 +44,40 @@ _OPTIONS: Final = (
     ("grpc.max_send_message_length", -1),
 )
 LOOK_SECONDS: Final = 1.0
-"""Pause between two looks for new credentials."""
+"""Minimum interval between checks for new TLS credentials."""
 _HAS_LEADER: Final = ("hasleader", "true")  # a member cut off from its leader refuses instead of serving stale state
 _AUTHENTICATE: Final = "Auth/Authenticate"
 _LINEARIZABLE: Final = ("KV/Range", "KV/Txn")
-"""Calls whose answers are never older than what was answered before."""
+"""Linearizable calls: a response never has an older revision than an earlier response."""
 OLD_PERMISSIONS: Final = "revision of auth store is old"
 _STALE_TOKEN: Final = ("invalid auth token", OLD_PERMISSIONS)
 _NOT_AUTHORISED: Final = ("auth", "permission denied", "user name is empty", "user name not found")
 _FOR_ROOT: Final = ("Auth/AuthEnable", "Auth/Role", "Auth/User", "KV/Compact", "Maintenance/")
-"""Calls that need the root role in some or all versions of etcd. No service depends on them."""
+"""Calls that need the root role in some or all versions of etcd. No component depends on them."""
 _TOO_LARGE: Final = ("too many operations", "request is too large", "received message larger than max")
 _FULL: Final = "database space exceeded"
 _BROKEN_STREAM: Final = ("Internal error from Core", "Stream removed")
-"""Words of gRPC itself, not of etcd, where a connection breaks while something is written to it,
-and where an etcd with TLS is asked to end.
+"""Error texts of gRPC itself. They occur if a connection breaks during a write, and if an etcd with
+TLS shuts down.
 """
 _UNREACHED: Final = ("failed to connect", "Connection refused", "connection attempt timed out", "No route to host")
 
 
 class Stranger(NamedTuple):
-    """Terms with an etcd that isn't ours, and isn't trusted."""
+    """Connection parameters for the etcd of a remote cluster, which is not trusted."""
 
     pair: Pair | None
-    """Credentials that it gave us; None: it has no TLS."""
+    """Credentials that the remote cluster issued; None if it does not use TLS."""
     most_bytes: int
-    """Size of one answer, and of the events that come together."""
+    """Maximum size of one response, and of one batch of watch events."""
 
 
 class Channel:
-    """Channels to all endpoints, and a token where users are in force."""
+    """The gRPC channels to all etcd endpoints, and the auth token if a user is configured."""
 
     def __init__(self, config: EtcdConfig, stranger: Stranger | None = None) -> None:
         self.most_bytes = stranger.most_bytes if stranger else sys.maxsize
-        """Size of one answer."""
+        """Maximum size of one response."""
         self._options = (*_OPTIONS, ("grpc.max_receive_message_length", stranger.most_bytes if stranger else -1))
         self._config = config
         self._credentials = Credentials(config.credentials) if config.credentials else None
@@ -92,17 +92,17 @@ class Channel:
 
     @property
     def who(self) -> str:
-        """Name of what is called, for errors."""
+        """Description of this etcd cluster for error messages."""
         return f"etcd at {', '.join(self._config.endpoints)}"
 
     @property
     def timeout_seconds(self) -> float:
-        """Bound of one call."""
+        """Timeout of one call."""
         return self._config.timeout_seconds
 
     @property
     def token(self) -> str:
-        """Token that calls carry now; empty without a user."""
+        """The current auth token; empty if no user is configured."""
         return self._token
 
     async def close(self) -> None:
@@ -111,10 +111,10 @@ class Channel:
             await channel.close(None)
 
     async def authenticate(self, stale: str = "") -> None:
-        """Get a token for the configured user, if there is one, in place of ``stale``.
+        """Get a new auth token to replace ``stale``, if a user is configured.
 
         Raises:
-            NotAuthorised: User or password is wrong.
+            NotAuthorised: The user name or the password is wrong.
         """
         if not self._config.user:
             return
@@ -126,15 +126,15 @@ class Channel:
             self._token = reply.token
 
     async def call(self, method: str, request: Any, reply: str, *, idempotent: bool, patience: int = 1) -> Any:
-        """Make a unary call such as ``KV/Range`` and return the ``reply`` message.
+        """Make a unary call such as ``KV/Range``, and return its response of type ``reply``.
 
         Args:
-            patience: Multiple of the configured timeout that the call may take.
+            patience: Factor by which the configured timeout is multiplied.
 
         Raises:
-            Unavailable: No endpoint answered in time.
-            Restored: etcd has lost something that it told this client.
-            KvstoreError: etcd refused.
+            Unavailable: No endpoint responded in time.
+            Restored: etcd has lost a revision that this client has seen.
+            KvstoreError: etcd rejected the call.
         """
 
         async def ask() -> Any:
@@ -156,10 +156,11 @@ class Channel:
         return answer
 
     async def status_of(self, endpoint: int) -> Any:
-        """Request the status of one endpoint, by its index. It replies even without a leader.
+        """Request the status of one endpoint, by its index. It responds even without a leader.
 
         Raises:
-            Unavailable, KvstoreError: It isn't reached, or refuses.
+            Unavailable: The endpoint is unreachable.
+            KvstoreError: etcd rejected the call.
         """
         return await self._call_member(endpoint, "Status", needs_leader=False)
 
@@ -167,8 +168,8 @@ class Channel:
         """Request the cluster's alarms through one endpoint, by its index.
 
         Raises:
-            Unavailable: It isn't reached, or has no leader.
-            KvstoreError: It refuses.
+            Unavailable: The endpoint is unreachable, or has no leader.
+            KvstoreError: etcd rejected the call.
         """
         return await self._call_member(endpoint, "Alarm", needs_leader=True)
 
@@ -192,15 +193,17 @@ class Channel:
             is_renewed = True
 
     def begin_history(self) -> None:
-        """Forget what etcd has told: it was restored, and whoever calls sees to that."""
+        """Forget the revisions seen so far. Call this when handling a restore of etcd."""
         self._horizon = Horizon()
 
     async def exchange(self, method: str, request: Any, reply: str) -> Any:
-        """Send one message on a stream of its own and return the first answer; may be sent twice.
+        """Send one message on a new stream, and return the first response.
+
+        The message must be idempotent, because it may be retried.
 
         Raises:
-            Unavailable: No answer in time.
-            KvstoreError: etcd refused.
+            Unavailable: No response arrived in time.
+            KvstoreError: etcd rejected the call.
         """
 
         async def ask() -> Any:
@@ -217,11 +220,11 @@ class Channel:
         return answer
 
     async def follow(self, method: str, request: Any, reply: str) -> AsyncGenerator[Any, None]:
-        """Send one message and yield all answers, none of which may take longer than a call.
+        """Send one message, and yield the stream of responses. The timeout applies to each.
 
         Raises:
-            Unavailable: etcd went away, or fell silent, in the midst of them.
-            KvstoreError: etcd refused.
+            Unavailable: The stream broke or timed out.
+            KvstoreError: etcd rejected the call.
         """
         opened = self._renewed_channel().unary_stream(
             f"/etcdserverpb.{method}",
@@ -287,7 +290,7 @@ class Channel:
             await backoff.pause()
 
     def open_stream(self, method: str, request: str, reply: str) -> tuple[int, Any]:
-        """Open a two-way stream on the current endpoint; returns the endpoint's index with it."""
+        """Open a bidirectional stream. Return the current endpoint's index and the stream."""
         channel = self._renewed_channel()
         opened = channel.stream_stream(
             f"/etcdserverpb.{method}",
@@ -298,10 +301,10 @@ class Channel:
         return self._current, opened
 
     def _renewed_channel(self) -> Any:
-        """Return the current endpoint's channel: a new one, if there are new credentials.
+        """Return the current endpoint's channel, after reopening it if the credentials changed.
 
-        gRPC takes credentials once for all connections of a channel. Whoever still uses a former
-        one keeps it open.
+        A gRPC channel cannot change its credentials. An old channel stays open while a call or a
+        stream still refers to it.
         """
         if self._credentials is not None and (now := time.monotonic()) >= self._next_look:
             self._next_look = now + LOOK_SECONDS
@@ -314,13 +317,13 @@ class Channel:
         return [_open(each, self._pair, self._config.server_name, self._options) for each in self._config.endpoints]
 
     def leave_endpoint(self, endpoint: int) -> None:
-        """Use another endpoint than one that broke or hangs, unless that has happened already."""
+        """Fail over from a broken or hung endpoint, unless another call already has."""
         self._next_look = 0.0
         if endpoint == self._current:
             self._current = (endpoint + 1) % len(self._channels)
 
     def translate(self, error: grpc.aio.AioRpcError, call: str) -> KvstoreError | Unavailable:
-        """Return our error for one of gRPC's."""
+        """Convert a gRPC error to an error of this package."""
         details = error.details() or ""
         if _FULL in details:
             return OutOfSpace(self.who)
@@ -329,7 +332,7 @@ class Channel:
         return self.refusal(call, error.code().name, details)
 
     def refusal(self, call: str, status: str, details: str) -> KvstoreError:
-        """Return our error for etcd's words, of a call's status or of a watch's cancellation."""
+        """Convert etcd's error text, from a failed call or a cancelled watch, to an exception."""
         if "lease not found" in details:
             return LeaseNotFound()
         if "compacted" in details:
@@ -367,5 +370,5 @@ def _was_not_sent(error: grpc.aio.AioRpcError) -> bool:
 
 
 def is_stale_token(details: str) -> bool:
-    """Tell whether etcd refused for a token that it no longer knows."""
+    """Return True if etcd's error text means that the auth token is no longer valid."""
     return any(words in details for words in _STALE_TOKEN)

@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 PAGE: Final = 20_000
 """Maximum number of records in one page."""
 DEFAULT_PAGE: Final = 4000
-"""Number of records that take about 10 ms to decode."""
+"""Default page size. This many records take about 10 ms to decode."""
 LARGE_READ_RETRIES: Final = 2
 SHRINKAGE: Final = 12
 
@@ -54,7 +54,7 @@ class Etcd:
         return self.history * REVISIONS
 
     def begin_history(self, history: int) -> None:
-        """Tell revisions of this history from now on."""
+        """Start a new history after a restore. All revisions from now on include its number."""
         self.history = history
         self._channel.begin_history()
 
@@ -71,10 +71,10 @@ class Etcd:
     async def range(
         self, prefix: str, *, revision: int = 0, page: int = DEFAULT_PAGE, keys_only: bool = False
     ) -> tuple[list[Record], int]:
-        """Read all keys that begin with ``prefix``, as of ``revision`` (0: now), and that revision.
+        """Return all records under ``prefix`` at ``revision`` (0: latest), and that revision.
 
         Args:
-            keys_only: Leave the values out; they are read as empty.
+            keys_only: Return the records with empty values.
 
         Raises:
             Compacted: The revision is no longer kept.
@@ -88,7 +88,9 @@ class Etcd:
     async def pages(
         self, prefix: str, *, revision: int = 0, page: int = DEFAULT_PAGE, keys_only: bool = False, retries: int = 0
     ) -> AsyncGenerator[tuple[list[Record], int], None]:
-        """Yield the same in pages, at least one; smaller ones if an answer would be too large.
+        """Yield the records under ``prefix`` in pages, each with the revision that was read.
+
+        There is at least one page. The page size is reduced if a response is too large.
 
         Args:
             retries: Further attempts for each page, each with three times the previous timeout.
@@ -131,13 +133,12 @@ class Etcd:
         return [name for name in found if name not in known]
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Carry a transaction out, maybe together with others (:mod:`cilia.kvstore.group_commit`).
+        """Execute a transaction, possibly in a batch (:mod:`cilia.kvstore.group_commit`).
 
         Raises:
-            Unavailable: No endpoint answered; it may have been carried out.
-            TransactionTooLarge: It has more operations or bytes than etcd takes; it was not carried
-                out.
-            LeaseNotFound: It puts under a lease that has expired.
+            Unavailable: No endpoint responded. The transaction may have been executed.
+            TransactionTooLarge: The transaction exceeds etcd's limits, and was not executed.
+            LeaseNotFound: The transaction writes a key with an expired lease.
         """
         base = self._base
         return (await self._group.commit(txn.asked(base))).told(base) if base else await self._group.commit(txn)
@@ -147,7 +148,7 @@ class Etcd:
         return (await self.txn(Txn((), (put(key, value, lease),)))).revision
 
     async def put_many(self, records: Iterable[tuple[str, bytes]], lease: int = 0) -> int:
-        """Write distinct keys, many to a transaction; returns the last revision."""
+        """Write distinct keys in batched transactions. Return the last revision."""
         revision, part, size, limits = 0, list[Op](), 0, self.limits.group
         for key, value in records:
             if part and (len(part) == limits.operations or size + len(value) > limits.size_bytes):
@@ -162,18 +163,19 @@ class Etcd:
         return (await self.txn(Txn((), (delete(key),)))).revision
 
     async def delete_many(self, keys: Sequence[str]) -> None:
-        """Remove keys, many to a transaction."""
+        """Delete keys in batched transactions."""
         most = self.limits.group.operations
         for first in range(0, len(keys), most):
             await self.txn(Txn((), [delete(key) for key in keys[first : first + most]]))
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Remove what begins with ``prefix``; returns the revision."""
+        """Delete all keys under ``prefix``. Return the revision."""
         return (await self.txn(Txn((), (delete_prefix(prefix),)))).revision
 
     async def watch(self, prefix: str, start: int) -> AsyncGenerator[Batch, None]:
-        """Yield what happens below ``prefix`` from revision ``start`` on
-        (:func:`cilia.kvstore.watch.watch`).
+        """Yield the changes under ``prefix`` from revision ``start`` on, resuming after failures.
+
+        See :func:`cilia.kvstore.watch.watch`.
         """
         base = self._base
         if start <= base and base:
@@ -183,23 +185,25 @@ class Etcd:
                 yield batch.told(base) if base else batch
 
     def watch_once(self, prefix: str, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
-        """Yield the same until the stream breaks (:func:`cilia.kvstore.watch.watch_once`), with
-        etcd's own revisions: it is for a stranger's, of whose histories nothing is known.
+        """Yield the changes under ``prefix`` until the stream breaks.
+
+        This is for a remote cluster's etcd, whose history number is unknown, so revisions are
+        etcd's own. See :func:`cilia.kvstore.watch.watch_once`.
         """
         return watch_once(self._channel, prefix, start, patience)
 
     async def grant(self, ttl_seconds: int) -> int:
-        """Make a lease; returns its id."""
+        """Create a lease, and return its ID."""
         reply = await self._call(
             "Lease/LeaseGrant", message("LeaseGrantRequest")(TTL=ttl_seconds), "LeaseGrantResponse"
         )
         return int(reply.ID)
 
     async def keep_alive(self, lease: int) -> int:
-        """Extend a lease once; returns the seconds that it now has.
+        """Renew a lease once, and return its new TTL in seconds.
 
         Raises:
-            LeaseNotFound: It has expired.
+            LeaseNotFound: The lease has expired.
         """
         request = message("LeaseKeepAliveRequest")(ID=lease)
         seconds = await self._channel.exchange("Lease/LeaseKeepAlive", request, "LeaseKeepAliveResponse")
@@ -208,14 +212,14 @@ class Etcd:
         return int(seconds.TTL)
 
     async def revoke(self, lease: int) -> None:
-        """End a lease and remove its keys; one that is gone already is fine."""
+        """Revoke a lease, which deletes its keys. A lease that no longer exists is ignored."""
         try:
             await self._call("Lease/LeaseRevoke", message("LeaseRevokeRequest")(ID=lease), "LeaseRevokeResponse")
         except LeaseNotFound:
             return
 
     async def time_to_live(self, lease: int) -> int:
-        """Return the seconds that a lease still has; -1 once it has expired."""
+        """Return a lease's remaining TTL in seconds; -1 if it has expired."""
         request = message("LeaseTimeToLiveRequest")(ID=lease)
         reply = await self._call("Lease/LeaseTimeToLive", request, "LeaseTimeToLiveResponse")
         return int(reply.TTL)
@@ -242,7 +246,7 @@ class Etcd:
         return str(reply.version), int(reply.header.cluster_id)
 
     async def members(self, config: EtcdConfig) -> tuple[KvstoreMember, ...]:
-        """Return how each endpoint of the connection's settings is."""
+        """Return the status of each configured etcd member."""
         return await ask_members(self._channel, config)
 
     async def _range_with_retries(self, request: Any, retries: int) -> Any:
@@ -269,14 +273,14 @@ class Etcd:
 async def connect_kvstore(
     config: EtcdConfig, *, patience_seconds: float = 0.0, stranger: Stranger | None = None
 ) -> AsyncIterator[Etcd]:
-    """Connect to etcd and see that it answers.
+    """Connect to etcd, and check that it responds.
 
     Args:
-        patience_seconds: Time in which it is asked again if it doesn't: it may be starting, too.
-        stranger: Terms with it, if it is another cluster's.
+        patience_seconds: How long to retry if etcd does not respond, because it may be starting.
+        stranger: Credentials and size limit, if this is the etcd of a remote cluster.
 
     Raises:
-        Unavailable: No endpoint answers in time.
+        Unavailable: No endpoint responded in time.
         NotAuthorised: The user, password or certificate is wrong.
     """
     channel = Channel(config, stranger)

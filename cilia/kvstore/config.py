@@ -62,5 +62,5 @@ class EtcdConfig(Struct, frozen=True, kw_only=True):
 
     @property
     def timeout(self) -> timedelta:
-        """Bound of one call."""
+        """Timeout of one request."""
         return timedelta(seconds=self.timeout_seconds)

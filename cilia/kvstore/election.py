@@ -4,10 +4,10 @@ The replica that creates the leased leader key leads until it fails its health c
 expires. If etcd is unreachable, it times the lease by its own clock. The other replicas watch the
 key. Two leaders can overlap; each leader loop documents why that is safe.
 
-A single or starved replica takes a long lease (:mod:`cilia.concurrency.tempo`). A healthy standby
-that finds
-such a lease moves the key to a short one. A live leader adopts that lease, and a dead leader loses
-the key when it expires. A long lease therefore does not delay a fail-over.
+A replica takes a long lease if it has no standby or is starved of CPU time
+(:mod:`cilia.concurrency.tempo`). A healthy standby that finds such a lease moves the key to a short
+one. A live leader adopts that lease, and a dead leader loses the key when it expires. A long lease
+therefore does not delay a failover.
 """
 
 import asyncio
@@ -30,16 +30,16 @@ from cilia.kvstore.operations import Record, Txn, absent, get, put, unchanged
 log = logging.getLogger(__name__)
 
 LOOK_SECONDS: Final = 0.25
-"""Time between two looks at whether this replica is fit."""
+"""Interval between checks of whether this replica is healthy enough to lead."""
 LONG_LEASE_SECONDS: Final = 15
 SPREAD_SECONDS: Final = 0.05
-"""Time over which candidates spread, so that most find the winner's key and write nothing."""
+"""Maximum random delay of a candidate, so that most find the winner's key and write nothing."""
 FIRST_PAUSE_SECONDS: Final = 0.2
 MAX_PAUSE_SECONDS: Final = 1.0
 
 
 def fit() -> str:
-    """Find nothing that keeps a replica from leading."""
+    """The default health check, which always reports that the replica may lead."""
     return ""
 
 
@@ -49,12 +49,13 @@ def _was_moved(holder: Record) -> bool:
 
 
 class Election:
-    """One candidacy for ``key``; ``leading`` tells how it stands.
+    """One replica's part in the election for ``key``. ``leading`` shows whether it is the leader.
 
     Args:
-        unfit: Returns why this replica can't do a leader's work, or an empty text.
+        unfit: Returns why this replica cannot lead, or an empty string if it can.
         prefers_long_lease: No standby is expected.
-        tempo: Says whether this replica is starved, and learns whether it has a standby.
+        tempo: Reports whether this replica is starved. The election records in it whether the
+            replica has a standby.
     """
 
     def __init__(
@@ -82,7 +83,7 @@ class Election:
         self.changed = Broadcast()
         """Notified when ``leading`` or ``term`` may have changed."""
         self.term = 0
-        """Revision at which this replica last won: that of the key, for as long as it leads."""
+        """Revision of this replica's latest win. While it leads, this is the key's revision."""
 
     @property
     def leading(self) -> bool:
@@ -128,7 +129,7 @@ class Election:
         return self._prefers_long_lease or not self._tempo.is_starved
 
     async def _stand(self) -> None:
-        """Try to win, and lead until the lease is lost or this replica isn't fit."""
+        """Try to become the leader, and lead until the lease is lost or a health check fails."""
         is_long = (self._prefers_long_lease or self._tempo.is_starved) and self._ttl_seconds < LONG_LEASE_SECONDS / 2
         asked, seconds = self._clock(), LONG_LEASE_SECONDS if is_long else self._ttl_seconds
         self._lease = await self._etcd.grant(seconds)
@@ -185,11 +186,11 @@ class Election:
                     return
 
     async def _renew(self) -> None:
-        """Extend the key's lease, unless etcd is unavailable. A standby may have replaced it.
+        """Renew the key's lease, unless etcd is unavailable. Adopt a lease that a standby set.
 
         Raises:
-            LeaseNotFound: It is gone, or the key isn't ours: etcd was restored, or the key was
-                deleted.
+            LeaseNotFound: The lease has expired, or this replica no longer holds the key because
+                etcd was restored or the key was deleted.
         """
         asked = self._clock()
         try:

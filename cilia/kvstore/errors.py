@@ -1,16 +1,16 @@
-"""Errors of the kvstore.
+"""Errors of the etcd client.
 
 ::
 
-    Unavailable (cilia.errors)   no endpoint answers in time; the same may succeed later
-    +-- OutOfSpace            etcd's database is full: it answers, and takes no changes
+    Unavailable (cilia.errors)   no endpoint responds in time; a retry may succeed
+    +-- OutOfSpace            etcd's database is full, so it rejects writes
     KvstoreError
-    +-- Compacted             the revision asked for is gone: read again
+    +-- Compacted             the requested revision was compacted: read everything again
     +-- LeaseNotFound         the lease has expired or was revoked
-    +-- TransactionTooLarge   more operations or bytes than etcd takes in one
-    +-- LimitsDiffer          etcd takes less in one transaction than is configured here
-    +-- NotAuthorised         user, password, certificate or permission
-    +-- KvstoreRefused        any other refusal, with etcd's words
+    +-- TransactionTooLarge   a transaction has too many operations or bytes
+    +-- LimitsDiffer          etcd's transaction limits are lower than Cilia's settings
+    +-- NotAuthorised         wrong user, password or certificate, or a missing permission
+    +-- KvstoreRefused        any other rejection, with etcd's error text
 """
 
 from typing import ClassVar, Final
@@ -18,12 +18,13 @@ from typing import ClassVar, Final
 from cilia.errors import Failure, Unavailable
 
 TOO_MUCH: Final = "RESOURCE_EXHAUSTED"
-"""Status of an answer that is larger than a stranger's may be."""
+"""The gRPC status for a response that exceeds the size limit for a remote cluster's etcd."""
 
 
 class OutOfSpace(Unavailable):
-    """etcd's database has reached its quota (the alarm NOSPACE): reads, deletions and leases that
-    there are go on; all else is refused until somebody makes room.
+    """etcd's database has reached its quota (the alarm NOSPACE).
+
+    Reads, deletions and existing leases still work. All other requests fail until space is freed.
     """
 
     def __init__(self, who: str) -> None:
@@ -32,11 +33,11 @@ class OutOfSpace(Unavailable):
 
 
 class KvstoreError(Failure):
-    """etcd said no."""
+    """etcd rejected a request."""
 
 
 class Compacted(KvstoreError):
-    """``revision`` is older than all that etcd keeps from ``oldest`` on, 0 if etcd didn't say."""
+    """``revision`` was compacted. ``oldest`` is the oldest available revision, or 0 if unknown."""
 
     def __init__(self, revision: int, oldest: int) -> None:
         super().__init__(f"revision {revision} has been compacted away (oldest kept: {oldest})")
@@ -45,7 +46,7 @@ class Compacted(KvstoreError):
 
 
 class LeaseNotFound(KvstoreError):
-    """The lease has expired or was revoked; ``lease`` is 0 where etcd didn't say which."""
+    """The lease has expired or was revoked. ``lease`` is 0 if etcd did not report its ID."""
 
     def __init__(self, lease: int = 0) -> None:
         super().__init__(f"lease {lease or '(of the transaction)'} has expired")
@@ -53,8 +54,9 @@ class LeaseNotFound(KvstoreError):
 
 
 class TransactionTooLarge(KvstoreError):
-    """A transaction has more than etcd takes in one: ``found`` and ``limit`` in words, such as
-    ``200 operations``.
+    """A transaction exceeds etcd's limits.
+
+    ``found`` and ``limit`` are text for the message, such as ``200 operations``.
     """
 
     def __init__(self, found: str, limit: str) -> None:
@@ -64,9 +66,7 @@ class TransactionTooLarge(KvstoreError):
 
 
 class LimitsDiffer(KvstoreError):
-    """etcd refused a transaction that is within the configured limits, with ``details`` in its
-    words.
-    """
+    """etcd rejected a transaction as too large, although it is within the configured limits."""
 
     def __init__(self, details: str) -> None:
         settings = "etcd.max_txn_ops and etcd.max_request_bytes"
@@ -74,7 +74,7 @@ class LimitsDiffer(KvstoreError):
 
 
 class NotAuthorised(KvstoreError):
-    """User, password, certificate or permission."""
+    """etcd rejected the user, password or certificate, or the user lacks a permission."""
 
     exit_code: ClassVar[int] = 2
 
@@ -86,7 +86,7 @@ class NotAuthorised(KvstoreError):
 
 
 class KvstoreRefused(KvstoreError):
-    """Any other refusal, with etcd's status and words."""
+    """Any other rejection, with etcd's status code and error text."""
 
     def __init__(self, call: str, status: str, details: str) -> None:
         super().__init__(f"etcd refuses {call}: {details} ({status})")

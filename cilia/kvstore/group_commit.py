@@ -22,7 +22,7 @@ from cilia.kvstore.operations import Compare, Op, Touch, Txn, TxnResult
 from cilia.kvstore.schema import message
 
 Send = Callable[[Any], Awaitable[Any]]
-"""TxnRequest -> TxnResponse."""
+"""Sends a TxnRequest, and returns the TxnResponse."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class _Keys:
         return _Keys(self.read | other.read, self.written | other.written, self.deleted | other.deleted)
 
     def conflict(self, other: "_Keys") -> bool:
-        """Tell whether one changes what the other touches; both may delete a key."""
+        """Return True if either side changes a key that the other uses, unless both delete it."""
         return not (
             self.written.isdisjoint(other.written | other.deleted | other.read)
             and self.deleted.isdisjoint(other.written | other.read)
@@ -49,18 +49,18 @@ class _Keys:
 class _Pending:
     request: Any
     keys: _Keys | None
-    """None: touches ranges."""
+    """The keys that the transaction uses; None if it uses a key range."""
     depth: int
-    """Its longest list: conditions, or operations of a branch."""
+    """Length of the transaction's longest list: its conditions, or the operations of one branch."""
     size: int
     """Bytes on the wire."""
     deadline: float = field(default_factory=current_deadline)
-    """Time after which it must not be sent."""
+    """Time after which the transaction must not be sent."""
     result: "asyncio.Future[TxnResult]" = field(default_factory=lambda: asyncio.get_running_loop().create_future())
 
 
 class GroupCommit:
-    """Carries transactions out: alone while the line is idle, in groups while it is busy."""
+    """Sends a transaction at once if none is in flight, and otherwise in a later batch."""
 
     def __init__(self, send: Send, limits: Limits) -> None:
         self._send = send
@@ -70,13 +70,13 @@ class GroupCommit:
         self._closed = False
 
     async def commit(self, txn: Txn) -> TxnResult:
-        """Carry one transaction out; the refusal of one is never that of another.
+        """Execute one transaction. It does not fail because etcd rejects another in its batch.
 
         Raises:
-            Unavailable: No endpoint answered; it may have been carried out.
-            TooLate: Nobody waits for it any more; it was not sent.
-            TransactionTooLarge: It was not sent.
-            KvstoreError: etcd refused it.
+            Unavailable: No endpoint responded. The transaction may have been executed.
+            TooLate: The caller's deadline has passed, so the transaction was not sent.
+            TransactionTooLarge: The transaction exceeds the limits, and was not sent.
+            KvstoreError: etcd rejected the transaction.
         """
         if self._closed:
             raise _closed()
@@ -88,7 +88,7 @@ class GroupCommit:
         return await mine.result
 
     async def run(self) -> None:
-        """Send groups, one after the other, until cancelled; nobody is left waiting."""
+        """Send one batch at a time until cancelled, and then fail all pending transactions."""
         group: list[_Pending] = []
         try:
             while True:
@@ -136,9 +136,10 @@ class GroupCommit:
 
 
 def _split(pending: list[_Pending], limits: Limits) -> tuple[list[_Pending], list[_Pending]]:
-    """Take the next group, within limits unless it is one transaction.
+    """Return the next batch and the remaining transactions.
 
-    None overtakes an earlier one that touches the same keys.
+    A batch of several transactions stays within the limits. A transaction never overtakes an
+    earlier one with which it conflicts.
     """
     first = pending[0]
     if first.keys is None:

@@ -11,9 +11,7 @@ from cilia.errors import Unavailable
 
 
 class Restored(Unavailable):
-    """etcd doesn't know what it told before; ``known`` is a revision of that, from this client's
-    history.
-    """
+    """etcd was restored from a backup: it has lost revision ``known``, which this client saw."""
 
     def __init__(self, known: int, found: str) -> None:
         super().__init__("etcd", f"it was restored from a backup: revision {known} was seen earlier, but {found}")
@@ -21,31 +19,32 @@ class Restored(Unavailable):
 
 
 class Horizon:
-    """Newest of what etcd has told, and so must still know. Revisions are etcd's own."""
+    """Detects a restore from response headers: a lower revision, or a different cluster ID."""
 
     def __init__(self) -> None:
         self.revision = 0
-        """The newest."""
+        """The highest revision seen so far, as etcd's own number."""
         self._cluster = 0
         self._loss: Restored | None = None
 
     def require_whole(self) -> None:
-        """Let nothing be written to an etcd whose history isn't begun yet.
+        """Block requests to a restored etcd until the client has started a new history.
 
         Raises:
-            Restored: It has lost something.
+            Restored: A restore was detected.
         """
         if self._loss is not None:
             raise self._loss
 
     def follow(self, known: int, header: Any) -> None:
-        """Take the header of an answer that can't be stale.
+        """Check and record the header of a linearizable response.
 
         Args:
-            known: The newest revision when the question was sent: answers may overtake each other.
+            known: The highest revision seen when the request was sent. The current value cannot be
+                used, because responses may arrive out of order.
 
         Raises:
-            Restored: It has lost something.
+            Restored: The header has a lower revision or a different cluster ID.
         """
         if header.revision < known or self._cluster not in (0, header.cluster_id):
             self._loss = Restored(known, f"cluster {header.cluster_id:x} is at {header.revision}")

@@ -10,42 +10,42 @@ from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.errors import TransactionTooLarge
 
 GROUP_OPERATIONS: Final = 128
-"""Operations of transactions that go together, if etcd takes so many; more save no fsync."""
+"""Maximum operations in a batch of transactions, if etcd allows that many. More save no fsync."""
 GROUP_BYTES: Final = 1_000_000
-"""Bytes of transactions that go together, likewise."""
+"""Maximum size of a batch of transactions, if etcd allows that much."""
 ENVELOPE_BYTES: Final = 512
-"""Bytes that etcd adds to a transaction before it measures it: ids, the user's name
+"""Allowance for the IDs and the user name that etcd adds to a transaction before it checks the size
 (server/etcdserver/v3_server.go).
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds of one transaction."""
+    """Size limits of one transaction."""
 
     operations: int
-    """Conditions, or operations of one branch.
+    """Maximum number of conditions, and of operations in one branch.
 
-    Nested ones are charged for their number and their longest list.
+    For nested transactions, etcd counts their number plus the length of their longest list.
     """
     size_bytes: int
-    """Size on the wire."""
+    """Maximum size on the wire."""
 
     @classmethod
     def of(cls, config: EtcdConfig) -> "Limits":
-        """Return what a configured etcd takes."""
+        """Return the limits that the settings specify."""
         return cls(config.max_txn_ops, config.max_request_bytes - ENVELOPE_BYTES)
 
     @property
     def group(self) -> "Limits":
-        """Return the limits of transactions that go together; a larger one goes alone."""
+        """The limits of a batch of transactions. A larger transaction is sent alone."""
         return Limits(min(self.operations, GROUP_OPERATIONS), min(self.size_bytes, GROUP_BYTES))
 
     def check(self, request: Any) -> None:
-        """Let a TxnRequest pass that etcd takes.
+        """Check that a TxnRequest is within the limits.
 
         Raises:
-            TransactionTooLarge: It has too many operations or bytes; says how many, and the limit.
+            TransactionTooLarge: The request has too many operations or bytes.
         """
         operations = depth(request)
         if operations > self.operations:

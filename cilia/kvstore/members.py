@@ -16,7 +16,7 @@ _ALARM_NAMES: Final = {1: "NOSPACE", 2: "CORRUPT"}  # etcdserverpb.AlarmType
 
 
 async def ask_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMember, ...]:
-    """Ask all configured endpoints side by side."""
+    """Return the status of all configured endpoints, which are queried concurrently."""
 
     async def ask(index: int, endpoint: str) -> KvstoreMember:
         try:

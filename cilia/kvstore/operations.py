@@ -1,4 +1,4 @@
-"""Parts of a transaction: conditions, operations, and their results."""
+"""Builds the conditions and operations of etcd transactions, and represents their results."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -14,9 +14,9 @@ _LESS: Final = 2
 _VERSION, _CREATE, _MOD, _VALUE = 0, 1, 2, 3  # Compare.CompareTarget
 _REVISIONS: Final = {_CREATE: "create_revision", _MOD: "mod_revision"}
 _NEVER: Final = -1
-"""Revision that no key has, nor one below."""
+"""A revision below that of every key. It makes a condition fail."""
 _remembered = lru_cache(maxsize=4096)
-"""Messages are never changed once made, and a burst has the same few again and again."""
+"""Caches protobuf messages. They are never modified, and a burst of requests repeats a few."""
 
 
 class Touch(IntEnum):
@@ -26,7 +26,7 @@ class Touch(IntEnum):
     WRITE = auto()
     DELETE = auto()
     RANGE = auto()
-    """Reads or deletes many."""
+    """Reads or deletes a range of keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Record:
     create_revision: int
     mod_revision: int
     lease: int = 0
-    """0: none."""
+    """ID of the key's lease; 0 if it has none."""
 
     @classmethod
     def read(cls, kv: Any) -> "Record":
@@ -46,15 +46,16 @@ class Record:
         return cls(kv.key.decode(errors="backslashreplace"), kv.value, kv.create_revision, kv.mod_revision, kv.lease)
 
     def told(self, base: int) -> "Record":
-        """Return it with the revisions of a history that begins after ``base``."""
+        """Return the record with ``base``, the current history's offset, added to its revisions."""
         created = self.create_revision and self.create_revision + base
         return replace(self, create_revision=created, mod_revision=self.mod_revision + base)
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change of one key: ``record`` is the new state, or of a removal the key and the revision
-    that removed it.
+    """A change of one key.
+
+    ``record`` is the new state. For a deletion, it has only the key and the deleting revision.
     """
 
     record: Record
@@ -67,7 +68,7 @@ class Event:
 
     @property
     def revision(self) -> int:
-        """The revision that did it."""
+        """The revision of the change."""
         return self.record.mod_revision
 
 
@@ -89,8 +90,9 @@ class Compare:
     touch: Touch = Touch.READ
 
     def asked(self, base: int) -> "Compare":
-        """Return it with etcd's own revisions, from those of a history that begins after ``base``;
-        one of a former history never holds.
+        """Return the condition with ``base``, the history's offset, subtracted from its revision.
+
+        A condition on a revision of an earlier history always fails.
         """
         field = _REVISIONS.get(self.request.target)
         revision = getattr(self.request, field) if field else 0
@@ -104,14 +106,16 @@ class Compare:
 
 @dataclass(frozen=True, slots=True)
 class Txn:
-    """If all of ``compares`` hold then ``success``, else ``failure``; at one revision."""
+    """An atomic transaction: run ``success`` if all ``compares`` are true, otherwise
+    ``failure``.
+    """
 
     compares: Sequence[Compare]
     success: Sequence[Op]
     failure: Sequence[Op] = ()
 
     def asked(self, base: int) -> "Txn":
-        """Return it with etcd's own revisions; see :meth:`Compare.asked`."""
+        """Return the transaction with etcd's own revision numbers; see :meth:`Compare.asked`."""
         return replace(self, compares=[compare.asked(base) for compare in self.compares])
 
     def request(self) -> Any:
@@ -133,12 +137,12 @@ class TxnResult:
 
     @classmethod
     def read(cls, response: Any, revision: int) -> "TxnResult":
-        """Read etcd's TxnResponse; one nested in a group takes the group's revision."""
+        """Convert etcd's TxnResponse. A batched transaction gets the revision of its batch."""
         found = [Record.read(kv) for part in response.responses for kv in part.response_range.kvs]
         return cls(response.succeeded, revision, tuple(found))
 
     def told(self, base: int) -> "TxnResult":
-        """Return it with the revisions of a history that begins after ``base``."""
+        """Return the result with ``base``, the current history's offset, added to its revisions."""
         return TxnResult(self.succeeded, self.revision + base, tuple(each.told(base) for each in self.records))
 
     def value(self, key: str) -> bytes | None:
@@ -147,7 +151,7 @@ class TxnResult:
 
 
 def prefix_end(prefix: str) -> bytes:
-    """Return the first key after all that begin with ``prefix``."""
+    """Return the exclusive end of the range of keys that begin with ``prefix``."""
     raw = prefix.encode()
     if not raw:
         return b"\0"
@@ -162,13 +166,13 @@ def get(key: str) -> Op:
 
 
 def get_prefix(prefix: str, limit: int = 0) -> Op:
-    """Read what begins with ``prefix``; ``limit`` 0 reads all."""
+    """Read up to ``limit`` keys under ``prefix``; 0 means no limit."""
     request = message("RangeRequest")(key=prefix.encode(), range_end=prefix_end(prefix), limit=limit)
     return Op(message("RequestOp")(request_range=request), prefix, Touch.RANGE)
 
 
 def put(key: str, value: bytes, lease: int = 0) -> Op:
-    """Write a key, to go with ``lease`` unless that is 0."""
+    """Write a key, and attach it to ``lease`` unless that is 0."""
     request = message("PutRequest")(key=key.encode(), value=value, lease=lease)
     return Op(message("RequestOp")(request_put=request), key, Touch.WRITE)
 
@@ -181,30 +185,31 @@ def delete(key: str) -> Op:
 
 
 def delete_prefix(prefix: str) -> Op:
-    """Remove what begins with ``prefix``."""
+    """Delete all keys under ``prefix``."""
     request = message("DeleteRangeRequest")(key=prefix.encode(), range_end=prefix_end(prefix))
     return Op(message("RequestOp")(request_delete_range=request), prefix, Touch.RANGE)
 
 
 @_remembered
 def created_at(key: str, revision: int) -> Compare:
-    """The key exists, and has done so since ``revision`` made it."""
+    """Condition: the key exists, and was created at ``revision``."""
     return Compare(message("Compare")(result=_EQUAL, target=_CREATE, key=key.encode(), create_revision=revision), key)
 
 
 def absent(key: str) -> Compare:
-    """The key doesn't exist."""
+    """Condition: the key does not exist."""
     return created_at(key, 0)
 
 
 def present(key: str) -> Compare:
-    """The key exists."""
+    """Condition: the key exists."""
     return Compare(message("Compare")(result=_GREATER, target=_CREATE, key=key.encode(), create_revision=0), key)
 
 
 def absent_prefix(prefix: str) -> Compare:
-    """No key begins with ``prefix``: etcd applies the condition to each key of the range, and there
-    is none.
+    """Condition: no key begins with ``prefix``.
+
+    etcd applies the comparison to each key in the range, so it succeeds only for an empty range.
     """
     request = message("Compare")(result=_EQUAL, target=_CREATE, key=prefix.encode(), create_revision=0)
     request.range_end = prefix_end(prefix)
@@ -212,12 +217,12 @@ def absent_prefix(prefix: str) -> Compare:
 
 
 def unchanged(key: str, mod_revision: int) -> Compare:
-    """The key was last written at ``mod_revision``."""
+    """Condition: the key was last written at ``mod_revision``."""
     return Compare(message("Compare")(result=_EQUAL, target=_MOD, key=key.encode(), mod_revision=mod_revision), key)
 
 
 def unchanged_prefix(prefix: str, revision: int) -> Compare:
-    """Nothing that begins with ``prefix`` was written after ``revision``; a removal is not seen."""
+    """Condition: no key under ``prefix`` was written after ``revision``. It ignores deletions."""
     request = message("Compare")(result=_LESS, target=_MOD, key=prefix.encode(), mod_revision=revision + 1)
     request.range_end = prefix_end(prefix)
     return Compare(request, prefix, Touch.RANGE)
@@ -225,5 +230,5 @@ def unchanged_prefix(prefix: str, revision: int) -> Compare:
 
 @_remembered
 def value_is(key: str, value: bytes) -> Compare:
-    """The key exists with this value."""
+    """Condition: the key exists with this value."""
     return Compare(message("Compare")(result=_EQUAL, target=_VALUE, key=key.encode(), value=value), key)

@@ -28,11 +28,11 @@ MAX_PAUSE_SECONDS: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Reset:
-    """All records below the prefixes, as of ``revision``: forget what you had."""
+    """A snapshot of all records under the prefixes at ``revision``. It replaces earlier state."""
 
     revision: int
     records: Iterable[Record]
-    """In the order of the prefixes. Each iteration decodes them again, so do not collect them."""
+    """Records in the order of the prefixes. Each iteration decodes them, so do not collect them."""
 
     def below(self, prefix: str) -> Iterator[Record]:
         """Return the records whose keys begin with ``prefix``, without a pass over all others."""
@@ -43,7 +43,7 @@ class Reset:
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """Changes in (``previous``, ``revision``], in order; without events etcd still answers."""
+    """The changes in (``previous``, ``revision``], in order. If empty, it shows that etcd is up."""
 
     previous: int
     revision: int
@@ -53,16 +53,16 @@ class Changes:
 async def replicate(
     etcd: Etcd, root: str, prefixes: Sequence[str], detector: RestoreDetector | None = None
 ) -> AsyncGenerator[Reset | Changes, None]:
-    """Yield a :class:`Reset` and then :class:`Changes`, for ever.
+    """Yield a :class:`Reset`, and then :class:`Changes` indefinitely.
 
     Args:
-        root: What all of ``prefixes`` begin with; one watch on it keeps their order.
-        prefixes: What to replicate.
+        root: Common prefix of all ``prefixes``. A single watch on it keeps their events in order.
+        prefixes: The key prefixes to replicate.
         detector: Receives the newest events, so that the caller can check for a restore too.
 
     Raises:
-        Unavailable: etcd doesn't answer the first read; later it is waited for.
-        Restored: It lacks something that was yielded.
+        Unavailable: etcd did not respond to the first read. Later failures are retried.
+        Restored: etcd has lost changes that were already yielded.
     """
     interest = tuple(prefixes)
     revision, backoff = 0, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)

@@ -21,7 +21,9 @@ log = logging.getLogger(__name__)
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 0.5
 MAX_EVENTS: Final = 8
-"""Several events are kept, because a deletion may prove nothing."""
+"""Number of events to remember. One is not enough, because a deleted key may be absent from the
+backup too.
+"""
 
 
 class RestoreDetector:
@@ -57,11 +59,11 @@ class RestoreDetector:
             await backoff.pause()
 
     async def check(self, etcd: Etcd, revision: int = 0) -> int:
-        """Make sure that etcd knows what happened up to ``revision``, and last; return its own.
+        """Check that etcd was not restored from a backup, and return its current revision.
 
         Raises:
-            Restored: It doesn't.
-            Unavailable: It doesn't answer.
+            Restored: etcd is older than ``revision``, or lacks an event that this replica has seen.
+            Unavailable: etcd does not respond.
         """
         # A copy: while the request is in flight, the watch may add events newer than the reply.
         events = tuple(self._events.values())
@@ -81,8 +83,9 @@ class RestoreDetector:
 
 
 async def _was_there(etcd: Etcd, event: Event) -> bool:
-    """Tell whether a key that is gone was written at the event's revision; if nobody knows any
-    more, it wasn't: to read everything again is the lesser harm.
+    """Return True if etcd's history shows that a deleted key was written at the event's revision.
+
+    Return False if that revision was compacted, because it is safer to read everything again.
     """
     try:
         records, _ = await etcd.range(event.key, revision=event.revision)

@@ -128,10 +128,10 @@ def _field(message: descriptor_pb2.DescriptorProto, text: str, package: str) -> 
 
 
 def build_classes(package: str, messages: Mapping[str, str]) -> dict[str, Any]:
-    """Return the classes of messages that are written as a table, in a pool of their own.
+    """Build protobuf message classes from a table of fields, in a private descriptor pool.
 
     Args:
-        messages: Name -> fields, each ``[*]type name number [of oneof]``; ``*``: repeated.
+        messages: Name -> fields, each ``[*]type name number [of oneof]``. ``*`` means repeated.
     """
     file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto3")
     for name, fields in messages.items():

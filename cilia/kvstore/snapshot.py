@@ -1,4 +1,7 @@
-"""Snapshots of etcd: its whole database as of one revision, with a checksum at the end."""
+"""Saves and verifies etcd snapshots for backups.
+
+A snapshot is etcd's entire database at one revision, followed by a checksum.
+"""
 
 import asyncio
 import hashlib
@@ -17,10 +20,10 @@ from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.schema import message
 
 PAGE_BYTES: Final = 512
-"""Unit of a database's size, by which etcd knows that a checksum follows."""
+"""A database's size is a multiple of this, so the remainder shows whether a checksum follows."""
 CHECKSUM_BYTES: Final = 32
 OUR_KEYS: Final = b"cilia/"
-"""Begin of all keys of Cilia, as they are in the database's pages."""
+"""Prefix of all of Cilia's keys, which appears literally in the database's pages."""
 _VARINT: Final = rb"[\x80-\xff]*[\x00-\x7f]"
 _FORMAT_RECORD: Final = re.compile(
     rb"(cilia/v1/[\w-]+/progress/\w+/format)\x10%b\x18%b\x20%b\x2a([\x01-\x7f])" % ((_VARINT,) * 3)
@@ -32,7 +35,7 @@ characters.
 
 
 class BadSnapshot(Failure):
-    """Error of a file that is no whole snapshot."""
+    """A file is not a complete, intact snapshot of an etcd that Cilia uses."""
 
     exit_code = 2
 
@@ -41,12 +44,12 @@ class BadSnapshot(Failure):
 
 
 async def save_snapshot(config: EtcdConfig, path: Path) -> int:
-    """Write a snapshot to a new file, whole or not at all; return its size in bytes.
+    """Write a snapshot to a new file atomically, and return its size in bytes.
 
     Raises:
-        Unavailable, KvstoreError: etcd doesn't answer to the end, or refuses.
-        BadSnapshot: What came isn't what etcd sent.
-        OSError: There is a file already, or no room.
+        Unavailable, KvstoreError: The transfer was interrupted, or etcd rejected the request.
+        BadSnapshot: The received data fails :func:`check_snapshot`.
+        OSError: The file already exists, or the disk is full.
     """
     descriptor, part = _open_draft(path)
     channel = Channel(config)
@@ -69,19 +72,20 @@ async def save_snapshot(config: EtcdConfig, path: Path) -> int:
 
 
 def _open_draft(path: Path) -> tuple[int, Path]:
-    """Open a new file beside another, under a name that nobody knows: where others may write, they
-    could have laid a file or a link.
+    """Create a temporary file in the directory of ``path``.
+
+    Its name is random, so that another user cannot plant a file or a symlink under that name.
     """
     descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     return descriptor, Path(name)
 
 
 def check_snapshot(path: Path) -> None:
-    """Make sure that a file is a whole snapshot of an etcd that Cilia uses.
+    """Check that a file is a complete snapshot of an etcd that Cilia uses.
 
     Raises:
-        BadSnapshot: It isn't.
-        OSError: It can't be read.
+        BadSnapshot: The file is incomplete or damaged, or contains no keys of Cilia.
+        OSError: The file cannot be read.
     """
     with path.open("rb") as opened:
         size = os.fstat(opened.fileno()).st_size

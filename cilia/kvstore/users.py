@@ -15,7 +15,7 @@ from cilia.kvstore.operations import prefix_end
 from cilia.kvstore.schema import message
 
 ROOT: Final = "root"
-"""Role that may do everything, and a user that etcd demands; no certificate bears its name."""
+"""etcd's superuser role, and the user that etcd requires for it. No certificate has this name."""
 _READ: Final = 0  # authpb.Permission.Type
 _READ_AND_WRITE: Final = 2
 
@@ -24,13 +24,11 @@ _Grants = Mapping[tuple[bytes, bytes], int]
 
 
 async def enforce_permissions(config: EtcdConfig, cluster: str) -> None:
-    """Have etcd know all services of a cluster and what each may do, and refuse everybody else.
-
-    Again and again: what is so already stays.
+    """Create an etcd user and role for each component, and enable authentication. Idempotent.
 
     Raises:
-        Unavailable: etcd doesn't answer.
-        NotAuthorised: The credentials are not the keeper's.
+        Unavailable: etcd does not respond.
+        NotAuthorised: The credentials are not those of the etcd admin (certificate ``keeper``).
     """
     channel = Channel(config)
     try:
@@ -55,7 +53,7 @@ def _grants(permissions: KeyPermissions) -> _Grants:
 
 
 class _Users:
-    """Users and roles that etcd knows."""
+    """Manages etcd's users and roles."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
@@ -67,7 +65,7 @@ class _Users:
         return await self._channel.call(f"Auth/{method}", request, f"{name}Response", idempotent=True)
 
     async def add(self, user: str, role: str) -> None:
-        """Have a user with a role."""
+        """Create a user if it does not exist, and grant it a role."""
         if role == ROOT and ROOT not in (await self.call("RoleList")).roles:
             await self.call("RoleAdd", name=ROOT)
         if user not in (await self.call("UserList")).users:
@@ -75,7 +73,7 @@ class _Users:
         await self.call("UserGrantRole", user=user, role=role)
 
     async def permit(self, role: str, wanted: _Grants) -> None:
-        """Have a role with exactly these permissions."""
+        """Create a role if it does not exist, and give it exactly these permissions."""
         if role not in (await self.call("RoleList")).roles:
             await self.call("RoleAdd", name=role)
         known = {(each.key, each.range_end): each.permType for each in (await self.call("RoleGet", role=role)).perm}

@@ -30,29 +30,29 @@ _DELETE: Final = 1  # mvccpb.Event.EventType
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 0.5
-"""Silence of a stream after which it is asked whether it lives."""
+"""Idle time after which a stream is probed with a progress request."""
 RELAXED_SILENCE_SECONDS: Final = 5.0
-"""Silence before the first question in a relaxed replica (:mod:`cilia.concurrency.tempo`)."""
+"""Idle time before the first probe in a relaxed replica (:mod:`cilia.concurrency.tempo`)."""
 QUESTIONS: Final = 3
-"""Questions without an answer after which it is taken to hang."""
+"""Number of unanswered probes after which a stream is considered hung."""
 _NOW: Final = 0  # start revision of a watch that begins with the next change
 _ASKED_FOR: Final = -1  # watch id of answers to WatchProgressRequest
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """All events after the batch before, up to and with those of ``revision``.
+    """All events after the previous batch, up to and including ``revision``.
 
-    Without events it says that etcd answers; an idle stream yields one for each probe.
+    An empty batch shows that etcd responds. An idle stream yields one for each probe.
     """
 
     revision: int
     events: tuple[Event, ...]
     resumed: bool = False
-    """The stream broke before, and what answers now may be an etcd that was restored."""
+    """The stream was reopened after a failure, so etcd may have been restored in the meantime."""
 
     def told(self, base: int) -> "Batch":
-        """Return it with the revisions of a history that begins after ``base``."""
+        """Return the batch with ``base``, the current history's offset, added to its revisions."""
         events = tuple(Event(event.record.told(base), event.removed) for event in self.events)
         return Batch(self.revision + base, events, self.resumed)
 
@@ -60,11 +60,11 @@ class Batch:
 async def watch(
     channel: Channel, prefix: str, start: int, is_relaxed: Callable[[], bool] = lambda: False
 ) -> AsyncGenerator[Batch, None]:
-    """Yield what happens below ``prefix`` from revision ``start`` on, for ever.
+    """Yield the changes under ``prefix`` from revision ``start`` on, resuming after failures.
 
     Raises:
-        Compacted: The revision to go on from is no longer kept: read everything again.
-        KvstoreRefused, NotAuthorised: etcd will not have it.
+        Compacted: The next revision was compacted, so the caller must read everything again.
+        KvstoreRefused, NotAuthorised: etcd rejected the watch.
     """
     backoff, resumed = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), False
     while True:
@@ -95,14 +95,17 @@ async def watch(
 
 
 async def watch_once(channel: Channel, prefix: str, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
-    """Yield likewise, but of one stream only; the first batch is empty, and says that it is open.
+    """Yield the changes under ``prefix`` from revision ``start`` on, until the stream breaks.
+
+    The first batch is empty, and shows that the stream is open.
 
     Args:
-        patience: Multiple of the usual time that one answer may take.
+        patience: Factor by which the timeout for one response is multiplied.
 
     Raises:
         Unavailable: The stream broke.
-        Compacted, KvstoreRefused, NotAuthorised: As :func:`watch`.
+        Compacted: The next revision was compacted.
+        KvstoreRefused, NotAuthorised: etcd rejected the watch.
     """
     try:
         async with (
@@ -200,10 +203,10 @@ async def _batches(
 
 
 async def _read(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> Any:
-    """Return the next response of a stream that lives.
+    """Return the next response of a stream, and probe the stream while it is idle.
 
     Raises:
-        Unavailable: It hangs.
+        Unavailable: The stream has ended, or does not respond to probes.
     """
     reading, now = asyncio.ensure_future(stream.read()), asyncio.get_running_loop().time()
     try:

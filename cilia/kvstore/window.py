@@ -14,7 +14,7 @@ GROWTH: Final = 4
 MAX_MISSES: Final = 16
 """Number of consecutive sparse ranges after which a request covers all remaining keys."""
 KEY_BYTES: Final = 512
-"""Leading bytes of a key that count for its number."""
+"""Number of leading bytes of a key that are used to convert it to an integer."""
 
 
 class Window:

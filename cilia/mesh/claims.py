@@ -1,4 +1,7 @@
-"""Validates one cluster's claims on their own, because a remote cluster is not trusted."""
+"""Validates the name, ID, routing mode and networks that a cluster claims in a mesh.
+
+These checks need no other cluster. They are necessary because a remote cluster is not trusted.
+"""
 
 import re
 from collections.abc import Iterator
@@ -11,10 +14,10 @@ from cilia.contracts.mesh import Membership
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 
 MAX_NETWORKS: Final = 256
-"""Networks of a cluster's pods, and likewise of its nodes."""
+"""Maximum number of pod networks of a cluster, and of its node networks."""
 MIN_PREFIX_LENGTH: Final = {4: 8, 6: 16}
 SHOWN: Final = 80
-"""Characters of a bad value that are repeated."""
+"""Maximum number of characters of an invalid value that an error message quotes."""
 _ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
 _SPECIAL: Final = {
     ip_network(network): purpose
@@ -26,33 +29,33 @@ _SPECIAL: Final = {
     )
     for network in networks
 }
-"""Networks that no node routes to another (RFC 6890)."""
+"""Special-purpose networks, which are not routed between nodes (RFC 6890)."""
 
 
 class Conflict(NamedTuple):
     """Reason why a cluster can't be in a mesh."""
 
     field: str
-    """Field of its :class:`Membership` or :class:`Numbering`."""
+    """The offending field of the cluster's :class:`Membership` or :class:`Numbering`."""
     value: str
     other: str
-    """Cluster whose claim is in the way; empty: none's is."""
+    """The cluster with the conflicting claim; empty if the value is invalid by itself."""
     text: str
-    """One sentence: what is so, and what helps."""
+    """One sentence: what is wrong, and what to do."""
 
 
 @lru_cache(maxsize=4096)
 def network_of(text: str) -> IPv4Network | IPv6Network:
-    """Read a network.
+    """Parse a CIDR.
 
     Raises:
-        ValueError: The text is none.
+        ValueError: The text is not a valid CIDR.
     """
     return ip_network(text)
 
 
 def network_flaw(text: str) -> str:
-    """Return why neither pods nor nodes can have a network; empty: they can."""
+    """Return why a CIDR cannot be a pod or node network; empty if it can."""
     try:
         network = network_of(text)
     except ValueError:
@@ -65,7 +68,7 @@ def network_flaw(text: str) -> str:
 
 
 def flaw(claims: Membership) -> Conflict | None:
-    """Return the first of a cluster's claims that is wrong by itself."""
+    """Return the first invalid claim of a cluster; None if all claims are valid."""
     found = next(_flaws(claims), None)
     if found is None:
         return None

@@ -8,11 +8,12 @@ from cilia.mesh.claims import Conflict, flaw, network_of
 
 
 def conflict(candidate: Membership, ours: Membership, others: Iterable[Membership]) -> Conflict | None:
-    """Return the first reason why a cluster can't be a remote of ours; None: it can.
+    """Return the first reason why a cluster cannot be connected; None if it can.
 
     Args:
-        others: Our remotes. One of the candidate's name is the candidate as it was connected: it
-            may have grown since, but its rows must remain its own.
+        ours: The claims of the local cluster.
+        others: The connected remote clusters. An entry with the candidate's name holds its earlier
+            claims. The candidate must keep that ID and those pod networks, but may add networks.
     """
     if found := flaw(candidate) or clash(candidate, ours):
         return found
@@ -23,13 +24,13 @@ def conflict(candidate: Membership, ours: Membership, others: Iterable[Membershi
 
 
 def clash(one: Membership, other: Membership) -> Conflict | None:
-    """Return the first claim of ``one`` that doesn't go with those of ``other``."""
+    """Return the first claim of ``one`` that conflicts with ``other``; None if there is none."""
     found = next(_clashes(one, other), None)
     return None if found is None else Conflict(found[0], str(found[1]), other.name, found[2])
 
 
 def overlap(networks: Iterable[str], others: Iterable[str]) -> tuple[str, str] | None:
-    """Return the first two networks, one of each kind, that share an address."""
+    """Return the first overlapping pair of a network from each list; None if there is none."""
     return next(((a, b) for a, b in product(networks, others) if network_of(a).overlaps(network_of(b))), None)
 
 

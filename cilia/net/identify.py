@@ -11,19 +11,21 @@ from cilia.net.tls import TlsFiles
 
 
 def identify(credentials: Path | TlsFiles | None) -> Principal:
-    """Return the principal of a directory of credentials; without one, nobody checks who it is, and
-    it is whoever the system says.
+    """Return the principal that the client certificate names.
+
+    Without a certificate there is no authentication, so the login name is used, as an admin.
 
     Raises:
-        BadConfig: There is no certificate of ours.
+        BadConfig: The certificate is unreadable, or the certificate in a credentials directory
+            names no valid principal.
     """
     certificate = TlsFiles.of(credentials).certificate if credentials else None
     if certificate is None:
         return _system_user()
     try:
         certificate.open().close()  # OpenSSL wouldn't say why it can't
-        # the standard library's only reader of such files: cryptography's import takes a sixth
-        # of a command's time
+        # This private function is the standard library's only certificate parser. Importing
+        # cryptography instead would take a sixth of a command's run time.
         subject = _ssl._test_decode_cert(str(certificate))["subject"]  # type: ignore[attr-defined]
         return read_principal(dict(part[0] for part in subject).get("commonName", ""))
     except (OSError, ValueError) as error:

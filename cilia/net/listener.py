@@ -21,10 +21,10 @@ RETRY_SECONDS: Final = 1.0
 
 
 def listen(host: str, port: int) -> socket.socket:
-    """Return a listening socket of TCP; a name stands for its IPv4 address.
+    """Return a listening TCP socket. A host name is resolved to its IPv4 address.
 
     Raises:
-        OSError: The address is taken, or none of ours.
+        OSError: The address is in use, or is not a local address.
     """
     return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
 
@@ -32,7 +32,7 @@ def listen(host: str, port: int) -> socket.socket:
 async def accept(
     listening: socket.socket, protocol: Callable[[], asyncio.Protocol], tls: ssl.SSLContext | None
 ) -> None:
-    """Give each connection a protocol, until cancelled. Of too many handshakes the oldest ends."""
+    """Accept connections until cancelled. With too many pending handshakes, abort the oldest."""
 
     async def shake_hands(connection: socket.socket) -> None:
         with suppress(OSError):
@@ -50,7 +50,7 @@ async def accept(
 
 
 async def _next_connection(listening: socket.socket) -> socket.socket:
-    """Wait for a connection; ``sock_accept`` loses one that comes while it is cancelled."""
+    """Accept one connection. ``sock_accept`` is not used, because cancelling it can lose one."""
     while True:
         await wait_readable(listening)
         try:

@@ -26,7 +26,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class NoNetworkNamespace(Failure):
-    """Nothing, or something else, is at ``path``."""
+    """The path is not a network namespace, or the namespace cannot be entered."""
 
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(f"network namespace {path}: {reason}")
@@ -36,10 +36,10 @@ class NoNetworkNamespace(Failure):
 
 @contextmanager
 def open_netns(path: str | Path) -> Iterator[int]:
-    """Yield a descriptor of a network namespace.
+    """Yield a file descriptor of a network namespace.
 
     Raises:
-        NoNetworkNamespace: There is none at ``path``.
+        NoNetworkNamespace: ``path`` is not a network namespace.
     """
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -53,43 +53,43 @@ def open_netns(path: str | Path) -> Iterator[int]:
 
 
 def netns_cookie(path: str | Path) -> int:
-    """Return the number of a network namespace that no other has in this boot; that of its inode is
-    the next one's as soon as it has gone.
+    """Return a network namespace's cookie. Unlike its inode number, it is unique until a reboot.
 
     Raises:
-        NoNetworkNamespace: There is none at ``path``, or root is missing.
+        NoNetworkNamespace: ``path`` is not a network namespace, or the process is not root.
     """
     with inside(path):
         return own_netns_cookie()
 
 
 def own_netns_cookie() -> int:
-    """Return that number of the calling thread's network namespace."""
+    """Return the cookie of the calling thread's network namespace."""
     with socket.socket(socket.AF_UNIX) as probe:
         return int.from_bytes(probe.getsockopt(socket.SOL_SOCKET, _SO_NETNS_COOKIE, 8), sys.byteorder)
 
 
 def boot_id() -> str:
-    """Return the machine's present boot: numbers of namespaces come again in the next."""
+    """Return the kernel's boot ID. Namespace cookies are unique only within one boot."""
     return BOOT_ID.read_text().strip()
 
 
 def enter(path: str | Path) -> None:
-    """Put the calling thread, and the threads that it starts, into a network namespace.
+    """Move the calling thread, and the threads that it starts, into a network namespace.
 
     Raises:
-        NoNetworkNamespace: There is none at ``path``, or root is missing.
+        NoNetworkNamespace: ``path`` is not a network namespace, or the process is not root.
     """
     with open_netns(path) as fd:
         _set(fd, str(path))
 
 
 def new_netns() -> int:
-    """Make a network namespace that lives, with what is in it, until the returned descriptor is
-    closed; the caller does that, or the end of the process.
+    """Create a network namespace, and return a file descriptor that the caller owns.
+
+    The namespace and its devices exist until the descriptor is closed or the process exits.
 
     Raises:
-        OSError: Root is missing, or memory.
+        OSError: The process is not root, or the kernel is out of memory.
     """
     with open_netns(_OWN) as home:
         if _libc.unshare(_CLONE_NEWNET):
@@ -102,10 +102,10 @@ def new_netns() -> int:
 
 @contextmanager
 def inside(path: str | Path) -> Iterator[None]:
-    """Put the calling thread into a network namespace for the block, which must not await.
+    """Move the calling thread into a network namespace for the block, which must not await.
 
     Raises:
-        NoNetworkNamespace: There is none at ``path``, or root is missing.
+        NoNetworkNamespace: ``path`` is not a network namespace, or the process is not root.
     """
     with open_netns(_OWN) as home:
         enter(path)

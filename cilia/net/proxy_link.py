@@ -124,7 +124,8 @@ class ProxyVeth:
 
     def _create(self, settings: LinkSettings) -> None:
         self.delete()
-        # Closing sockets keep the namespace of a killed process, and its link, alive.
+        # An old link may exist: sockets that are still closing keep the namespace of a killed
+        # process alive.
         self._apply([requests.delete_link(self._device)], harmless=errno.ENODEV)
         with open_netns(self._netns) as netns:
             pair = requests.new_veth(

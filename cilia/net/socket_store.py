@@ -44,7 +44,7 @@ async def store_sockets(directory: Path) -> None:
 
 
 class StoreClient:
-    """The side of ``cilia-dns``. Each call waits a bounded time, because the agent may hang."""
+    """The client that ``cilia-dns`` uses. Each call has a timeout, because the agent may hang."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

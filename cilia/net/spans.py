@@ -5,11 +5,11 @@ from socket import AF_INET, AF_INET6, inet_ntoa, inet_pton
 from typing import Final, NamedTuple
 
 IPV6: Final = 1 << 128
-"""Number of the first address of IPv6; those of IPv4 begin at 0."""
+"""The integer for the first IPv6 address. IPv4 addresses start at 0."""
 
 
 class Span(NamedTuple):
-    """Numbers from ``first`` up to and with ``last``."""
+    """A range of addresses as integers, from ``first`` to ``last`` inclusive."""
 
     first: int
     last: int
@@ -23,15 +23,15 @@ class Span(NamedTuple):
 
     @property
     def family(self) -> int:
-        """Family of its addresses: 4 or 6."""
+        """IP version of the range, 4 or 6."""
         return 4 if self.first < IPV6 else 6
 
     def has(self, number: int) -> bool:
-        """Tell whether a number is one of its own."""
+        """Return True if the range contains an address, given as an integer."""
         return self.first <= number <= self.last
 
     def overlaps(self, other: "Span") -> bool:
-        """Tell whether the two have a number in common."""
+        """Return True if the two ranges have an address in common."""
         return self.first <= other.last and other.first <= self.last
 
     def __str__(self) -> str:
@@ -39,15 +39,15 @@ class Span(NamedTuple):
 
 
 def family_of(address: str) -> int:
-    """Return 4 or 6."""
+    """Return the IP version of an address, 4 or 6."""
     return 6 if ":" in address else 4
 
 
 def number_of(address: str) -> int:
-    """Return an address's place on the line.
+    """Return the integer for an address.
 
     Raises:
-        ValueError: It is no address.
+        ValueError: The text is not an IP address.
     """
     family, base = (AF_INET6, IPV6) if ":" in address else (AF_INET, 0)
     try:
@@ -57,5 +57,5 @@ def number_of(address: str) -> int:
 
 
 def address_at(number: int) -> str:
-    """Return the canonical text of the address at a place."""
+    """Return the canonical text of the address that an integer represents."""
     return inet_ntoa(number.to_bytes(4)) if number < IPV6 else str(IPv6Address(number - IPV6))

@@ -20,7 +20,7 @@ from cilia.errors import BadConfig, Unavailable
 log = logging.getLogger(__name__)
 
 AUTHORITIES: Final = "ca.crt"
-"""PEM of all authorities that are trusted."""
+"""Name of the PEM file with all trusted CA certificates."""
 CERTIFICATE: Final = "tls.crt"
 KEY: Final = "tls.key"
 
@@ -68,19 +68,19 @@ def choose_credentials(
 
 
 class Pair(NamedTuple):
-    """Certificate and key that fit together, and whom to trust; all PEM."""
+    """A certificate, its private key and the trusted CA certificates, all in PEM."""
 
     authorities: bytes
     certificate: bytes
     key: bytes
 
     def context(self, *, serves: bool = False) -> ssl.SSLContext:
-        """Return what a client's handshake needs, or a server's that also takes strangers.
+        """Return a client's TLS context, or a server's for which client certificates are optional.
 
         Raises:
-            OSError, ValueError: One is damaged, or they don't fit together.
+            OSError, ValueError: A PEM text is invalid, or the key does not match the certificate.
         """
-        # the default one would trust the system's authorities, given none
+        # The default context is not used, because it trusts the system's CAs if none is given.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if serves else ssl.PROTOCOL_TLS_CLIENT)
         context.verify_mode = ssl.CERT_OPTIONAL if serves else ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=self.authorities.decode())
@@ -91,7 +91,7 @@ class Pair(NamedTuple):
 
 
 class Credentials:
-    """Credentials of this process."""
+    """The TLS credentials of this process, which are reloaded when their files change."""
 
     def __init__(self, directory: Path | TlsFiles) -> None:
         self._directory = directory
@@ -100,27 +100,27 @@ class Credentials:
         self._refused: Pair | None = None
 
     def context(self) -> ssl.SSLContext:
-        """Return what the next handshake needs.
+        """Return the client TLS context for the next handshake.
 
         Raises:
-            Unavailable: There are no good credentials, and have not been any.
+            Unavailable: No valid credentials have ever been loaded.
         """
         self.pair()
         return self._context
 
     def server_context(self, protocol: str = "http/1.1") -> ssl.SSLContext:
-        """Return what a listener of a protocol (ALPN) needs; each handshake takes the newest pair.
+        """Return a server TLS context for an ALPN protocol. Each handshake uses the latest files.
 
         Raises:
-            Unavailable: There are no good credentials.
+            Unavailable: No valid credentials have ever been loaded.
         """
 
         @lru_cache(maxsize=1)
         def context_of(pair: Pair) -> ssl.SSLContext:
             context = pair.context(serves=True)
             context.set_alpn_protocols([protocol])
-            # A resumed session shows no certificate, and would outlive its own and the authority.
-            # Before 1.3 sessions are resumed without tickets too.
+            # Disable session resumption: a resumed session presents no certificate, so it would
+            # outlive the certificate and its CA. TLS before 1.3 can resume even without tickets.
             context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
             return context
 
@@ -129,10 +129,10 @@ class Credentials:
         return first
 
     def pair(self) -> Pair:
-        """Return the newest good pair.
+        """Reload the files, and return the latest valid credentials.
 
         Raises:
-            Unavailable: There is none, and has not been any.
+            Unavailable: No valid credentials have ever been loaded.
         """
         try:
             found = Pair(*(path.read_bytes() if path else b"" for path in TlsFiles.of(self._directory)))
@@ -160,12 +160,14 @@ class Credentials:
 
 
 def common_name(certificate: Mapping[str, Any] | None) -> str:
-    """Return whose a certificate is, which is given as ``ssl.SSLSocket.getpeercert`` does."""
+    """Return the common name of a certificate from ``ssl.SSLSocket.getpeercert``."""
     return str(dict(part[0] for part in (certificate or {}).get("subject", ())).get("commonName", ""))
 
 
 def own_certificate(directory: Path | TlsFiles | None) -> OwnCertificate:
-    """Return the certificate of credentials, for whoever asks; none where there is none."""
+    """Return the response to the call ``certificate``; empty if there is no readable
+    certificate.
+    """
     path = TlsFiles.of(directory).certificate if directory else None
     try:
         return OwnCertificate(path.read_text() if path else "")
@@ -175,7 +177,7 @@ def own_certificate(directory: Path | TlsFiles | None) -> OwnCertificate:
 
 @contextmanager
 def _in_memory(data: bytes) -> Iterator[str]:
-    """Have data at a path for the block, and on no disk: OpenSSL takes keys from files only."""
+    """Yield the path of an in-memory file with the data, because ``ssl`` loads only key files."""
     file = os.memfd_create("credentials")
     try:
         os.write(file, data)
@@ -185,5 +187,5 @@ def _in_memory(data: bytes) -> Iterator[str]:
 
 
 def _refuse_password() -> str:
-    """Refuse an encrypted key, for which OpenSSL would ask at the terminal."""
+    """Reject an encrypted key, because OpenSSL would prompt for its password on the terminal."""
     raise ValueError("the key is encrypted")

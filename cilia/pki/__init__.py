@@ -1,1 +1,1 @@
-"""Credentials of a cluster: an authority, and a certificate for each principal."""
+"""Manages a cluster's certificate authority, and the certificates of its components and users."""

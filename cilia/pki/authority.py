@@ -24,9 +24,9 @@ from cilia.contracts.principals import ELECTED, HUBBLE_HOST, MESH_HOST, SERVERS,
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=365)
 CLOCKS_APART: Final = timedelta(hours=1)
-"""Time before now from which a certificate holds: clocks differ."""
+"""Time by which a certificate's validity is backdated, to tolerate clock skew."""
 ETCD_CLIENT: Final = "etcd-client.cilia"
-"""Name in the certificates of those whom etcd lets in: ``--client-cert-allowed-hostname``."""
+"""Host name in the certificates of etcd's clients, for ``--client-cert-allowed-hostname``."""
 _AUTHORITY_USAGE: Final = ("key_cert_sign", "crl_sign")
 _USAGES: Final = (
     "digital_signature",
@@ -49,7 +49,7 @@ class Issued:
 
 
 def make_authority(name: str, now: datetime) -> Issued:
-    """Return a new authority, signed by itself."""
+    """Create a self-signed certificate authority."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(name)
     builder = _builder(subject, subject, key, now, now + AUTHORITY_LIFE, key)
@@ -66,12 +66,13 @@ def issue(
     generation: str = "",
     is_peer: bool = False,
 ) -> Issued:
-    """Return a certificate for a principal; it expires with the authority, if not before.
+    """Issue a certificate for a principal. It expires no later than the authority.
 
     Args:
-        hosts: Names and addresses at which a server is reached; nobody else gets any.
-        generation: That of the principal's other certificates; empty: its name stands alone.
-        is_peer: A server also shows it to its peers, which have an authority of their own.
+        hosts: Host names and addresses of NATS or etcd. They are ignored for other roles.
+        generation: The principal's current generation. If empty, the subject has only the name.
+        is_peer: The server also uses the certificate as a client of the other members of its
+            cluster. Such certificates have a separate authority.
     """
     signer = x509.load_pem_x509_certificate(authority.certificate)
     signing = serialization.load_pem_private_key(authority.key, None)
@@ -98,27 +99,27 @@ def issue(
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Facts that a certificate states."""
+    """The fields of a parsed certificate."""
 
     principal: Principal
     hosts: tuple[str, ...]
     expires: datetime
     authority: bytes
-    """Key id of the authority that signed it."""
+    """Key ID of the authority that signed the certificate."""
     serial: int
     generation: str
 
 
 def subject_of(principal: Principal, generation: str) -> str:
-    """Return a certificate's subject as nats-server writes it: the name of a user there."""
+    """Return a certificate's subject in nats-server's format, which is its NATS user name."""
     return f"SERIALNUMBER={generation},CN={principal}" if generation else f"CN={principal}"
 
 
 def read_certificate(pem: bytes) -> Holder:
-    """Return what a certificate of :func:`issue` says.
+    """Parse a certificate that :func:`issue` created.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The data is not such a certificate.
     """
     certificate = x509.load_pem_x509_certificate(pem)
     (name,) = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
@@ -134,7 +135,7 @@ def read_certificate(pem: bytes) -> Holder:
 
 
 def revoke(authority: Issued, serials: Iterable[int], now: datetime) -> bytes:
-    """Return the list that says which certificates nobody may show any more, PEM."""
+    """Return a certificate revocation list with the given serial numbers, in PEM."""
     signer = x509.load_pem_x509_certificate(authority.certificate)
     signing = serialization.load_pem_private_key(authority.key, None)
     assert isinstance(signing, ec.EllipticCurvePrivateKey)
@@ -147,18 +148,18 @@ def revoke(authority: Issued, serials: Iterable[int], now: datetime) -> bytes:
 
 
 def read_revoked(pem: bytes) -> set[int]:
-    """Return the serial numbers in a list of :func:`revoke`."""
+    """Return the serial numbers in a certificate revocation list."""
     return {each.serial_number for each in x509.load_pem_x509_crl(pem)}
 
 
 def key_id(authority: bytes) -> bytes:
-    """Return the key id of an authority's certificate, which is in all that it signed."""
+    """Return an authority's key ID, which appears in every certificate that it signs."""
     certificate = x509.load_pem_x509_certificate(authority)
     return certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
 
 
 def expiry(certificate: bytes) -> datetime:
-    """Return until when a certificate holds."""
+    """Return the time at which a certificate expires."""
     return x509.load_pem_x509_certificate(certificate).not_valid_after_utc
 
 

@@ -55,7 +55,7 @@ EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.
 """Principals that every cluster has."""
 _NATS: Final = Principal(Role.NATS)
 _JUDGES: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
-"""Servers that go by the list of what is revoked."""
+"""Servers that check the certificate revocation list."""
 NATS_CONFIG: Final = "nats.conf"
 REVOKED: Final = "revoked.crl"
 FORMAT_FILE: Final = "format"
@@ -82,7 +82,8 @@ class PkiDirectory:
         self._check_format()
 
     def _check_format(self) -> int:
-        # os.path also says no if the user may not look: such a user cannot change the authority.
+        # os.path.isfile also returns False if access is denied. Skipping the check is then safe,
+        # because such a user cannot change the authority.
         recorded = self._format.read_bytes() if os.path.isfile(self._format) else UNVERSIONED
         return check_format(f"the certificate directory {self.path}", recorded)
 
@@ -91,21 +92,22 @@ class PkiDirectory:
         return self.path / str(principal)
 
     def holders(self) -> dict[Principal, Holder]:
-        """Return all who have a certificate, by name.
+        """Return the parsed certificate of each principal, sorted by name.
 
         Raises:
-            DamagedCertificate: One is none.
+            DamagedCertificate: A certificate file is invalid.
         """
         return _read_holders(self.path)
 
     def authorities(self) -> dict[str, datetime]:
-        """Return until when each authority holds, by its phase."""
+        """Return the expiry time of each authority: ``current``, ``next`` and ``former``."""
         present = (each / CERTIFICATE for each in (self._current, self._next, self._former))
         return {each.parent.name: expiry(each.read_bytes()) for each in present if each.exists()}
 
     def complete(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> list[Principal]:
-        """Make what is missing: the authority, and certificates of ``principals`` and of those that
-        every cluster has; return whose.
+        """Create the authority and any missing certificates. Return the principals that got one.
+
+        This covers ``principals`` and the principals that every cluster has.
         """
         if not self._current.exists():
             self._make_authority(self._current, now)
@@ -115,13 +117,13 @@ class PkiDirectory:
         return missing
 
     def issue(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> None:
-        """Give principals new certificates, in place of those that they have.
+        """Issue new certificates for the principals, replacing their current ones.
 
         Args:
-            hosts: Where servers are reached; empty: as before.
+            hosts: Host names and addresses of the servers. If empty, the current ones are kept.
 
         Raises:
-            NoAuthority, AuthorityExpired: Nothing can sign them.
+            NoAuthority, AuthorityExpired: There is no valid authority to sign the certificates.
         """
         authority, known = self._read_authority(now, self._current), self.holders()
         wanted = dict.fromkeys(principals, hosts)
@@ -152,18 +154,19 @@ class PkiDirectory:
         _write(self.of(server), {f"peers-{name}": data for name, data in files.items()})
 
     def rotate(self, now: datetime) -> list[Principal]:
-        """Give everybody a new certificate; return whom."""
+        """Issue a new certificate for every principal, and return the principals."""
         principals = list(self.holders())
         self.issue(principals, (), now)
         return principals
 
     def revoke(self, principals: Iterable[Principal], now: datetime) -> None:
-        """Have nobody let these in any more, whichever of their certificates they show.
+        """Revoke all certificates that were ever issued to the principals.
 
-        Services, which every cluster needs, get new ones at once; others by :meth:`issue`.
+        Principals that every cluster needs get a new certificate immediately. For the others, call
+        :meth:`issue`.
 
         Raises:
-            NotRevocable: One is a server, or never had a certificate.
+            NotRevocable: A principal is NATS or etcd, or never had a certificate.
         """
         wanted, known = dict.fromkeys(principals), self.holders()
         issued = [line.split() for line in self._issued.read_text().splitlines()] if self._issued.exists() else []
@@ -187,22 +190,23 @@ class PkiDirectory:
             self.issue([principal for principal in wanted if principal in EVERYWHERE], (), now)
 
     def is_trusted_by(self, credentials: Path) -> bool:
-        """Tell whether somebody's credentials are of the cluster whose authority is here."""
+        """Return True if a credentials directory trusts this directory's current authority."""
         ours = self._current / CERTIFICATE
         return ours.exists() and ours.read_bytes() in (credentials / AUTHORITIES).read_bytes()
 
     def peers(self) -> dict[Principal, Holder]:
-        """Return the certificate that each remote cluster was given last."""
+        """Return the latest certificate that was issued to each remote cluster."""
         return _read_holders(self._peers)
 
     @contextmanager
     def hand_to_peer(self, name: str, now: datetime) -> Iterator[PeerCredentials]:
-        """Give credentials of a remote cluster to a block that hands them over; the key isn't kept.
+        """Yield new credentials for a remote cluster, which the block must deliver.
 
-        The newest authority signs, also one that is only prepared: they last through its change.
+        The private key is not stored. The newest authority signs, even if it is only prepared, so
+        that the credentials stay valid after the rotation.
 
         Raises:
-            NoAuthority, AuthorityExpired: Nothing can sign them.
+            NoAuthority, AuthorityExpired: There is no valid authority to sign the certificate.
         """
         principal = Principal(Role.PEER, name)
         issued = issue(self._read_authority(now, self._newest()), principal, (), now)
@@ -211,12 +215,12 @@ class PkiDirectory:
         _write(self._peers / str(principal), {CERTIFICATE: issued.certificate})
 
     def peers_behind(self) -> list[Principal]:
-        """Return the remote clusters that don't know the newest authority."""
+        """Return the remote clusters whose certificate is not signed by the newest authority."""
         newest = self._newest() / CERTIFICATE
         return [each for each, holder in self.peers().items() if holder.authority != key_id(newest.read_bytes())]
 
     def prepare_authority(self, now: datetime) -> None:
-        """Make the next authority, and have everybody trust it beside the current one."""
+        """Create the next authority, and add it to the trusted authorities of every principal."""
         if self._former.exists():
             raise WrongPhase("prepare", "the previous authority is still trusted; 'retire' it first")
         if not self._next.exists():
@@ -226,7 +230,7 @@ class PkiDirectory:
             self.rotate(now)  # so that everybody's certificate tells whether he has the rest
 
     def switch_authority(self, now: datetime) -> list[Principal]:
-        """Have the next authority sign everybody's certificate; return whose."""
+        """Make the next authority current, and reissue all certificates. Return the principals."""
         if self._next.exists():
             if self._current.exists():  # or a former try ended here
                 self._current.rename(self._former)
@@ -236,7 +240,7 @@ class PkiDirectory:
         return self.rotate(now)
 
     def retire_authority(self, now: datetime) -> None:
-        """Have nobody trust the former authority any more."""
+        """Remove the previous authority from the trusted authorities of every principal."""
         if not self._former.exists():
             raise WrongPhase("retire", "there is no previous authority")
         current = key_id((self._current / CERTIFICATE).read_bytes())
@@ -272,7 +276,7 @@ class PkiDirectory:
         return b"".join((each / CERTIFICATE).read_bytes() for each in present if (each / KEY).exists())
 
     def _spread_trust(self, principals: Iterable[Principal]) -> None:
-        """Have principals trust all authorities; who does already keeps the file as it is."""
+        """Write all trusted authorities to each principal's ``ca.crt``, unless it is up to date."""
         trusted = self._trusted()
         for principal in principals:
             file = self.of(principal) / AUTHORITIES
@@ -280,7 +284,7 @@ class PkiDirectory:
                 _write(self.of(principal), {AUTHORITIES: trusted})
 
     def _note(self, principal: Principal, serial: int) -> None:
-        """Remember a certificate before anybody has it."""
+        """Record a certificate's serial number before its use, so that it can always be revoked."""
         with open(os.open(self._issued, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "a") as file:
             file.write(f"{serial:x} {principal}\n")
 
@@ -318,10 +322,10 @@ def nats_config(credentials: Path, subjects: Subjects, generations: Mapping[Prin
 
 
 def read_principals(names: Iterable[str]) -> list[Principal]:
-    """Return the principals of these names.
+    """Parse the names of principals.
 
     Raises:
-        BadPrincipal: Nobody can be called so.
+        BadPrincipal: A name is not valid.
     """
     found = []
     for name in names:
@@ -345,8 +349,9 @@ def _read_holder(file: Path) -> Holder:
 
 
 def _write(directory: Path, files: Mapping[str, bytes]) -> None:
-    """Write files that only their owner can read, each in place of the one before, once there was
-    room for all.
+    """Write files that only their owner can read.
+
+    The old files are replaced only after all new ones are written, in case the disk is full.
     """
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     drafts = {directory / f"{name}.new": data for name, data in files.items()}

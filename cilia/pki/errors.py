@@ -7,7 +7,7 @@ from cilia.errors import Failure
 
 
 class BadPrincipal(Failure):
-    """Error of a name that nobody has credentials under."""
+    """A name is not a valid principal."""
 
     exit_code = 2
 
@@ -16,7 +16,7 @@ class BadPrincipal(Failure):
 
 
 class NotRevocable(Failure):
-    """Error of somebody whose certificates can't be revoked."""
+    """A principal's certificates cannot be revoked."""
 
     exit_code = 2
 
@@ -25,14 +25,14 @@ class NotRevocable(Failure):
 
 
 class NoAuthority(Failure):
-    """Error of a directory without an authority."""
+    """A directory has no certificate authority."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(f"{directory} has no certificate authority; create one with 'cilia pki init'")
 
 
 class AuthorityExpired(Failure):
-    """Error of an authority that can't sign any more."""
+    """The certificate authority has expired, so it cannot sign."""
 
     def __init__(self, day: str) -> None:
         super().__init__(
@@ -41,14 +41,14 @@ class AuthorityExpired(Failure):
 
 
 class DamagedCertificate(Failure):
-    """Error of a certificate that is none of ours."""
+    """A file is not a valid certificate from ``cilia pki``."""
 
     def __init__(self, file: Path, reason: str) -> None:
         super().__init__(f"{file} is not a certificate issued by 'cilia pki': {reason}")
 
 
 class WrongPhase(Failure):
-    """Error of a step in the change of the authority that isn't due."""
+    """A step of the CA rotation was requested out of order."""
 
     def __init__(self, step: str, reason: str) -> None:
         super().__init__(f"--authority {step}: {reason}")

@@ -16,7 +16,10 @@ FRESH_SECONDS: Final = 1.0
 
 
 class Revoked:
-    """Serial numbers that the list in a directory of credentials has, or ever had."""
+    """The revoked serial numbers, reloaded from a credentials directory at most once a second.
+
+    A serial number stays revoked even if it later disappears from the file.
+    """
 
     def __init__(self, directory: Path, clock: Callable[[], float] = time.monotonic) -> None:
         self._list = directory / REVOKED

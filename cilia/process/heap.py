@@ -15,7 +15,7 @@ from typing import Final
 SLOW_SECONDS: Final = 0.015
 """CPU time of a full collection above which its survivors are frozen."""
 SETTLE_SECONDS: Final = 1800.0
-"""Time after the start, and after each unfreezing, in which growth of the heap is not suspect."""
+"""Time after startup, and after each unfreezing, in which heap growth does not count as a leak."""
 OLDEST: Final = 2
 
 

@@ -29,7 +29,7 @@ Loop = Callable[[], Coroutine[object, object, None]]
 
 
 class LoopFailed(Failure):
-    """A supervised loop ended; ``__cause__`` is what ended it, or None when it merely returned."""
+    """A supervised loop ended. ``__cause__`` is its exception, or None if the loop returned."""
 
     def __init__(self, name: str, cause: BaseException | None) -> None:
         reason = "returned, though it should run until cancelled" if cause is None else f"{_describe(cause)}"
@@ -83,9 +83,7 @@ def _failure(task: "asyncio.Task[None]", name: str) -> LoopFailed:
 
 @asynccontextmanager
 async def stop_on_signals(*signals: signal.Signals) -> AsyncIterator[asyncio.Event]:
-    """Yield an event that the first of ``signals`` sets; a second signal has its default effect and
-    kills.
-    """
+    """Yield an event that is set by the first signal. A second signal terminates the process."""
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
 
@@ -107,7 +105,7 @@ async def stop_on_signals(*signals: signal.Signals) -> AsyncIterator[asyncio.Eve
 
 
 class ServiceConfig(Protocol):
-    """Settings that every service's Config holds beside its own."""
+    """The settings that the Config of every component includes."""
 
     @property
     def log(self) -> LogConfig:
@@ -124,11 +122,10 @@ def run_service(
     run: Callable[[C], Awaitable[None]],
     argv: Sequence[str] | None = None,
 ) -> NoReturn:
-    """Load the configuration, run the service on uvloop, and exit: 0 when told to stop, else the
-    failure's code.
+    """Load the configuration, run the component on uvloop, and exit.
 
-    A :class:`~cilia.errors.Failure` becomes one line on stderr; anything else is a bug and keeps
-    its traceback.
+    The exit code is 0 after a requested stop. A :class:`~cilia.errors.Failure` is printed as one
+    line on stderr, and sets the exit code. Any other exception is a bug, and keeps its traceback.
     """
 
     def run_on_uvloop(config: C) -> None:
@@ -141,7 +138,7 @@ def run_service(
 def run_blocking_service(
     service: str, config_type: type[C], run: Callable[[C], None], argv: Sequence[str] | None = None
 ) -> NoReturn:
-    """Run a service as :func:`run_service` does, but without an event loop, so that it can fork."""
+    """Run a component like :func:`run_service`, but without an event loop, so that it can fork."""
     try:
         config = load(config_type, sys.argv[1:] if argv is None else argv, program=f"cilia-{service}")
         open_logs(config.log, service)
@@ -159,7 +156,7 @@ def run_blocking_service(
 
 
 def _log_foreign_variables(service: str, config_type: object) -> None:
-    """Log the variables of other services. They are no mistake in a shared environment."""
+    """Log the environment variables of other components, which a shared environment may contain."""
     own = {setting.variable for setting in (*settings_of(config_type), *old_settings_of(config_type))}
     if foreign := sorted(SETTINGS.intersection(os.environ) - own):
         log.info(
@@ -174,8 +171,9 @@ async def _await(awaitable: Awaitable[None]) -> None:
 
 
 def _causes(error: BaseException) -> Iterable[BaseException]:
-    """Walk the explicit causes: a Failure from an OSError or a timeout was foreseen, one from a bug
-    was not.
+    """Yield the exceptions that ended supervised loops, outermost first.
+
+    The cause of any other Failure is not followed, because it was expected, such as an OSError.
     """
     while isinstance(error, LoopFailed) and error.__cause__ is not None:
         error = error.__cause__

@@ -1,1 +1,1 @@
-"""What the agent and ``cilia-proxy``, the supervisor of Envoy, have in common."""
+"""Code for HTTP and TLS rules that the agent and ``cilia-proxy``, Envoy's supervisor, share."""

@@ -50,7 +50,7 @@ class Action(StrEnum):
     DENY = "deny"
     AUDIT = "audit"
     INVALID = "invalid"
-    """Envoy answered before it looked at the rules, for example to a malformed request."""
+    """Envoy responded before it evaluated the rules, for example to a malformed request."""
 
 
 class Connection(NamedTuple):
@@ -79,7 +79,7 @@ class Head(NamedTuple):
     """Cookie of the allowing policy; 0 if there is none."""
     protocol: str
     status: int
-    """0 if there is no response."""
+    """HTTP status code; 0 if there is no response."""
     method: str
 
 
@@ -98,11 +98,11 @@ class LoggedRequest(NamedTuple):
     query: str = ""
     headers: tuple[tuple[str, str], ...] = ()
     is_truncated: bool = False
-    """The path or the query is longer than this."""
+    """The path or the query string was too long, and has been truncated."""
 
 
 def route_name(action: Action, cookie: int = 0) -> str:
-    """Return the name by which a route tells its verdict to the log. The cookie is decimal."""
+    """Return a route name that encodes the verdict and the decimal policy cookie for the log."""
     return f"{action}:{cookie}"
 
 

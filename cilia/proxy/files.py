@@ -30,7 +30,7 @@ Secrets = dict[str, dict[str, bytes]]
 
 
 class LogSettings(Struct, frozen=True, kw_only=True):
-    """What Envoy reports about requests."""
+    """Settings of Envoy's access log, from which HTTP flows are made."""
 
     enabled: bool = True
     query: bool = False
@@ -60,7 +60,7 @@ class Listener(Struct, frozen=True, kw_only=True):
 
     id: Annotated[int, Meta(ge=1, lt=1 << 32)]
     name: str = ""
-    """What the ID stands for. Only the next agent reads it."""
+    """The agent's name for the listener. Only a restarted agent reads it, to keep the same ID."""
     egress: bool
     subject: int
     """Identity of the local pods."""
@@ -71,7 +71,7 @@ class ProxyState(Struct, frozen=True, kw_only=True):
     """Everything that Envoy must enforce."""
 
     generation: int
-    """Differs with each write."""
+    """Version of the state, which changes with each write."""
     settings: ProxySettings
     listeners: tuple[Listener, ...] = ()
     secrets: Secrets = {}
@@ -80,14 +80,16 @@ class ProxyState(Struct, frozen=True, kw_only=True):
 
 
 class ProxyStatus(Struct, frozen=True, kw_only=True):
-    """The supervisor's answer."""
+    """The status that the supervisor returns on its control socket."""
 
     generation: int = 0
-    """State that every running Envoy enforces, with open listeners; 0 if Envoy does not serve."""
+    """Generation of the state that every running Envoy enforces with open listeners; 0 if Envoy is
+    not serving.
+    """
     problems: tuple[str, ...] = ()
-    """Sentences for ``cilia status``."""
+    """Problems to show in ``cilia status``, one sentence each."""
     closed: frozenset[int] = frozenset()
-    """Listeners of that state that Envoy could not open."""
+    """IDs of the listeners of this generation that Envoy could not open."""
     envoy_version: str = ""
     updates: int = 0
     """Number of configuration messages that this supervisor has sent to Envoy."""

@@ -1,4 +1,4 @@
-"""HTTP rules that Envoy cannot enforce. Such a rule matches no request."""
+"""Detects HTTP rules that Envoy cannot enforce. Such a rule matches no request."""
 
 import re
 from functools import lru_cache

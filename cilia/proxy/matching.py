@@ -1,4 +1,7 @@
-"""Decides a request as Envoy does with the resources of services/proxy/resources."""
+"""Evaluates HTTP and TLS rules for a request, without running Envoy.
+
+The result must agree with the Envoy configuration that services/proxy/resources generates.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -20,12 +23,14 @@ class Request:
 
     method: str = "GET"
     path: str = "/"
-    """Includes the query."""
+    """The path, including the query string."""
     host: str = ""
     headers: Sequence[tuple[str, str]] | Mapping[str, str] = ()
     server_name: str = ""
     tls: bool | None = None
-    """Whether the client uses TLS. By default, it does with a server name or if all rules ask."""
+    """Whether the client uses TLS. With None, TLS is assumed if there is a server name, or if all
+    rules require TLS.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +39,11 @@ class Match:
 
     rule: Layer7Rule | None = None
     http: HttpRule | None = None
-    """None if the rule allows any content."""
+    """The matching HTTP rule; None if the rule allows any content."""
     reason: str = ""
     """Why no rule allows the request."""
     is_refused: bool = False
-    """Envoy does not forward the request, whatever ``unmatched`` says."""
+    """Envoy does not forward the request, regardless of ``Layer7.unmatched``."""
 
 
 def match_request(policy: Layer7, request: Request, secrets: Secrets | None = None) -> Match:

@@ -1,4 +1,4 @@
-"""Envoy's normalisation of a request's path, which rules match and the server receives."""
+"""Normalises a request's path as Envoy does. Rules match this path, and the server receives it."""
 
 import re
 import string
@@ -36,7 +36,7 @@ def normalise_path(target: str) -> str:
 
 
 def path_problem(target: str) -> str:
-    """Return why Envoy answers for a path before it looks at rules, or the empty string."""
+    """Return why Envoy rejects or redirects a path before it evaluates rules; else empty."""
     if not target.startswith("/") or _INVALID.search(target):
         return "the path is not valid"
     if _ESCAPED_SLASH.search(target.partition("?")[0]):

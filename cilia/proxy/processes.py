@@ -13,22 +13,22 @@ import msgspec
 from msgspec import Struct
 
 MAX_ENVOYS: Final = 4
-"""Processes that may run at once. Each has a slot, which determines its ports and sockets."""
+"""Maximum number of Envoy processes. Each has a slot, which determines its ports and sockets."""
 LOOKUP_PIN: Final = "select_listener"
 """The BPF link of bpf/proxy.c, in the agent's pin directory."""
 
 
 class EnvoyRecord(Struct, kw_only=True):
-    """What a supervisor must know about an Envoy that another supervisor started."""
+    """The data that a supervisor needs to adopt an Envoy that an earlier supervisor started."""
 
     pid: int
     birth: str
-    """Distinguishes the process from later ones with its PID."""
+    """Boot ID and start time, which distinguish the process from later ones with the same PID."""
     fingerprint: str
     """Hash of the program and its options, followed by the ID of its container."""
     workers: int
     turn: int = 0
-    """0 until it gets connections. The Envoy with the highest turn gets the new ones."""
+    """Activation order; 0 before activation. New connections go to the Envoy with the highest."""
     ports: dict[int, int] = msgspec.field(default_factory=dict)
     """Listener ID -> port."""
 
@@ -54,7 +54,7 @@ def read_record(directory: Path, slot: int) -> EnvoyRecord | None:
 
 
 def read_birth(pid: int) -> str | None:
-    """Return the boot and the time at which a process started, or None if it has ended."""
+    """Return the boot ID and the start time of a process, or None if the process has ended."""
     try:
         state, *fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:

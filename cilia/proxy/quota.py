@@ -1,8 +1,8 @@
-"""Bounds the distinct flows that requests cause, in an agent and in the recorder. No I/O.
+"""Limits how many distinct HTTP requests the agent and the recorder record. No I/O.
 
-Clients choose methods, paths and server names freely. Requests over a quota are counted under ever
-broader patterns. Each *edge* (source, destination, port, side and verdict) has its own quota, so
-denied requests cannot displace allowed ones.
+Clients choose methods, paths and server names freely. Requests over a quota are counted under
+increasingly broad patterns. Each *edge* (source, destination, port, direction and verdict) has its
+own quota, so denied requests cannot displace allowed ones.
 """
 
 import re
@@ -17,16 +17,16 @@ from cilia.dns.patterns import EVERY_NAME, normalize_name
 from cilia.proxy.path_patterns import ANY_REST, ANY_SEGMENT, escape, with_any_ids
 
 IDS: Final = 4
-"""Exact paths that differ only in their IDs."""
+"""Maximum number of recorded paths that differ only in numbers, UUIDs or hex IDs."""
 SIBLINGS: Final = 64
-"""Exact paths in one directory."""
+"""Maximum number of recorded paths in one directory."""
 PATHS: Final = 256
 PATTERNS: Final = 64
 PREFIXES: Final = 16
-"""Patterns that have only a path's first segment, or a name's parent domain."""
+"""Maximum number of patterns that have only a path's first segment, or a name's parent domain."""
 SERVER_NAMES: Final = 64
 MAX_PATH: Final = 160
-"""Characters of a recorded path, so that a report fits into a message."""
+"""Maximum length of a recorded path, so that a report fits into a message."""
 _METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 _SERVER_NAME: Final = re.compile(r"(?=.{0,253}$)([-_a-z0-9]{1,63}(\.[-_a-z0-9]{1,63})*)?")
 
@@ -44,7 +44,7 @@ def summarise(http: HttpDetails) -> RequestSummary:
 
 
 def without_example(request: RequestSummary) -> RequestSummary:
-    """Return what makes a recorded request distinct."""
+    """Return a recorded request without its example path, for use as a key."""
     return replace(request, path="") if request.path_pattern else request
 
 

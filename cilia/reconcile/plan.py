@@ -32,13 +32,13 @@ V = TypeVar("V")
 Differences = dict[K, tuple[V | None, V | None]]
 
 RETRYING: Final = float("inf")
-"""Time of a retry that has begun."""
+"""Value of ``retry_at`` while the retry is in progress."""
 SLICE: Final = 4096
-"""Objects that a slice of a whole table has."""
+"""Number of objects that table-wide work processes in one step."""
 
 
 class Status(StrEnum):
-    """State of one object, as statedb's reconciler has it."""
+    """Reconciliation status of one object, as in Cilium's statedb."""
 
     DONE = "done"
     PENDING = "pending"
@@ -47,12 +47,12 @@ class Status(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class WriteResult(Generic[K]):
-    """Objects of a batch that were not written; all others were.
+    """The objects of a batch that were not written. All other objects were written.
 
     Attributes:
-        refused: Object -> reason for which the kernel refused this one.
-        full: Reason for which the table takes no more objects; empty if it does.
-        left: Objects that found no room.
+        refused: Object -> why the kernel rejected it.
+        full: Why the table accepts no more objects; empty if it is not full.
+        left: Objects that did not fit into the table.
     """
 
     refused: Mapping[K, str] = field(default_factory=dict)
@@ -68,13 +68,13 @@ class _Refusal:
 
 
 class Plan(Generic[K, V]):
-    """Desired and applied objects, and the writes that lead from one to the other.
+    """Tracks the desired and the applied objects of a table, and plans the necessary writes.
 
     Args:
-        desired: Live view of the desired objects; whoever changes it calls :meth:`touch`.
-        applied: Objects that the table holds at the start; the plan keeps it up to date.
-        new_backoff: Makes the pauses of one refused object, and of the full table.
-        matches: Tells whether an object of the table (first) is as good as the wanted one.
+        desired: Live view of the desired objects. Call :meth:`touch` after changing it.
+        applied: Objects that the table contains at the start. The plan keeps this up to date.
+        new_backoff: Creates the backoff for a rejected object, or for the full table.
+        matches: Returns True if an applied object (first argument) satisfies the desired one.
     """
 
     def __init__(
@@ -91,24 +91,24 @@ class Plan(Generic[K, V]):
         self._matches = matches
         self._pending: dict[K, None] = {}
         self._removals: dict[K, None] = {}
-        """Pending objects that desired state didn't name when they became pending."""
+        """Pending deletions: objects that were not desired when they became pending."""
         self._writing: set[K] = set()
         self._refused: dict[K, _Refusal] = {}
         self._retries: list[tuple[float, int, K]] = []
-        """Heap of retries; those whose time isn't their refusal's any more count for nothing."""
+        """Heap of retries. An entry is obsolete if its time is not its object's ``retry_at``."""
         self._numbers = count()
         self._full_backoff = new_backoff()
         self._full_until = 0.0
         self._touched: set[K] | None = None
         """Objects written during the current drift check; None between checks."""
         self.has_more = False
-        """The latest batch left out objects for its size alone."""
+        """The latest batch reached its size limit, so more objects may be ready."""
         self.full = ""
-        """Reason for which the table takes no more objects; empty if it does."""
+        """Why the table accepts no more objects; empty if it is not full."""
         self.is_complete = False
-        """Desired state is known whole: what it doesn't name is pruned."""
+        """The desired state is completely known, so all other objects are pruned."""
         self.failures = 0
-        """Refusals of objects, and of batches by a full table, so far."""
+        """Total number of rejected objects, plus batches that found the table full."""
 
     @property
     def desired(self) -> int:
@@ -135,7 +135,7 @@ class Plan(Generic[K, V]):
         return {*self._pending, *self._refused}
 
     def first_refusal(self) -> tuple[K, str] | None:
-        """Return the object that was refused before all others, and the kernel's reason."""
+        """Return the object with the oldest rejection, and the kernel's reason; None if none."""
         for key, refusal in self._refused.items():
             return key, refusal.reason
         return None
@@ -147,14 +147,15 @@ class Plan(Generic[K, V]):
         return Status.ERROR if key in self._refused or (self.full and key in self._pending) else Status.PENDING
 
     def touch(self, keys: Iterable[K]) -> None:
-        """Note objects whose desired state may have changed; refused ones are retried at once."""
+        """Mark objects whose desired state may have changed. This cancels their retry backoff."""
         for key in keys:
             self._add(key)
             self._refused.pop(key, None)
 
     def complete(self) -> Iterator[int]:
-        """Note that desired state is known whole; yield slice by slice how many objects are to be
-        pruned.
+        """Mark the desired state as complete, and queue all other objects for deletion.
+
+        Yield the number of queued deletions after each slice of the table.
         """
         self.is_complete = True
         for keys in _slices(list(self.applied)):
@@ -163,13 +164,13 @@ class Plan(Generic[K, V]):
             yield len(stale)
 
     def take(self, now: float, limit: int, urgent: Iterable[K] | None = None) -> dict[K, V | None]:
-        """Return objects to write, None for those to remove; to be given to :meth:`finish` next.
+        """Return the next batch, in which None means a deletion. Pass it to :meth:`finish` later.
 
-        A full table gets removals only, until its pause is over or something was removed.
+        A full table gets only deletions, until its backoff expires or an object is deleted.
 
         Args:
-            limit: Most objects to write.
-            urgent: Objects to write now, of all that is pending, even into a full table.
+            limit: Maximum number of objects in the batch.
+            urgent: If given, take only these pending objects, even if the table is full.
         """
         self._add_retries(now)
         removals_only = urgent is None and self.full and now < self._full_until
@@ -206,7 +207,7 @@ class Plan(Generic[K, V]):
         return batch
 
     def finish(self, batch: Mapping[K, V | None], result: WriteResult[K], now: float) -> None:
-        """Note what has become of a batch that :meth:`take` returned."""
+        """Record the result of writing a batch that :meth:`take` returned."""
         self._writing -= batch.keys()
         removed = False
         for key, value in batch.items():
@@ -238,17 +239,17 @@ class Plan(Generic[K, V]):
         return min(times, default=None)
 
     def begin_look(self) -> None:
-        """Note that the table is about to be read; writes from now on make its objects doubtful."""
+        """Start a drift check, before reading the table. Objects written during it are skipped."""
         self._touched = set(self._writing)
 
     def compare(self, found: Mapping[K, V]) -> Iterator[Differences[K, V]]:
-        """Adopt the objects that a look found, and have those mended that are not as desired.
+        """Record the table's actual contents, and queue the objects that need repair.
 
-        Objects written since :meth:`begin_look` are left to the next look. Until desired state is
-        complete, those of a former process that it doesn't name stay as they were found.
+        Objects written since :meth:`begin_look` are left to the next check. Until the desired state
+        is complete, undesired objects of a previous process are left as they were found.
 
         Yields:
-            Object -> (found, applied) where the two differ, slice by slice; None: missing.
+            For each slice, object -> (found, applied) where the two differ. None means missing.
         """
         for keys in _slices(list(self.applied)):
             yield self._compare(found, keys)
@@ -275,7 +276,7 @@ class Plan(Generic[K, V]):
         return differences
 
     def _add(self, key: K) -> None:
-        """Note that an object is pending."""
+        """Mark an object as pending."""
         self._pending[key] = None
         if key in self._desired:
             self._removals.pop(key, None)
@@ -283,7 +284,7 @@ class Plan(Generic[K, V]):
             self._removals[key] = None
 
     def _add_retries(self, now: float) -> None:
-        """Note refused objects that are due again."""
+        """Mark rejected objects as pending if their retry is due."""
         while self._retries and self._retries[0][0] <= now:
             retry = heappop(self._retries)
             if self._is_due(*retry):
@@ -291,7 +292,7 @@ class Plan(Generic[K, V]):
                 self._add(retry[2])
 
     def _is_due(self, at: float, _number: int, key: K) -> bool:
-        """Tell whether a retry is still that of its object's latest refusal."""
+        """Return True if a heap entry belongs to its object's latest rejection."""
         return key in self._refused and self._refused[key].retry_at == at
 
     def _refuse(self, key: K, reason: str, now: float) -> None:
@@ -307,7 +308,7 @@ class Plan(Generic[K, V]):
 
 
 def _slices(keys: Iterable[K]) -> Iterator[list[K]]:
-    """Yield keys some at a time."""
+    """Yield the keys in lists of at most SLICE."""
     rest = iter(keys)
     while some := list(islice(rest, SLICE)):
         yield some

@@ -18,26 +18,26 @@ log = logging.getLogger(__name__)
 V_contra = TypeVar("V_contra", contravariant=True)
 
 LINGER_SECONDS: Final = 1.0
-"""Time between completion of the tables and pruning; watchers run meanwhile."""
+"""Delay between receiving the complete tables and pruning, in which their watchers catch up."""
 
 
 class Target(Protocol[K, V_contra]):
     """Kernel table that a reconciler writes."""
 
     def write(self, changes: Mapping[K, V_contra | None], /) -> WriteResult[K]:
-        """Write objects and remove those that are None; say which could not be."""
+        """Write objects, and delete those whose value is None. Return the failures."""
         ...
 
 
 class Reconciler(Generic[K, V]):
-    """Keeps a kernel table as desired. ``run`` and ``prune`` go to the supervisor.
+    """Keeps a kernel table in its desired state. Run ``run`` and ``prune`` as supervised loops.
 
     Args:
-        name: Noun for one object, as users read it in errors.
+        name: Name for this kind of object in error messages.
         take_changes: Returns the objects whose desired state changed since the last call.
-        batch: Most objects of one call of the target.
-        wait_complete: Waits until desired state is known whole.
-        in_thread: Runs a function of the target in a worker thread; None: calls don't block.
+        batch: Maximum number of objects in one write to the target.
+        wait_complete: Waits until the desired state is completely known.
+        in_thread: Runs a write in a worker thread; None if writes do not block.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class Reconciler(Generic[K, V]):
         self._wakeup = Wakeup()
         self._wakeup.set()
         self.written = Broadcast()
-        """Notification after each step."""
+        """Notified after each :meth:`step`."""
 
     @property
     def desired(self) -> int:
@@ -79,12 +79,12 @@ class Reconciler(Generic[K, V]):
 
     @property
     def failures(self) -> int:
-        """Refusals of objects, and of batches by a full table, so far."""
+        """Total number of rejected objects, plus batches that found the table full."""
         return self.plan.failures
 
     @property
     def last_error(self) -> str:
-        """Reason why objects are missing; empty if none is."""
+        """Why some objects could not be written; empty if there is no error."""
         if self.plan.full:
             return self.plan.full
         refusal = self.plan.first_refusal()
@@ -95,15 +95,15 @@ class Reconciler(Generic[K, V]):
         return f"failed to update {self._name} {self._describe(key)}{others}: {reason}"
 
     def wake(self) -> None:
-        """Have the loop take changes."""
+        """Wake up the loop, so that it processes changes of the desired state."""
         self._wakeup.set()
 
     def take_changes(self) -> None:
-        """Note the changes of desired state so far."""
+        """Pass the latest changes of the desired state to the plan."""
         self.plan.touch(self._take_changes())
 
     async def run(self) -> None:
-        """Write what changed or is due again, until cancelled."""
+        """Write changed objects and retry failed ones, until cancelled."""
         while True:
             retry_at = self.plan.next_retry()
             await self._wakeup.wait(None if retry_at is None else max(0.0, retry_at - self._clock()))
@@ -113,7 +113,7 @@ class Reconciler(Generic[K, V]):
                 await asyncio.sleep(0)
 
     async def step(self) -> bool:
-        """Write one batch; tell whether there may be another."""
+        """Write one batch. Return True if there may be more to write."""
         self.take_changes()
         batch = self.plan.take(self._clock(), self._batch)
         if batch and self._in_thread is not None:
@@ -124,12 +124,12 @@ class Reconciler(Generic[K, V]):
         return bool(batch) or self.plan.has_more
 
     def write_now(self, urgent: Iterable[K] | None = None) -> bool:
-        """Write a batch at once, of all pending objects or of ``urgent``.
+        """Synchronously write one batch of the pending objects, or only of those in ``urgent``.
 
-        For targets that need no worker thread.
+        Use this only for targets that need no worker thread.
 
         Returns:
-            There may be another batch, which finds room.
+            True if there may be more to write, and this write did not find the table full.
         """
         self.take_changes()
         batch = self.plan.take(self._clock(), self._batch, urgent)
@@ -140,14 +140,14 @@ class Reconciler(Generic[K, V]):
         return not result.full
 
     async def write_all(self) -> None:
-        """Write all that is pending and finds room, a batch at once; others run between."""
+        """Write all pending objects that fit, yielding to the event loop between batches."""
         while True:
             if not self.write_now():
                 break
             await asyncio.sleep(0)
 
     async def prune(self) -> None:
-        """Once desired state is complete, have removed what it doesn't name; then idle."""
+        """Wait for the complete desired state, delete all other objects, and then idle."""
         await self._wait_complete()
         await asyncio.sleep(LINGER_SECONDS)
         self.take_changes()
@@ -160,7 +160,7 @@ class Reconciler(Generic[K, V]):
         await asyncio.Event().wait()
 
     async def compare(self, found: Mapping[K, V]) -> Differences[K, V]:
-        """Have mended what a look found otherwise than written (:meth:`.Plan.compare`)."""
+        """Return the drift in a table's contents, and queue its repair (:meth:`.Plan.compare`)."""
         differences: Differences[K, V] = {}
         for some in self.plan.compare(found):
             differences |= some

@@ -29,12 +29,12 @@ M = TypeVar("M", bound=Message)
 Answer = Callable[[Any], Awaitable[Message]]
 _Decode = Callable[[Msg], Any]
 Calls = Mapping[str, tuple[type[Any], Answer]]
-"""Name of a call -> type of its request and the function that answers it, or raises Refused."""
+"""Name of a call -> its request type and its handler, which may raise Refused."""
 
 LATE_SECONDS: Final = 0.1
-"""Least time before the end of a caller's patience in which a request is still begun."""
+"""A request is dropped if less than this time remains until its caller's timeout."""
 WAITING: Final = 8192
-"""Requests that wait for their turn, some 3 KB each: a burst is not refused."""
+"""Maximum number of queued requests, at about 3 KB each. It is large enough to absorb a burst."""
 _ALWAYS_SIGNED: Final = ("register", "heartbeat", "grow", "publish")
 """Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
 BUSY = Problem(ProblemCode.BUSY, "too many requests are in progress; try again")
@@ -49,13 +49,13 @@ async def serve(
     waiting: int = WAITING,
     pauses: Pauses | None = None,
 ) -> None:
-    """Answer calls to a service, as one of its replicas, until cancelled.
+    """Serve a component's calls, as one replica in its queue group, until cancelled.
 
-    Beyond ``concurrency`` requests at once, ``waiting`` more wait for their turn while their
-    callers do; the others hear ``busy``.
+    Up to ``concurrency`` requests run at once, and up to ``waiting`` more are queued until their
+    callers time out. Further requests get the error ``busy``.
 
     Args:
-        pauses: Detector of the bus's pauses that runs already; None: there is none yet.
+        pauses: A stall detector that is already running. If None, this function runs one.
     """
     subjects = _by_subject(bus, service, calls)
     await _serve(bus, subjects, queue=service, concurrency=concurrency, waiting=waiting, pauses=pauses)
@@ -64,16 +64,16 @@ async def serve(
 async def serve_alone(
     bus: Bus, service: str, calls: Calls, *, concurrency: int = 64, pauses: Pauses | None = None
 ) -> None:
-    """Answer calls to a service that are its elected replica's, until cancelled.
+    """Serve the calls that only a component's leader handles, until cancelled.
 
-    There is no queue group, so that a former one that hangs takes no request away.
+    There is no queue group, so that a previous leader that hangs cannot take requests away.
     """
     subjects = _by_subject(bus, service, calls)
     await _serve(bus, subjects, queue="", concurrency=concurrency, pauses=pauses)
 
 
 async def serve_node(bus: Bus, node: NodeName, calls: Calls, *, concurrency: int = 64) -> None:
-    """Answer calls to one node's agent until cancelled."""
+    """Serve the calls to one node's agent until cancelled."""
     subjects = {bus.subjects.node(node, call): (call, *typed) for call, typed in calls.items()}
     await _serve(bus, subjects, queue="", concurrency=concurrency)
 
@@ -152,10 +152,10 @@ async def _serve(
 
 
 class Turns:
-    """Turns of requests, so many at once. The latest goes first: its caller waits for longest.
+    """A semaphore for requests that wakes the newest waiter first (LIFO).
 
-    In the order of their arrival, a service with more to do than it can would answer each request
-    just after its caller has given up, and asked again.
+    The newest request has the most time left. In FIFO order, an overloaded component would respond
+    to each request just after its caller has timed out and retried.
     """
 
     def __init__(self, count: int) -> None:
@@ -163,7 +163,7 @@ class Turns:
         self._waiting: dict[asyncio.Future[None], None] = {}
 
     async def take(self) -> None:
-        """Wait for a turn."""
+        """Wait for a free slot, and acquire it."""
         if self._free:
             self._free -= 1
             return
@@ -178,7 +178,7 @@ class Turns:
             raise
 
     def give_back(self) -> None:
-        """End a turn."""
+        """Release a slot."""
         while self._waiting:
             turn, _ = self._waiting.popitem()
             if not turn.cancelled():
@@ -226,9 +226,7 @@ async def _reply(bus: Bus, message: Msg, reply: Reply[Any], call: str) -> None:
 
 
 def _encode(bus: Bus, reply: Reply[Any], call: str) -> bytes:
-    """Return an answer's bytes, or those of the problem that it has too many: whoever asked would
-    wait in vain.
-    """
+    """Encode a response. If it is too large, encode an error, so that the caller need not wait."""
     payload = msgspec.json.encode(reply)
     try:
         bus.check_size(f"the response to {call!r}", payload, {TRACEPARENT: traceparent()})
@@ -238,10 +236,10 @@ def _encode(bus: Bus, reply: Reply[Any], call: str) -> bytes:
 
 
 def check_asker(subject: str, request: Message) -> None:
-    """Refuse a request in another name than the one that the bus let ask.
+    """Check that a request's signer is the name in its subject, which NATS has authorised.
 
     Raises:
-        Refused: Says in whose.
+        Refused: The request is made in another name.
     """
     asker = subject.rpartition(".")[2]
     if isinstance(request, SignedMessage) and request.signer != asker:

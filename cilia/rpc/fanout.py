@@ -1,4 +1,4 @@
-"""Gets one response from each of many agents, in a time that hung agents do not multiply."""
+"""Sends a request to many agents concurrently, so that hung agents cost one timeout in total."""
 
 import asyncio
 import logging
@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 R = TypeVar("R")
 OVERDUE_SECONDS: Final = 0.3
-"""Timeout for an agent that has missed a heartbeat. It is asked because it may know the reason."""
+"""Timeout for an agent that missed a heartbeat. It is still queried, as it may know the cause."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +112,7 @@ class Fanout(Generic[R]):
 
 @dataclass(frozen=True)
 class Census(Generic[R]):
-    """The outcome for each node; ``summarized`` of them come from heartbeats."""
+    """The response or error of each node. ``summarized`` counts those taken from heartbeats."""
 
     outcomes: dict[NodeName, R | Failure]
     summarized: int = 0

@@ -16,10 +16,10 @@ from cilia.errors import Unavailable
 
 TICK_SECONDS: Final = 0.5
 PAUSE_SECONDS: Final = 1.0
-"""Time without an answer of the server beyond which something was paused."""
+"""A tick, including its ping of the server, counts as a stall if it takes longer than this."""
 ALONE_PING_SECONDS: Final = 2.0
-"""Interval of pings in a process without a standby, which could receive the opposite request. Its
-own stalls are still detected at every tick.
+"""Ping interval of a process without a standby. It can be long, because no other replica can
+receive a conflicting request. Stalls of the process itself are still detected at every tick.
 """
 PING_TIMEOUT_SECONDS: Final = 15.0
 
@@ -27,10 +27,10 @@ _detectors: "WeakValueDictionary[Bus, Pauses]" = WeakValueDictionary()
 
 
 class Pauses:
-    """Detector of pauses. ``run`` belongs beside the loop that takes messages.
+    """Detects stalls. ``run`` must run concurrently with the loop that receives messages.
 
     Args:
-        clock: Seconds, which go on in a pause.
+        clock: Returns the time in seconds. It must keep running during a stall.
         tempo: Receives the stalls, and decides how often the server is pinged.
     """
 
@@ -57,11 +57,11 @@ class Pauses:
 
     @property
     def refused(self) -> Collection[str]:
-        """Subjects that the server doesn't let this process hear."""
+        """Subjects to which the server has denied a subscription."""
         return self._bus.refusals.subscriptions
 
     def longest_wait(self) -> float:
-        """Return for how long a message that is delivered now may have waited on its way."""
+        """Return the longest time by which a stall may have delayed a message that arrives now."""
         return self.silence if self._clock() - self._ticked > PAUSE_SECONDS else 0.0
 
     async def run(self) -> None:

@@ -1,4 +1,7 @@
-"""Reports of processes (:mod:`cilia.contracts.reports`): settings, metrics, latest log."""
+"""Serves the call ``report``, which gives ``cilia sysdump`` a process's settings, metrics and log.
+
+:mod:`cilia.contracts.reports` defines the response.
+"""
 
 import platform
 import re
@@ -18,15 +21,15 @@ from cilia.rpc.settings import RunningSettings
 BUILD: Final = Build(__version__, find_commit())
 """The build of this process, read when it starts."""
 _URL: Final = re.compile(r"(\w+://)(?:[^/\s,]*@)?([^/?\s,]*)[^\s,]*")
-"""URL of which scheme and host are told: the rest may hold a password or a token."""
+"""Matches a URL. Only its scheme and host are reported, because the rest may contain a secret."""
 MAX_LOG_LENGTH: Final = 256 << 10
-"""Characters of the log in a report: an answer must fit into a message."""
+"""Maximum number of log characters in a report, which must fit into one message."""
 MAX_METRICS: Final = 256 << 10
-"""Bytes of metrics, likewise; those of flows, which may be many, come last."""
+"""Maximum bytes of metrics in a report. The many flow metrics sort last, so they are cut first."""
 
 
 def report_calls(name: str, settings: RunningSettings[Any], metrics: Metrics) -> Calls:
-    """Return the call that answers with the report of a process."""
+    """Return the handler of the call ``report`` for this process."""
 
     async def answer(_: Empty) -> Report:
         return Report(
@@ -43,7 +46,7 @@ def report_calls(name: str, settings: RunningSettings[Any], metrics: Metrics) ->
 
 
 def _newest(lines: Iterator[str]) -> list[str]:
-    """Return the last lines that fit."""
+    """Return the latest lines that fit into MAX_LOG_LENGTH."""
     found: list[str] = []
     size = 0
     for line in reversed(tuple(lines)):

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 C = TypeVar("C")
 
 CHANGED: Final = "changed while it runs"
-"""Source of a value that the next start doesn't have."""
+"""The source that is shown for a value that was set at run time, and is lost on restart."""
 _USER: Final = re.compile(r"(?<=://)[^/@\s]+@")
 """User and password of a URL."""
 _QUERY: Final = re.compile(r"(://[^?\s,]*\?)[^\s,]+")
@@ -31,19 +31,20 @@ _QUERY: Final = re.compile(r"(://[^?\s,]*\?)[^\s,]+")
 
 
 class Live(NamedTuple, Generic[C]):
-    """Settings that a process takes while it runs."""
+    """A group of settings that can be changed while the process runs."""
 
     names: Collection[str]
     take: Callable[[C], Awaitable[None]]
-    """Has a configuration in force in which some of them are other ones."""
+    """Applies a new configuration in which some of these settings have changed."""
 
 
 class RunningSettings(Generic[C]):
-    """Settings of this process.
+    """The current settings of this process.
 
     Args:
         process: Name of the node or the replica.
-        live: What can be changed, beside the level of the log; earlier ones are told first.
+        live: Settings that can change at run time, besides ``log.level``. Changes are applied in
+            this order.
         own: Settings that may differ between processes of this kind.
     """
 
@@ -54,10 +55,10 @@ class RunningSettings(Generic[C]):
         self._own = own
         self._turn = asyncio.Lock()
         self.digest = self._digest()
-        """Text that is the same for processes whose settings differ in their own only."""
+        """Digest of the settings that should be equal in all processes of this kind."""
 
     def calls(self) -> Calls:
-        """Return the calls by which settings are seen and changed."""
+        """Return the handlers of the calls ``settings-get`` and ``settings-set``."""
         return {"settings-get": (Empty, self._get), "settings-set": (ChangeSettings, self._set)}
 
     def _digest(self) -> str:
@@ -108,7 +109,7 @@ class RunningSettings(Generic[C]):
 
 
 def text_of(value: object, *, is_secret: bool = False) -> str:
-    """Return a value as a flag would have it, without secrets."""
+    """Return a value in the syntax of a command-line flag, with secrets hidden."""
     match value:
         case None | "":
             return ""

@@ -10,7 +10,7 @@ from cilia.contracts.announcements import Bfd, PeerOptions
 from cilia.policy.language.documents import Field, Mapping
 
 BFD: Final = "cilia.io/bfd"
-"""Annotation that turns BFD on. With a new field, Cilium would refuse the object."""
+"""Annotation that turns BFD on. It is not a field, because Cilium would reject an unknown field."""
 _FIELDS: Final = ("transport", "timers", "authSecretRef", "gracefulRestart", "ebgpMultihop", "families")
 _DEFAULT: Final = PeerOptions()
 

@@ -1,4 +1,4 @@
-"""Readers of the values that several BGP objects have."""
+"""Parses values that occur in several BGP objects, such as AS numbers and peer addresses."""
 
 import re
 from ipaddress import IPv6Address, ip_address
