@@ -70,8 +70,8 @@ def read_annotations(body: Mapping, known: Sequence[str]) -> Mapping:
 
 def spelling_of(annotations: Mapping, key: str) -> str:
     """Return the older spelling of an LB-IPAM annotation if only that has a value, else ``key``."""
-    former = FORMER_IPAM_NAMES[key]
-    return former if key not in annotations and annotations.read(former, Field.text, "").strip() else key
+    old_key = FORMER_IPAM_NAMES[key]
+    return old_key if key not in annotations and annotations.read(old_key, Field.text, "").strip() else key
 
 
 def used_by_service(annotations: abc.Mapping[str, str], *, uses_pools: bool) -> set[str]:
@@ -81,9 +81,9 @@ def used_by_service(annotations: abc.Mapping[str, str], *, uses_pools: bool) -> 
         uses_pools: The service is a LoadBalancer that gets its addresses from Cilia's pools.
     """
     used = {key for key in OF_SERVICES if annotations.get(key, "").strip()}
-    for key, former in (FORMER_NAMES | FORMER_IPAM_NAMES).items():
-        if key in annotations and annotations[key] != annotations.get(former):
-            used.discard(former)
+    for key, old_key in (FORMER_NAMES | FORMER_IPAM_NAMES).items():
+        if key in annotations and annotations[key] != annotations.get(old_key):
+            used.discard(old_key)
     if not uses_pools:
         used -= {*OF_IPAM, *FORMER_IPAM_NAMES.values()}
     if used.isdisjoint((SHARING_KEY, FORMER_IPAM_NAMES[SHARING_KEY])):

@@ -48,7 +48,7 @@ def _listed(at: Field) -> ListedBackend:
     if isinstance(at.value, str):
         return ListedBackend(read_address(at))
     alone = at.value.get("address") if isinstance(at.value, dict) and len(at.value) == 1 else None
-    if isinstance(alone, str) and USUAL.fullmatch(alone):  # most of a large text, which needs no paths
+    if isinstance(alone, str) and USUAL.fullmatch(alone):  # fast path for long lists: it tracks no field paths
         return ListedBackend(alone)
     body = at.mapping().only("address", "port", "state", "weight", "nodeName", "zone")
     return ListedBackend(
@@ -99,7 +99,7 @@ def _endpoint(at: Field, family: int, weight: int) -> ListedBackend:
             body.require("addresses").items()[index].refuse(f"does not match the slice's addressType, IPv{family}")
     for_zones, for_nodes = _hints(body.require("hints")) if "hints" in body else ((), ())
     return ListedBackend(
-        address=addresses[0],  # the others have no meaning, says Kubernetes' API
+        address=addresses[0],  # the Kubernetes API defines no meaning for the others
         state=body.read("conditions", _state, BackendState.ACTIVE),
         weight=weight,
         node=body.read("nodeName", read_subdomain, ""),

@@ -41,26 +41,26 @@ _PATH: Final = re.compile(r"/[-A-Za-z0-9._~!$&'()*+,;=:@/?%]{0,1023}")
 
 def read_balancing(spec: Mapping, annotations: Mapping, ports: Sequence[ServicePort]) -> Balancing:
     """Read the load-balancing options from a Service's spec and annotations."""
-    usual = Balancing()
-    algorithm = choose(annotations, names.ALGORITHM, _ALGORITHMS, usual.algorithm)
+    defaults = Balancing()
+    algorithm = choose(annotations, names.ALGORITHM, _ALGORITHMS, defaults.algorithm)
     if algorithm is not Algorithm.MAGLEV:
         forbid(annotations, (names.MAGLEV_SIZE,), f"needs {names.ALGORITHM}: maglev")
     return Balancing(
         algorithm=algorithm,
-        maglev_size=choose(annotations, names.MAGLEV_SIZE, _SIZES, usual.maglev_size),
+        maglev_size=choose(annotations, names.MAGLEV_SIZE, _SIZES, defaults.maglev_size),
         affinity_seconds=_affinity(spec),
         source_ranges=_ranges(spec, annotations),
         denies_ranges=choose(annotations, names.RANGES_POLICY, {"allow": False, "deny": True}, False),
         internal_local=choose(spec, "internalTrafficPolicy", _IS_LOCAL, False),
         external_local=choose(spec, "externalTrafficPolicy", _IS_LOCAL, False),
-        preference=choose(spec, "trafficDistribution", _PREFERENCES, usual.preference),
+        preference=choose(spec, "trafficDistribution", _PREFERENCES, defaults.preference),
         rejects=choose(annotations, names.NO_BACKEND, {"reject": True, "drop": False}, True),
-        forwarding=choose(annotations, names.FORWARDING, _FORWARDINGS, usual.forwarding),
+        forwarding=choose(annotations, names.FORWARDING, _FORWARDINGS, defaults.forwarding),
         check=_check(annotations, ports),
-        is_global=_of_mesh(annotations, names.GLOBAL, _TRUTHS, usual.is_global),
-        is_shared=_of_mesh(annotations, names.SHARED, _TRUTHS, usual.is_shared),
-        cluster_affinity=_of_mesh(annotations, names.AFFINITY, _AFFINITIES, usual.cluster_affinity),
-        clusters=annotations.read(names.CLUSTERS, _clusters, usual.clusters),
+        is_global=_of_mesh(annotations, names.GLOBAL, _TRUTHS, defaults.is_global),
+        is_shared=_of_mesh(annotations, names.SHARED, _TRUTHS, defaults.is_shared),
+        cluster_affinity=_of_mesh(annotations, names.AFFINITY, _AFFINITIES, defaults.cluster_affinity),
+        clusters=annotations.read(names.CLUSTERS, _clusters, defaults.clusters),
     )
 
 
@@ -97,7 +97,7 @@ def _ranges(spec: Mapping, annotations: Mapping) -> tuple[str, ...]:
 
 
 def _check(annotations: Mapping, ports: Sequence[ServicePort]) -> HealthCheck | None:
-    kind, usual = annotations.get(names.CHECK), HealthCheck()
+    kind, defaults = annotations.get(names.CHECK), HealthCheck()
     path, port, interval, timeout, rise, fall = names.OF_CHECKS
     if kind is None:
         forbid(annotations, names.OF_CHECKS, f"needs {names.CHECK}: tcp or http")
@@ -110,10 +110,10 @@ def _check(annotations: Mapping, ports: Sequence[ServicePort]) -> HealthCheck | 
     return HealthCheck(
         path=annotations.read(path, _path, "/") if is_http else "",
         port=annotations.read(port, lambda at: read_port(as_number(at)), 0),
-        interval_seconds=annotations.read(interval, read_seconds, usual.interval_seconds),
-        timeout_seconds=annotations.read(timeout, read_seconds, usual.timeout_seconds),
-        rise=annotations.read(rise, _count, usual.rise),
-        fall=annotations.read(fall, _count, usual.fall),
+        interval_seconds=annotations.read(interval, read_seconds, defaults.interval_seconds),
+        timeout_seconds=annotations.read(timeout, read_seconds, defaults.timeout_seconds),
+        rise=annotations.read(rise, _count, defaults.rise),
+        fall=annotations.read(fall, _count, defaults.fall),
     )
 
 

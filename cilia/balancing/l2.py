@@ -36,7 +36,10 @@ def _read_pattern(at: Field) -> str:
     if len(text) > MAX_PATTERN_LENGTH:
         at.refuse(f"has more than {MAX_PATTERN_LENGTH} characters")
     if re.search(r"\)[*+{]", text) or max(len(re.findall(r"(?<!\()[*+?{]", text)), text.count("(")) > MAX_REPEATS:
-        at.refuse(f"is too complex: repeat no group, and use at most {MAX_REPEATS} repetitions; list more patterns")
+        at.refuse(
+            f"is too complex: it must not repeat a group, or have more than {MAX_REPEATS} repetitions or groups; "
+            "split it into several patterns"
+        )
     try:
         with warnings.catch_warnings(action="error"):  # such as for [[:digit:]]
             re.compile(text)

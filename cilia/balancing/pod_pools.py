@@ -58,7 +58,9 @@ def _read_family(at: Field, version: int) -> Pool:
     for entry in body.each("pool", Field.mapping):
         reserved += _read_reserved(entry, networks)
         if len(reserved) > MAX_RESERVED:
-            body.require("pool").refuse(f"its reservedRanges need more than {MAX_RESERVED} prefixes; align them")
+            body.require("pool").refuse(
+                f"its reservedRanges need more than {MAX_RESERVED} prefixes; align them to CIDR boundaries"
+            )
     first, *further = map(str, networks)
     return Pool(first, mask_size, tuple(reserved), further=tuple(further))
 

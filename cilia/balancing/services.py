@@ -48,7 +48,7 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
     annotations, stack, ports = read_annotations(body, names.OF_SERVICES), read_stack(spec), read_ports(spec, kind)
     if not ports and not stack.is_headless:
         spec.require("ports").refuse("needs a port")
-    spec.read("publishNotReadyAddresses", Field.boolean, False)  # it is for the writer of slices
+    spec.read("publishNotReadyAddresses", Field.boolean, False)  # only the EndpointSlice controller uses it
     limit(spec, "externalIPs", MAX_ADDRESSES)
     service = ServiceSpec(
         name=name,

@@ -94,7 +94,7 @@ class Bus:
         except TooLarge as error:
             raise Unavailable("bus", f"failed to publish on {subject}: {error.problem.message}") from error
         except _BROKEN as error:
-            raise Unavailable("bus", f"failed to publish on {subject}: {error or type(error).__name__}") from error
+            raise Unavailable("bus", f"failed to publish on {subject}: {str(error) or type(error).__name__}") from error
 
     def check_size(self, what: str, payload: bytes, headers: Mapping[str, str] | None = None) -> None:
         """Check a message's size, because the server closes the connection if it is too large.
@@ -149,7 +149,7 @@ class Bus:
             Unavailable: The connection is down or broke, or ``timeout`` seconds passed.
         """
         self._require_opened()
-        if not self.connected:  # nats-py would ask nobody, and say that all is well
+        if not self.connected:  # nats-py would report success without contacting the server
             raise Unavailable("bus", "the connection is down")
         flush = asyncio.create_task(self._client.flush(timeout=86_400))
         lost = asyncio.create_task(self._lost.wait())
@@ -161,7 +161,8 @@ class Bus:
             flush.cancel()
         if flush.done() and flush.exception() is None and self._client.is_connected:
             return
-        raise Unavailable("bus", f"not flushed within {timeout:g} s" if self.connected else "the connection broke")
+        timed_out = f"NATS did not confirm the sent messages within {timeout:g} s"
+        raise Unavailable("bus", timed_out if self.connected else "the connection broke")
 
     async def request(self, subject: str, message: Message, reply_type: type[R], *, timeout: float = 5.0) -> R:
         """Send a request, and return the decoded response.
@@ -196,7 +197,7 @@ class Bus:
             raise Unavailable(service, f"no answer to {call!r} within {timeout:g} s") from error
         except _BROKEN as error:
             raise Unavailable(
-                "bus", f"failed to send {call!r} to {service}: {error or type(error).__name__}"
+                "bus", f"failed to send {call!r} to {service}: {str(error) or type(error).__name__}"
             ) from error
         return read_reply(answer.data, reply_type, service=service, call=call)
 
@@ -235,10 +236,10 @@ class Bus:
             log.debug("an optional subject is not permitted: %s", error)
         elif self.refusals.note(str(error)):
             self.counters.refusals += 1
-            log.warning("the bus refuses an operation: %s", error)
+            log.warning("the bus refuses an operation that this client's credentials do not permit: %s", error)
         elif isinstance(error, nats.errors.Error | OSError):
             level = logging.WARNING if self.connected else logging.DEBUG
-            log.log(level, "bus: %s", error or type(error).__name__)
+            log.log(level, "error on the connection to NATS: %s", str(error) or type(error).__name__)
         else:
             log.error("a subscription's callback failed", exc_info=error)
 
@@ -248,8 +249,8 @@ class Bus:
             try:
                 await self.flush(timeout=1.0)
             except Unavailable as error:
-                log.warning("closing: %s", error)
-        self._connected.clear()  # from here on a disconnect is ours
+                log.warning("failed to flush the bus connection before closing it; messages may be lost: %s", error)
+        self._connected.clear()  # so that the deliberate disconnect is not counted as a loss
         try:
             await self._client.close()
         except _BROKEN as error:
@@ -258,4 +259,4 @@ class Bus:
 
 def _log_failure(flush: "asyncio.Task[None]") -> None:
     if not flush.cancelled() and flush.exception():
-        log.debug("flush: %s", flush.exception())
+        log.debug("failed to flush the bus connection: %s", flush.exception())

@@ -61,7 +61,7 @@ async def open_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterat
     """
     client = Link(config.credentials)
     bus = Bus(client, _subjects(cluster), has_tls=config.has_tls)
-    connecting = asyncio.create_task(_connect_in_the_end(client, bus, config, name), name="first connection")
+    connecting = asyncio.create_task(_connect_with_retry(client, bus, config, name), name="first connection")
     try:
         yield bus
     finally:
@@ -86,14 +86,14 @@ async def _connect_in_time(client: Link, bus: Bus, config: BusConfig, name: str)
         raise
 
 
-async def _connect_in_the_end(client: Link, bus: Bus, config: BusConfig, name: str) -> None:
+async def _connect_with_retry(client: Link, bus: Bus, config: BusConfig, name: str) -> None:
     backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     while True:
         try:
             await _connect(client, bus, config, name)
             return
         except (nats.errors.Error, OSError) as error:
-            log.warning("failed to connect to the bus, will retry: %s", error or type(error).__name__)
+            log.warning("failed to connect to the bus, will retry: %s", str(error) or type(error).__name__)
         await backoff.pause()
 
 

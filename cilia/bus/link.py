@@ -74,13 +74,13 @@ class Link(Client):  # type: ignore[misc]
 
     async def close(self) -> None:
         """Close the connection. Abort it if the server does not close its end in time."""
-        if self._flush_queue is None:  # never begun, as with a URL that is none: nats-py would assert
+        if self._flush_queue is None:  # never started, as with an invalid URL; nats-py would fail an assert
             return
-        impatience = asyncio.get_running_loop().call_later(FAREWELL_SECONDS, self._abort)
+        abort_timer = asyncio.get_running_loop().call_later(FAREWELL_SECONDS, self._abort)
         try:
             await super().close()
         finally:
-            impatience.cancel()
+            abort_timer.cancel()
 
     async def _process_pong(self) -> None:
         """Handle a PONG, even for a cancelled flush, which would crash nats-py's reader."""
@@ -137,7 +137,7 @@ class Link(Client):  # type: ignore[misc]
             transport, self._transport = self._transport, None
             if transport is not None:
                 transport.close()
-                transport._bare_io_writer.close()  # below TLS, which would end it later
+                transport._bare_io_writer.close()  # close TCP now; the TLS layer would delay that
             raise
 
     def _connect_command(self) -> bytes:

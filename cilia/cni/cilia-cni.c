@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* CNI plugin: hands what a container runtime asks to the node's agent, and its answer back
- * (services/agent/cni). It answers VERSION and STATUS itself. If no agent answers, it keeps a DEL
- * on disk for the agent to carry out, and fails all other commands. Podman calls it as a hook, too,
- * with the agent's socket as an argument and a container's state on stdin.
+/* The CNI plugin. It forwards a container runtime's request to the node's agent
+ * (services/agent/cni), and prints the agent's response. It handles VERSION and STATUS itself. If
+ * the agent does not respond, the plugin saves a DEL on disk for the agent to execute later, and
+ * fails all other commands. Podman also runs it as a hook, with the agent's socket as an argument
+ * and a container's state on stdin.
  *
- *	request   "<bytes of environment> <bytes of configuration>\n", the variables CNI_*
- *	          with a NUL behind each, the configuration as it came
- *	answer    "<exit status>\n", what goes to stdout, and the end of the stream
+ *	request   "<bytes of environment> <bytes of configuration>\n", then the CNI_* variables,
+ *	          each terminated by NUL, then the unchanged configuration
+ *	response  "<exit status>\n", then the text for stdout, up to the end of the stream
  *
- * The connection stays open for both sides meanwhile: a plugin that was killed is heard of by its
- * end, and what it asked for is undone.
+ * The plugin keeps both directions of the connection open while it waits. If it is killed, the
+ * agent sees the connection close, and undoes the request.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -25,13 +26,13 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#define AGENT_SOCKET "/run/cilia/agent.cni"
-#define DELETIONS "/var/lib/cilia/deletions"
-#define VERSIONS "\"0.3.0\",\"0.3.1\",\"0.4.0\",\"1.0.0\",\"1.1.0\""
-#define NEWEST_VERSION "1.1.0"
-#define MAX_BYTES (1 << 20)
-#define PATIENCE_SECONDS 60
-#define PATIENCE_OF_DELETION_SECONDS 5
+#define AGENT_SOCKET             "/run/cilia/agent.cni"
+#define DELETIONS                "/var/lib/cilia/deletions"
+#define VERSIONS                 "\"0.3.0\",\"0.3.1\",\"0.4.0\",\"1.0.0\",\"1.1.0\""
+#define NEWEST_VERSION           "1.1.0"
+#define MAX_BYTES                (1 << 20)
+#define TIMEOUT_SECONDS          60
+#define DELETION_TIMEOUT_SECONDS 5
 
 /* Codes of the specification, "Well-known Error Codes". */
 enum code {
@@ -50,8 +51,8 @@ static char version[16] = NEWEST_VERSION;
 
 static int fail(enum code code, const char *message, const char *details)
 {
-	printf("{\"cniVersion\":\"%s\",\"code\":%d,\"msg\":\"%s\",\"details\":\"%s\"}\n", version, code, message,
-	       details);
+	printf("{\"cniVersion\":\"%s\",\"code\":%d,\"msg\":\"%s\",\"details\":\"%s\"}\n", version,
+	       code, message, details);
 	return 1;
 }
 
@@ -67,9 +68,10 @@ static const char *skip_space(const char *at)
 	return at + strspn(at, " \t\r\n");
 }
 
-/* Read a plain text that the configuration's outermost object has under a name; `value` stays where
- * there is none. Whoever owns a pod may write into the objects within, so those don't count.
- * False: this is no object.
+/* Copy the top-level string member `name` of the JSON configuration to `value`, which is unchanged
+ * if there is no such member. Nested objects are ignored, because a pod's owner can control them.
+ * Return false if the text is not a JSON object, or if the string is too long, has an escape, or is
+ * not printable ASCII.
  */
 static bool read_member(const char *at, const char *name, char *value, size_t size)
 {
@@ -87,7 +89,8 @@ static bool read_member(const char *at, const char *name, char *value, size_t si
 			continue;
 
 		const char *text = at + 1, *end = end_of_string(text), *next;
-		bool is_wanted = (size_t)(end - text) == strlen(name) && !memcmp(text, name, end - text);
+		bool is_wanted =
+		    (size_t)(end - text) == strlen(name) && !memcmp(text, name, end - text);
 
 		if (!*end)
 			return false;
@@ -124,7 +127,7 @@ static bool append(struct text *text, const char *bytes, size_t size)
 	return true;
 }
 
-/* Read to the end; false: that failed, or there was more than the agent takes. */
+/* Read until end of file. Return false on an error, or if the data exceeds MAX_BYTES. */
 static bool append_from(struct text *text, int fd)
 {
 	char buffer[65536];
@@ -148,21 +151,23 @@ static bool write_all(int fd, const struct text *text)
 	return true;
 }
 
-/* Have the agent answer; false: there is none, or it said nothing in time. */
-static bool ask_agent(const char *path, const struct text *request, int seconds, struct text *answer)
+/* Send a request to the agent. Return false if it is not running or does not respond in time. */
+static bool ask_agent(const char *path, const struct text *request, int seconds,
+		      struct text *answer)
 {
 	struct sockaddr_un address = {.sun_family = AF_UNIX};
-	struct timeval patience = {.tv_sec = seconds};
+	struct timeval timeout = {.tv_sec = seconds};
 	int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
 	bool is_answered;
 
 	if (fd < 0 || strlen(path) >= sizeof(address.sun_path))
 		return false;
 	strcpy(address.sun_path, path);
-	setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof(patience));
-	setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof(patience));
-	is_answered = !connect(fd, (struct sockaddr *)&address, sizeof(address)) && write_all(fd, request) &&
-		      append_from(answer, fd) && answer->size && strchr(answer->bytes, '\n');
+	setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
+	setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof(timeout));
+	is_answered = !connect(fd, (struct sockaddr *)&address, sizeof(address)) &&
+		      write_all(fd, request) && append_from(answer, fd) && answer->size &&
+		      strchr(answer->bytes, '\n');
 	close(fd);
 	return is_answered;
 }
@@ -179,7 +184,7 @@ static void make_directories(char *path)
 	mkdir(path, 0700);
 }
 
-/* Keep a deletion for the agent, whole and on the disk. The same one again takes its place. */
+/* Save a DEL request for the agent, atomically and durably. A repeated request replaces it. */
 static bool keep_deletion(char *directory, const struct text *request)
 {
 	uint64_t hash = 0xcbf29ce484222325; /* FNV-1a */
@@ -211,7 +216,7 @@ int main(int count, char **arguments)
 	const char *command = getenv("CNI_COMMAND");
 	struct text environment = {0}, configuration = {0}, request = {0}, answer = {0};
 	bool is_deletion = command && !strcmp(command, "DEL");
-	int seconds = is_deletion ? PATIENCE_OF_DELETION_SECONDS : PATIENCE_SECONDS;
+	int seconds = is_deletion ? DELETION_TIMEOUT_SECONDS : TIMEOUT_SECONDS;
 
 	signal(SIGPIPE, SIG_IGN);
 	if (count > 1)
@@ -220,18 +225,24 @@ int main(int count, char **arguments)
 		if (!strncmp(*each, "CNI_", 4) && !append(&environment, *each, strlen(*each) + 1))
 			return fail(IO_FAILURE, "out of memory", "");
 	if (!append(&configuration, "", 0) || !append_from(&configuration, STDIN_FILENO))
-		return fail(IO_FAILURE, "the configuration can't be read, or is larger than 1 MiB", "");
+		return fail(IO_FAILURE,
+			    "the configuration on stdin is unreadable, or is larger than 1 MiB",
+			    "");
 	if (command && !strcmp(command, "VERSION")) {
 		read_member(configuration.bytes, "cniVersion", version, sizeof(version));
 		printf("{\"cniVersion\":\"%s\",\"supportedVersions\":[" VERSIONS "]}\n", version);
 		return 0;
 	}
 	if (!command || !*command)
-		return fail(INVALID_ENVIRONMENT, "CNI_COMMAND is missing", "a container runtime calls this plugin");
+		return fail(INVALID_ENVIRONMENT, "CNI_COMMAND is missing",
+			    "this plugin must be run by a container runtime");
 	if (!read_member(configuration.bytes, "cniVersion", version, sizeof(version)) ||
 	    !read_member(configuration.bytes, "socket", agent, sizeof(agent)) ||
 	    !read_member(configuration.bytes, "deletions", deletions, sizeof(deletions)))
-		return fail(DECODING_FAILURE, "the configuration on stdin is no JSON object, or has an odd path", "");
+		return fail(DECODING_FAILURE,
+			    "the configuration on stdin is not a JSON object, or has an invalid "
+			    "cniVersion, socket or deletions",
+			    "");
 	/* containerd 2 reports a failed or slow STATUS to kubelet, and the Node becomes NotReady.
 	 * Kubernetes then removes its pods from Services and evicts them, although they need no
 	 * agent. The agent installs the configuration only once it is ready, and a failed ADD
@@ -241,7 +252,8 @@ int main(int count, char **arguments)
 		return 0;
 
 	snprintf(head, sizeof(head), "%zu %zu\n", environment.size, configuration.size);
-	if (!append(&request, head, strlen(head)) || !append(&request, environment.bytes, environment.size) ||
+	if (!append(&request, head, strlen(head)) ||
+	    !append(&request, environment.bytes, environment.size) ||
 	    !append(&request, configuration.bytes, configuration.size))
 		return fail(IO_FAILURE, "out of memory", "");
 	if (ask_agent(agent, &request, seconds, &answer)) {
@@ -249,8 +261,12 @@ int main(int count, char **arguments)
 		return fflush(stdout) ? 1 : atoi(answer.bytes);
 	}
 	if (is_deletion)
-		return keep_deletion(deletions, &request) ?
-			       0 :
-			       fail(IO_FAILURE, "no agent answers, and the deletion can't be kept for it", deletions);
-	return fail(TRY_AGAIN_LATER, "no agent answers on this node", agent);
+		return keep_deletion(deletions, &request)
+			   ? 0
+			   : fail(IO_FAILURE,
+				  "cilia-agent does not respond, and the deletion could not be "
+				  "saved for later",
+				  deletions);
+	return fail(TRY_AGAIN_LATER, "cilia-agent on this node is not running, or does not respond",
+		    agent);
 }

@@ -40,4 +40,4 @@ async def end(*tasks: "asyncio.Future[Any]", again_seconds: float = AGAIN_SECOND
         await asyncio.wait(running, timeout=again_seconds)
     for task in tasks:
         if not task.cancelled():
-            task.exception()  # maybe nobody else asks for it
+            task.exception()  # avoids asyncio's "exception was never retrieved" warning

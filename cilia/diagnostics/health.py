@@ -23,7 +23,7 @@ PROMETHEUS = "text/plain; version=1.0.0; charset=utf-8; escaping=underscores"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
 
-class _Turns:
+class _ScrapeLimiter:
     """Runs one scrape at a time, each after a delay proportional to the previous one's CPU time."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], st
     if not listen:
         await asyncio.Event().wait()
     host, _, port = listen.rpartition(":")
-    scrapes = _Turns()
+    scrapes = _ScrapeLimiter()
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -60,7 +60,7 @@ async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], st
                 await writer.drain()
         except (TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, OSError) as error:
             log.debug("dropped a health request: %s", error)
-            writer.transport.abort()  # or an answer that nobody reads would be kept
+            writer.transport.abort()  # otherwise an unread response would stay in memory
         finally:
             writer.close()
 
@@ -82,9 +82,9 @@ def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> byt
             status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
             return http_response(status, TEXT, (reason or "ok").encode() + b"\n")
         case (b"GET", _):
-            return http_response(HTTPStatus.NOT_FOUND, TEXT, b"/metrics or /healthz\n")
+            return http_response(HTTPStatus.NOT_FOUND, TEXT, b"not found; use /metrics or /healthz\n")
         case _:
-            return http_response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"GET only\n")
+            return http_response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"only GET is supported\n")
 
 
 def _prefers_openmetrics(head: bytes) -> bool:

@@ -160,8 +160,12 @@ class Metrics:
 
 def measure_process(metrics: Metrics) -> None:
     """Export the resident memory and the CPU time of this process."""
-    metrics.gauges("cilium_process_resident_memory_bytes", "resident memory", lambda: [({}, rss_bytes())])
-    metrics.counters("cilium_process_cpu_seconds_total", "processor time", lambda: [({}, time.process_time())])
+    metrics.gauges(
+        "cilium_process_resident_memory_bytes", "resident memory of the process", lambda: [({}, rss_bytes())]
+    )
+    metrics.counters(
+        "cilium_process_cpu_seconds_total", "CPU time that the process has used", lambda: [({}, time.process_time())]
+    )
 
 
 def rss_bytes() -> int:

@@ -44,7 +44,7 @@ class TelemetryConfig(Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if not self.metrics_seconds > 0:
             seconds = str(self.metrics_seconds)
-            raise BadConfig("telemetry.metrics_seconds", seconds, source="configuration", reason="seconds, above 0")
+            raise BadConfig("telemetry.metrics_seconds", seconds, source="configuration", reason="must be above 0")
 
 
 _tracers: Final[dict[str, "Tracer"]] = {}

@@ -208,7 +208,11 @@ def too_costly(wanted: ObserveFlows) -> str:
     ]
     filters = chain(wanted.filters, wanted.excluded, *required)
     values = len(required) + sum(1 + _values(each) for each in filters)
-    return f"{values} filters and values are more than the limit of {MAX_VALUES}" if values > MAX_VALUES else ""
+    return (
+        f"the request has {values} filters and values, more than the limit of {MAX_VALUES}"
+        if values > MAX_VALUES
+        else ""
+    )
 
 
 def filters_by_name(wanted: ObserveFlows) -> bool:

@@ -38,7 +38,7 @@ _OPTIONS: Final = (
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 1_000),  # despite its name the least time that an attempt to connect is given
+    ("grpc.min_reconnect_backoff_ms", 1_000),  # despite its name, the minimum timeout of a connection attempt
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.use_local_subchannel_pool", 1),  # components in one process do not share a connection
     ("grpc.max_send_message_length", -1),
@@ -83,7 +83,7 @@ class Channel:
         self._credentials = Credentials(config.credentials) if config.credentials else None
         self._pair = self._credentials.pair() if self._credentials else stranger.pair if stranger else None
         self._channels = self._open_all()
-        self._next_look = 0.0
+        self._next_reload = 0.0
         self._of_streams: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
         self._current = 0
         self._token = ""
@@ -147,11 +147,11 @@ class Channel:
             return await stub(request, metadata=self._metadata(method))
 
         if method not in _LINEARIZABLE:
-            return await self._ask_in_time(ask, method, idempotent, patience)
+            return await self._call_with_timeout(ask, method, idempotent, patience)
         horizon = self._horizon
         horizon.require_whole()
         known = horizon.revision
-        answer = await self._ask_in_time(ask, method, idempotent, patience)
+        answer = await self._call_with_timeout(ask, method, idempotent, patience)
         horizon.follow(known, answer.header)
         return answer
 
@@ -214,7 +214,7 @@ class Channel:
             finally:
                 stream.cancel()
 
-        answer = await self._ask_in_time(ask, method, idempotent=True)
+        answer = await self._call_with_timeout(ask, method, idempotent=True)
         if answer is grpc.aio.EOF:
             raise Unavailable(self.who, f"{method} ended without a response")
         return answer
@@ -245,7 +245,7 @@ class Channel:
         finally:
             opened.cancel()
 
-    async def _ask_in_time(
+    async def _call_with_timeout(
         self, ask: Callable[[], Awaitable[Any]], method: str, idempotent: bool, patience: int = 1
     ) -> Any:
         reasons: list[str] = []
@@ -259,13 +259,13 @@ class Channel:
 
         try:
             async with asyncio.timeout(seconds):
-                return await self._ask_until_answered(attempt, method, idempotent, reasons)
+                return await self._call_with_retry(attempt, method, idempotent, reasons)
         except TimeoutError:
             self.leave_endpoint(used)  # not the current one: another call may have failed over
             last = f" ({reasons[-1]})" if reasons else ""
             raise Unavailable(self.who, f"no answer within {seconds:g} s{last}") from None
 
-    async def _ask_until_answered(
+    async def _call_with_retry(
         self, ask: Callable[[], Awaitable[Any]], method: str, idempotent: bool, reasons: list[str]
     ) -> Any:
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
@@ -279,7 +279,7 @@ class Channel:
                     await self.authenticate(token)
                     continue
                 if OLD_PERMISSIONS in (error.details() or ""):
-                    continue  # they changed under a call that a certificate authorises
+                    continue  # permissions changed during a call that a certificate authorises
                 failure = self.translate(error, method)
                 if not isinstance(failure, Unavailable) or isinstance(failure, OutOfSpace):
                     raise failure from error
@@ -306,8 +306,8 @@ class Channel:
         A gRPC channel cannot change its credentials. An old channel stays open while a call or a
         stream still refers to it.
         """
-        if self._credentials is not None and (now := time.monotonic()) >= self._next_look:
-            self._next_look = now + LOOK_SECONDS
+        if self._credentials is not None and (now := time.monotonic()) >= self._next_reload:
+            self._next_reload = now + LOOK_SECONDS
             if (pair := self._credentials.pair()) != self._pair:
                 self._pair = pair
                 self._channels = self._open_all()
@@ -318,7 +318,7 @@ class Channel:
 
     def leave_endpoint(self, endpoint: int) -> None:
         """Fail over from a broken or hung endpoint, unless another call already has."""
-        self._next_look = 0.0
+        self._next_reload = 0.0
         if endpoint == self._current:
             self._current = (endpoint + 1) % len(self._channels)
 

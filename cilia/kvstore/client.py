@@ -164,9 +164,9 @@ class Etcd:
 
     async def delete_many(self, keys: Sequence[str]) -> None:
         """Delete keys in batched transactions."""
-        most = self.limits.group.operations
-        for first in range(0, len(keys), most):
-            await self.txn(Txn((), [delete(key) for key in keys[first : first + most]]))
+        batch_size = self.limits.group.operations
+        for first in range(0, len(keys), batch_size):
+            await self.txn(Txn((), [delete(key) for key in keys[first : first + batch_size]]))
 
     async def delete_prefix(self, prefix: str) -> int:
         """Delete all keys under ``prefix``. Return the revision."""
@@ -292,7 +292,7 @@ async def connect_kvstore(
     group = GroupCommit(send, limits)
     try:
         etcd = Etcd(channel, group, limits)
-        await _meet(channel, etcd, patience_seconds)
+        await _wait_for_etcd(channel, etcd, patience_seconds)
         sender = asyncio.create_task(group.run(), name="kvstore group commit")
         try:
             yield etcd
@@ -304,7 +304,7 @@ async def connect_kvstore(
         await channel.close()
 
 
-async def _meet(channel: Channel, etcd: Etcd, patience_seconds: float) -> None:
+async def _wait_for_etcd(channel: Channel, etcd: Etcd, patience_seconds: float) -> None:
     """Authenticate, and wait until etcd responds.
 
     Some versions of etcd report their status only to root. Their refusal still shows that etcd

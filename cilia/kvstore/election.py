@@ -95,7 +95,7 @@ class Election:
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             try:
-                while self._unfit():  # noqa: ASYNC110 - silence has no event to wait for
+                while self._unfit():  # noqa: ASYNC110 - a change of health has no event to wait for
                     await asyncio.sleep(LOOK_SECONDS)
                 await asyncio.sleep(random.uniform(0, SPREAD_SECONDS))
                 found = await self._etcd.txn(Txn((), (get(self._key),)))
@@ -156,7 +156,7 @@ class Election:
         try:
             while not (reason := self._unfit()):
                 if self._clock() >= self._until:
-                    reason = "etcd has not answered"
+                    reason = "its lease expired, because etcd did not respond to renewals"
                     break
                 if self._tempo.is_alone or self._clock() >= self._renew_at:
                     await self._renew()

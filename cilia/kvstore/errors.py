@@ -40,7 +40,8 @@ class Compacted(KvstoreError):
     """``revision`` was compacted. ``oldest`` is the oldest available revision, or 0 if unknown."""
 
     def __init__(self, revision: int, oldest: int) -> None:
-        super().__init__(f"revision {revision} has been compacted away (oldest kept: {oldest})")
+        available = f"; the oldest available revision is {oldest}" if oldest else ""
+        super().__init__(f"etcd revision {revision} has been compacted{available}")
         self.revision = revision
         self.oldest = oldest
 
@@ -49,7 +50,7 @@ class LeaseNotFound(KvstoreError):
     """The lease has expired or was revoked. ``lease`` is 0 if etcd did not report its ID."""
 
     def __init__(self, lease: int = 0) -> None:
-        super().__init__(f"lease {lease or '(of the transaction)'} has expired")
+        super().__init__(f"etcd lease {lease} has expired" if lease else "the transaction's etcd lease has expired")
         self.lease = lease
 
 

@@ -113,7 +113,7 @@ class GroupCommit:
         except (KvstoreError, OutOfSpace) as error:
             if len(group) == 1:
                 _refuse(group, error)
-            else:  # etcd refused all for one: find out which
+            else:  # one transaction made etcd reject the batch, so send each alone
                 for pending in group:
                     await self._commit_group([pending])
         except Failure as error:
@@ -160,7 +160,7 @@ def _split(pending: list[_Pending], limits: Limits) -> tuple[list[_Pending], lis
 
 
 def _closed() -> Unavailable:
-    return Unavailable("the kvstore", "the connection is closed")
+    return Unavailable("etcd", "the connection is closed")
 
 
 def _refuse(group: list[_Pending], error: Failure) -> None:

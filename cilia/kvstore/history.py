@@ -47,7 +47,7 @@ class Horizon:
             Restored: The header has a lower revision or a different cluster ID.
         """
         if header.revision < known or self._cluster not in (0, header.cluster_id):
-            self._loss = Restored(known, f"cluster {header.cluster_id:x} is at {header.revision}")
+            self._loss = Restored(known, f"cluster {header.cluster_id:x} is at revision {header.revision}")
             raise self._loss
         self._cluster = header.cluster_id
         self.revision = max(self.revision, header.revision)

@@ -84,7 +84,7 @@ async def replicate(
                     yield Changes(revision, batch.revision, events)
                     revision = batch.revision
         except Compacted as error:
-            log.info("reading %s again: %s", root, error)
+            log.info("failed to resume the watch of %s, will read all its keys again: %s", root, error)
         except Restored:
             raise
         except Unavailable as error:

@@ -69,7 +69,7 @@ class RestoreDetector:
         events = tuple(self._events.values())
         outcome = await etcd.txn(Txn((), [get(event.key) for event in events]))
         if outcome.revision < revision:
-            raise Restored(revision, f"it is at {outcome.revision}")
+            raise Restored(revision, f"it is at revision {outcome.revision}")
         found = {record.key: record for record in outcome.records}
         for event in reversed(events):
             record = found.get(event.key)

@@ -64,7 +64,7 @@ async def save_snapshot(config: EtcdConfig, path: Path) -> int:
             size = opened.tell()
             await asyncio.to_thread(os.fsync, opened.fileno())
         await asyncio.to_thread(check_snapshot, part)
-        os.link(part, path)  # unlike a renaming it replaces nothing
+        os.link(part, path)  # unlike a rename, this never replaces an existing file
         return size
     finally:
         part.unlink(missing_ok=True)
@@ -91,16 +91,16 @@ def check_snapshot(path: Path) -> None:
         size = os.fstat(opened.fileno()).st_size
         if size <= CHECKSUM_BYTES or size % PAGE_BYTES != CHECKSUM_BYTES:
             raise BadSnapshot(path, "not an etcd snapshot, or an incomplete one")
-        digest, left, ours, end = hashlib.sha256(), size - CHECKSUM_BYTES, False, b""
+        digest, left, has_cilia_keys, end = hashlib.sha256(), size - CHECKSUM_BYTES, False, b""
         while chunk := opened.read(min(left, 1 << 20)):
             digest.update(chunk)
             left -= len(chunk)
-            ours = ours or OUR_KEYS in end + chunk
+            has_cilia_keys = has_cilia_keys or OUR_KEYS in end + chunk
             end = chunk[-len(OUR_KEYS) :]
         opened.seek(-CHECKSUM_BYTES, os.SEEK_END)
         if opened.read() != digest.digest():
             raise BadSnapshot(path, "its checksum is wrong: the file is damaged")
-        if not ours:
+        if not has_cilia_keys:
             raise BadSnapshot(path, "the etcd snapshot contains no Cilia data")
 
 

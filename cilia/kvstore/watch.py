@@ -222,7 +222,7 @@ async def _read(stream: Any, patience: int = 1, *, is_relaxed: bool = False) -> 
             return await reading
     except TimeoutError:
         pass
-    except asyncio.InvalidStateError:  # gRPC's word for a write to a stream that has just ended
+    except asyncio.InvalidStateError:  # gRPC's error for a write to a stream that has just ended
         raise Unavailable("etcd", "the watch ended") from None
     finally:
         reading.cancel()

@@ -23,7 +23,7 @@ def identify(credentials: Path | TlsFiles | None) -> Principal:
     if certificate is None:
         return _system_user()
     try:
-        certificate.open().close()  # OpenSSL wouldn't say why it can't
+        certificate.open().close()  # OpenSSL would not report why the file is unreadable
         # This private function is the standard library's only certificate parser. Importing
         # cryptography instead would take a sixth of a command's run time.
         subject = _ssl._test_decode_cert(str(certificate))["subject"]  # type: ignore[attr-defined]

@@ -84,9 +84,9 @@ def issue(
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH if serves else ExtendedKeyUsageOID.CLIENT_AUTH]
     if serves and is_peer:
         purposes.append(ExtendedKeyUsageOID.CLIENT_AUTH)
-    if principal.role is Role.HUBBLE:  # under a name of its own: it must not pass for NATS or etcd
+    if principal.role is Role.HUBBLE:  # a fixed host name, so that it cannot impersonate NATS or etcd
         hosts, purposes = (HUBBLE_HOST,), [*purposes, ExtendedKeyUsageOID.SERVER_AUTH]
-    elif principal.role is Role.MESH:  # likewise
+    elif principal.role is Role.MESH:  # also a server, with a fixed host name for the same reason
         hosts, purposes = (MESH_HOST, ETCD_CLIENT), [*purposes, ExtendedKeyUsageOID.SERVER_AUTH]
     elif not serves:
         hosts = (ETCD_CLIENT,) if principal.role in (*ELECTED, Role.KEEPER) else ()

@@ -54,7 +54,7 @@ from cilia.pki.errors import AuthorityExpired, BadPrincipal, DamagedCertificate,
 EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
 """Principals that every cluster has."""
 _NATS: Final = Principal(Role.NATS)
-_JUDGES: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
+_CRL_SERVERS: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
 """Servers that check the certificate revocation list."""
 NATS_CONFIG: Final = "nats.conf"
 REVOKED: Final = "revoked.crl"
@@ -113,7 +113,7 @@ class PkiDirectory:
             self._make_authority(self._current, now)
         missing = [each for each in (*EVERYWHERE, *principals) if not (self.of(each) / CERTIFICATE).exists()]
         self.issue(missing, hosts, now)
-        self._revoke((), [role for role in _JUDGES if not (self.of(Principal(role)) / REVOKED).exists()], now)
+        self._revoke((), [role for role in _CRL_SERVERS if not (self.of(Principal(role)) / REVOKED).exists()], now)
         return missing
 
     def issue(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> None:
@@ -181,7 +181,7 @@ class PkiDirectory:
                 raise NotRevocable(principal, "it never had a certificate")
             serials |= found
         are_peers = all(principal.role is Role.PEER for principal in wanted)
-        self._revoke(serials, (Role.MESH,) if are_peers else _JUDGES, now)  # a new list restarts etcd
+        self._revoke(serials, (Role.MESH,) if are_peers else _CRL_SERVERS, now)  # a new list restarts etcd
         for principal in wanted:
             shutil.rmtree(self._peers / str(principal), ignore_errors=True)
             for name in (CERTIFICATE, KEY):  # the directory stays: containers have it mounted
@@ -227,12 +227,12 @@ class PkiDirectory:
             self._make_authority(self._next, now)
         self._spread_trust(self.holders())
         if expiry((self._current / CERTIFICATE).read_bytes()) > now:
-            self.rotate(now)  # so that everybody's certificate tells whether he has the rest
+            self.rotate(now)  # a new certificate shows that its process has received the new ca.crt
 
     def switch_authority(self, now: datetime) -> list[Principal]:
         """Make the next authority current, and reissue all certificates. Return the principals."""
         if self._next.exists():
-            if self._current.exists():  # or a former try ended here
+            if self._current.exists():  # it is missing if an earlier attempt was interrupted here
                 self._current.rename(self._former)
             self._next.rename(self._current)
         elif not self._former.exists():
@@ -246,8 +246,10 @@ class PkiDirectory:
         current = key_id((self._current / CERTIFICATE).read_bytes())
         left = [str(principal) for principal, holder in self.holders().items() if holder.authority != current]
         if left:
-            raise WrongPhase("retire", f"it signed the certificates of {', '.join(left)}; 'switch' renews them")
-        (self._former / KEY).unlink(missing_ok=True)  # the rest goes last, or a second try would find nothing to do
+            raise WrongPhase(
+                "retire", f"the previous authority signed the certificates of {', '.join(left)}; 'switch' renews them"
+            )
+        (self._former / KEY).unlink(missing_ok=True)  # the directory is removed last, so that a retry works
         self._spread_trust(self.holders())
         self.rotate(now)
         shutil.rmtree(self._former)
@@ -257,7 +259,7 @@ class PkiDirectory:
         draft = place.with_name(f"{place.name}.new")
         shutil.rmtree(draft, ignore_errors=True)
         _write(draft, {KEY: made.key, CERTIFICATE: made.certificate})
-        draft.rename(place)  # whole, or another try makes it
+        draft.rename(place)  # atomic, so that an interrupted attempt leaves no partial authority
 
     def _newest(self) -> Path:
         return self._next if self._next.exists() else self._current
@@ -288,10 +290,10 @@ class PkiDirectory:
         with open(os.open(self._issued, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "a") as file:
             file.write(f"{serial:x} {principal}\n")
 
-    def _revoke(self, serials: Iterable[int], judges: Iterable[Role], now: datetime) -> None:
-        lists = (self.of(Principal(role)) / REVOKED for role in _JUDGES)
+    def _revoke(self, serials: Iterable[int], servers: Iterable[Role], now: datetime) -> None:
+        lists = (self.of(Principal(role)) / REVOKED for role in _CRL_SERVERS)
         revoked = set(serials).union(*(read_revoked(each.read_bytes()) for each in lists if each.exists()))
-        for role in judges:
+        for role in servers:
             _write(self.of(Principal(role)), {REVOKED: revoke(self._read_authority(now, self._current), revoked, now)})
 
     def _write_permissions(self) -> None:

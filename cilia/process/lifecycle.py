@@ -32,7 +32,7 @@ class LoopFailed(Failure):
     """A supervised loop ended. ``__cause__`` is its exception, or None if the loop returned."""
 
     def __init__(self, name: str, cause: BaseException | None) -> None:
-        reason = "returned, though it should run until cancelled" if cause is None else f"{_describe(cause)}"
+        reason = "returned, although it should run until it is cancelled" if cause is None else f"{_describe(cause)}"
         super().__init__(f"loop {name!r} failed: {reason}")
         self.name = name
         self.__cause__ = cause

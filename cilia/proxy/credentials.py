@@ -49,7 +49,8 @@ def header_value(header: HeaderMatch, secrets: Secrets) -> str:
     if len(raw) > MAX_VALUE_BYTES or not _HEADER_VALUE.fullmatch(value):
         raise BadSecret(
             header.secret,
-            f"is not a header value: 1 to {MAX_VALUE_BYTES} bytes of UTF-8, without newlines or outer spaces",
+            f"is not a header value: it must be 1 to {MAX_VALUE_BYTES} bytes of UTF-8, "
+            "without newlines, and without leading or trailing spaces",
         )
     return value
 

@@ -15,7 +15,7 @@ def rule_problem(http: HttpRule) -> str:
     """Return why Envoy cannot enforce a rule, or the empty string."""
     for field, expression in (("method", http.method), ("path", http.path), ("host", http.host)):
         if expression and compile_expression(expression) is None:
-            return f"{field} {expression!r} is not valid RE2 for single bytes"
+            return f"{field} {expression!r} is not valid RE2 in both UTF-8 and Latin-1 mode, as Envoy requires"
     for header in http.headers:
         if not _HEADER_NAME.fullmatch(header.name):
             return f"{header.name!r} is not a header name"

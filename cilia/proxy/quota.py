@@ -64,10 +64,10 @@ class RequestQuota:
             return request
         path, pattern, kind = request.path, request.path_pattern, (request.method, request.server_name)
         if not pattern:
-            pattern, most = with_any_ids(path), IDS
+            pattern, max_paths = with_any_ids(path), IDS
             if pattern == escape(path):
-                pattern, most = f"{escape(path.rpartition('/')[0])}/{ANY_SEGMENT}", SIBLINGS
-            if self._fits((edge, "paths"), request, PATHS) and self._admit((edge, kind, pattern), path, most):
+                pattern, max_paths = f"{escape(path.rpartition('/')[0])}/{ANY_SEGMENT}", SIBLINGS
+            if self._fits((edge, "paths"), request, PATHS) and self._admit((edge, kind, pattern), path, max_paths):
                 self._admit((edge, "paths"), request, PATHS)
                 return request
         prefix = with_any_ids(path[: path.find("/", 1) + 1] or "/") + ANY_REST

@@ -170,7 +170,7 @@ class Reconciler(Generic[K, V]):
         return differences
 
     def _finish(self, batch: Mapping[K, V | None], result: WriteResult[K]) -> None:
-        was_well = not self.last_error
+        was_healthy = not self.last_error
         self.plan.finish(batch, result, self._clock())
-        if self.last_error and (was_well or result.refused):
+        if self.last_error and (was_healthy or result.refused):
             log.error("%s; %d pending", self.last_error, self.plan.pending)

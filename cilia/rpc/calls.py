@@ -79,7 +79,7 @@ async def serve_node(bus: Bus, node: NodeName, calls: Calls, *, concurrency: int
 
 
 def subjects_of_call(call: str, kind: type[Any], *, has_tls: bool) -> tuple[str, ...]:
-    """Return the last tokens of the subjects on which a service serves a call.
+    """Return the last tokens of the subjects on which a component serves a call.
 
     A signed request ends with the caller's name, which NATS checks against the certificate. Without
     TLS there is no certificate, so the name may be left out.
@@ -115,21 +115,21 @@ async def _serve(
 
         def start(call: str, decode: _Decode, answer: Answer) -> Callable[[Msg], Awaitable[None]]:
             async def deliver(message: Msg) -> None:
-                patience = patience_of(message.headers) - detector.longest_wait()
-                if patience <= LATE_SECONDS:
+                timeout_seconds = patience_of(message.headers) - detector.longest_wait()
+                if timeout_seconds <= LATE_SECONDS:
                     log.warning("dropped request %r: it timed out before it was received", call)
                     return
                 if len(accepted) >= concurrency + waiting:
                     await _reply(bus, message, Reply(problem=BUSY), call)
                     return
-                with until(clock() + patience):
-                    task = group.create_task(handle_in_turn(message, patience - LATE_SECONDS))
+                with until(clock() + timeout_seconds):
+                    task = group.create_task(handle_in_turn(message, timeout_seconds - LATE_SECONDS))
                 accepted.add(task)
                 task.add_done_callback(accepted.discard)
 
-            async def handle_in_turn(message: Msg, patience: float) -> None:
+            async def handle_in_turn(message: Msg, timeout_seconds: float) -> None:
                 try:
-                    async with asyncio.timeout(None if patience == inf else patience):
+                    async with asyncio.timeout(None if timeout_seconds == inf else timeout_seconds):
                         await turns.take()
                 except TimeoutError:
                     log.debug("dropped request %r: it timed out in the queue", call)
@@ -173,7 +173,7 @@ class Turns:
             await turn
         except asyncio.CancelledError:
             self._waiting.pop(turn, None)
-            if not turn.cancelled():  # it came at the same moment
+            if not turn.cancelled():  # the slot was granted just before the cancellation
                 self.give_back()
             raise
 
@@ -210,14 +210,14 @@ async def _handle(bus: Bus, message: Msg, call: str, decode: _Decode, answer: An
             reply = Reply(problem=refused.problem)
         except Unavailable as error:
             reply = Reply(problem=Problem(ProblemCode.UNAVAILABLE, str(error)))
-        except Exception as error:  # a task's border: one bad request must not end the replica
+        except Exception as error:  # one bad request must not crash the replica
             log.exception("call %s failed", call)
             reply = Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
         await _reply(bus, message, reply, call)
 
 
 async def _reply(bus: Bus, message: Msg, reply: Reply[Any], call: str) -> None:
-    if not is_inbox(message.reply):  # or others had us publish where they may not
+    if not is_inbox(message.reply):  # a caller could otherwise publish on any subject through this reply
         return
     try:
         await bus.publish(message.reply, _encode(bus, reply, call))

@@ -53,7 +53,7 @@ class RunningSettings(Generic[C]):
         self._config: Any = config
         self._live = (*live, Live(("log.level",), self._set_log_level))
         self._own = own
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self.digest = self._digest()
         """Digest of the settings that should be equal in all processes of this kind."""
 
@@ -85,7 +85,7 @@ class RunningSettings(Generic[C]):
 
     async def _set(self, request: ChangeSettings) -> Settings:
         live = {name for each in self._live for name in each.names}
-        async with self._turn:
+        async with self._lock:
             try:
                 config = change(self._config, request.changes, CHANGED)
             except BadConfig as error:

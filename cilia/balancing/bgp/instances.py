@@ -34,8 +34,8 @@ def read_override(body: Mapping, name: str, _namespace: str) -> OverrideSpec:
     return OverrideSpec(name=name, instances=dict(zip(names, spec.each("bgpInstances", _read_own), strict=True)))
 
 
-def _read_names(body: Mapping, key: str, most: int) -> tuple[str, ...]:
-    limit(body, key, most)
+def _read_names(body: Mapping, key: str, max_count: int) -> tuple[str, ...]:
+    limit(body, key, max_count)
     names = body.each(key, lambda at: read_name(at.mapping().require("name")))
     refuse_twice(body, key, "name", names)
     return names

@@ -275,7 +275,7 @@ async def test_podman_removes_containers_while_the_agent_is_away_and_makes_none(
     cluster.kill(f"agent/{NODE}")
     with pytest.raises(subprocess.CalledProcessError) as refused:
         podman.run("new")
-    assert "no agent answers on this node" in refused.value.stderr
+    assert "cilia-agent on this node is not running, or does not respond" in refused.value.stderr
     podman("rm", "-af", "-t", "0")
     cluster.start(f"agent/{NODE}")
     await wait_until(lambda: holdings(cluster, NODE) == before)

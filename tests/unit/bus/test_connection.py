@@ -171,7 +171,7 @@ async def test_the_late_answer_to_a_flush_that_was_given_up_harms_nothing() -> N
     with start_nats() as server:
         async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
             server.freeze()
-            with pytest.raises(Unavailable, match="not flushed within"):
+            with pytest.raises(Unavailable, match="did not confirm the sent messages within"):
                 await flush_until_it_fails(bus)
             await asyncio.sleep(0.01)
             server.thaw()

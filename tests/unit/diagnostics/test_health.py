@@ -48,9 +48,9 @@ async def send(port: int, request: bytes) -> str:
         (b"GET /healthz HTTP/1.1", "200 OK", "ok\n"),
         (b"GET /healthz?verbose=1 HTTP/1.1", "200 OK", "ok\n"),
         (b"GET /metrics HTTP/1.1", "200 OK", "cilia_endpoints 7.0\n"),
-        (b"GET / HTTP/1.1", "404 Not Found", "/metrics or /healthz\n"),
-        (b"POST /healthz HTTP/1.1", "405 Method Not Allowed", "GET only\n"),
-        (b"nonsense", "405 Method Not Allowed", "GET only\n"),
+        (b"GET / HTTP/1.1", "404 Not Found", "not found; use /metrics or /healthz\n"),
+        (b"POST /healthz HTTP/1.1", "405 Method Not Allowed", "only GET is supported\n"),
+        (b"nonsense", "405 Method Not Allowed", "only GET is supported\n"),
     ],
 )
 async def test_a_request_is_answered_by_method_and_path(line: bytes, status: str, body: str) -> None:

@@ -184,7 +184,7 @@ async def test_a_compacted_revision_is_named(etcd: Etcd) -> None:
     await etcd.compact(last)
     with pytest.raises(Compacted, match="revision 2"):
         await etcd.range("c", revision=2)
-    with pytest.raises(Compacted, match=f"oldest kept: {last}"):
+    with pytest.raises(Compacted, match=f"the oldest available revision is {last}"):
         await anext(etcd.watch("c", 2))
 
 

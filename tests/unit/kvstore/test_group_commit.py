@@ -194,7 +194,7 @@ async def test_at_the_end_nobody_is_left_waiting() -> None:
         tasks = [asyncio.create_task(group.commit(puts("a"))) for _ in range(3)]
         await asyncio.sleep(0.5)
     outcomes = await asyncio.gather(*tasks, return_exceptions=True)
-    assert [str(outcome) for outcome in outcomes] == ["the kvstore is unavailable: the connection is closed"] * 3
+    assert [str(outcome) for outcome in outcomes] == ["etcd is unavailable: the connection is closed"] * 3
     with pytest.raises(Unavailable, match="closed"):
         await group.commit(puts("b"))
 

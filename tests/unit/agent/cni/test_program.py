@@ -22,7 +22,11 @@ def test_status_succeeds_and_add_fails_without_an_agent(tmp_path: Path) -> None:
     assert call("STATUS", tmp_path / "cni") == (0, b"")
     status, output = call("ADD", tmp_path / "cni")
     error = json.loads(output)
-    assert (status, error["code"], error["msg"]) == (1, 11, "no agent answers on this node")
+    assert (status, error["code"], error["msg"]) == (
+        1,
+        11,
+        "cilia-agent on this node is not running, or does not respond",
+    )
 
 
 def test_status_does_not_wait_for_an_agent_that_hangs(tmp_path: Path) -> None:
