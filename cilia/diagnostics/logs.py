@@ -3,7 +3,9 @@
 Fields are passed as ``extra=``: ``log.info("node registered", extra={"node": node})``.
 """
 
+import json
 import logging
+import re
 import sys
 from collections import deque
 from contextvars import ContextVar
@@ -30,10 +32,18 @@ class LogConfig(Struct, frozen=True, kw_only=True):
 
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+_NEEDS_QUOTES: Final = re.compile(r'[\s"=\x00-\x1f]')
 
 
 def _fields(record: logging.LogRecord) -> dict[str, object]:
     return {name: value for name, value in vars(record).items() if name not in _STANDARD}
+
+
+def _quote(value: object) -> str:
+    """Return a field's value, as a JSON string if it could be mistaken for several fields."""
+    text = str(value)
+    # Unlike msgspec, json accepts the lone surrogates of a file name that is not UTF-8.
+    return json.dumps(text, ensure_ascii=False) if _NEEDS_QUOTES.search(text) else text
 
 
 class TextFormatter(logging.Formatter):
@@ -48,7 +58,7 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record as one line, followed by its traceback if it has one."""
-        fields = "".join(f" {name}={value}" for name, value in _fields(record).items())
+        fields = "".join(f" {name}={_quote(value)}" for name, value in _fields(record).items())
         head = f"{_timestamp(record)} {record.levelname.lower()} {self._service} {record.name}:"
         line = f"{head} {record.getMessage()}{fields}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line

@@ -31,6 +31,25 @@ def test_a_line_of_text_has_time_level_service_logger_message_and_fields() -> No
     assert line == "2023-11-14T22:13:20.123Z info ipam cilia.x: granted 10.0.0.0/26 node=n1 lease=7"
 
 
+@pytest.mark.parametrize(
+    ("value", "written"),
+    [
+        ("ipcache entry", '"ipcache entry"'),
+        (("eth0", "eth1"), "\"('eth0', 'eth1')\""),
+        ("app=web", '"app=web"'),
+        ('a"b\\', r'"a\"b\\"'),
+        ("two\nlines", r'"two\nlines"'),
+        ("/not utf-8/\udcff", '"/not utf-8/\udcff"'),
+        ("10.0.0.0/26,fd00::/64", "10.0.0.0/26,fd00::/64"),
+        ("", ""),
+    ],
+    ids=["space", "tuple", "equals", "quote", "newline", "surrogate", "plain", "empty"],
+)
+def test_a_text_field_is_quoted_only_if_it_is_ambiguous(value: object, written: str) -> None:
+    line = TextFormatter("ipam").format(record("done", value=value, node="n1"))
+    assert line.endswith(f": done value={written} node=n1")
+
+
 def test_a_line_of_json_has_the_same_and_parses() -> None:
     entry = json.loads(JsonFormatter("ipam").format(record("granted %s", "10.0.0.0/26", node="n1")))
     assert entry == {
