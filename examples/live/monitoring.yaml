@@ -1,4 +1,4 @@
-# Applied while traffic runs: the monitoring of namespace edge may scrape every pod of the shop.
+# The monitoring pod in the namespace edge may connect to port 80 of every pod in the shop.
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# The cluster east as policies.yaml expects it, with pods of the other clusters of its mesh.
+# Test cases for policies.yaml: pods of the cluster east, and of the remote clusters west and lab.
 cluster: east
 pods:
 - {name: web, namespace: shop, labels: {app: web}}
@@ -11,12 +11,12 @@ cases:
   destinations: [shop/db]
   ports: [5432/TCP]
   expect: allowed
-- name: other pods of west don't
+- name: other pods of west cannot reach the database
   sources: [pod of west]
   destinations: [shop/db]
   ports: [5432/TCP]
   expect: denied
-- name: lab reaches nobody
+- name: pods of lab cannot reach the shop
   sources: [lab/*/*, pod of lab]
   destinations: [shop/*]
   ports: [80/TCP, 5432/TCP]

@@ -1,4 +1,4 @@
-# The catalog answers the frontends of these two clusters, wherever it runs, and nobody else.
+# Only the frontends of the clusters local and west may connect to the catalog.
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata:

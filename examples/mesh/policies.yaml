@@ -7,7 +7,7 @@ spec:
   endpointSelector: {matchLabels: {app: db}}
   ingress:
   - fromEndpoints:
-    - matchLabels: {app: web}  # no cluster is named: ours
+    - matchLabels: {app: web}  # without a cluster label, this matches only local pods
     - matchLabels: {app: web, io.cilium.k8s.policy.cluster: west}
     toPorts: [{ports: [{port: "5432", protocol: TCP}]}]
 ---

@@ -1,4 +1,4 @@
-# One address, inside of the cluster, for all pods of the catalog.
+# One ClusterIP for all pods of the catalog.
 apiVersion: v1
 kind: Service
 metadata:

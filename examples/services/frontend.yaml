@@ -1,4 +1,4 @@
-# The frontend gets an address of a pool; a client keeps its pod, at whichever node it arrives.
+# The frontend gets an address from a pool. A client reaches the same pod through every node.
 apiVersion: cilium.io/v2
 kind: CiliumLoadBalancerIPPool
 metadata:

@@ -1,4 +1,4 @@
-# Catalog and cart answer the frontend, and alone may ask the database.
+# The frontend may connect to the catalog and the cart. Only those two may connect to the database.
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# Nobody reaches a pod of the shop, and its pods reach nobody, unless another policy says so.
+# Denies all traffic to and from the pods in the namespace shop, unless another policy allows it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# Customers' browsers come from the edge; the frontend asks catalog and cart.
+# The frontend accepts traffic from the edge gateway, and may connect to the catalog and the cart.
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata:
