@@ -47,7 +47,18 @@ _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
 _OWN_SUITES: Final = tuple(
     f"tests/cluster/{each}"
-    for each in ("balancing", "bgp", "cni", "encryption", "footprint", "http", "mesh", "programs", "resolvers")
+    for each in (
+        "balancing",
+        "bgp",
+        "cni",
+        "encryption",
+        "footprint",
+        "http",
+        "manual",
+        "mesh",
+        "programs",
+        "resolvers",
+    )
 )
 
 SUITES: Final = (
@@ -196,6 +207,14 @@ SUITES: Final = (
         minutes=10,
         tests=("tests/proxy", "tests/cluster/http"),
         packages=("http", "systemd"),
+    ),
+    Suite(
+        "manual",
+        "the examples of the guides, run as they are printed",
+        "pytest tests/cluster/manual",
+        minutes=8,
+        tests=("tests/cluster/manual",),
+        packages=("http",),
     ),
     Suite(
         "kubernetes",
