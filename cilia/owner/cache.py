@@ -13,7 +13,7 @@ V = TypeVar("V")
 
 
 class RowChange(Struct, Generic[K, V], frozen=True, gc=False):
-    """A row of a table that appeared or changed, or went (None)."""
+    """A table row that was added or changed, or was deleted (``row`` is None)."""
 
     table: Table[K, V]
     key: K
@@ -21,18 +21,18 @@ class RowChange(Struct, Generic[K, V], frozen=True, gc=False):
 
 
 class Cache(Protocol):
-    """A service's view of etcd: keys folded into what its tables and its decisions need."""
+    """A component's in-memory view of etcd, from which it builds its tables and makes decisions."""
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state before a full reload from etcd."""
         ...
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[RowChange[Any, Any]]:
-        """Fold a written key in; return the changes of tables that it means."""
+        """Apply a write of an etcd key, and return the resulting row changes."""
         ...
 
     def delete(self, key: str) -> Iterable[RowChange[Any, Any]]:
-        """Fold a deleted key in; return the changes of tables that it means."""
+        """Apply the deletion of an etcd key, and return the resulting row changes."""
         ...
 
 

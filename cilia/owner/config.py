@@ -14,7 +14,7 @@ from cilia.errors import BadConfig
 from cilia.kvstore import EtcdConfig
 
 OWN_SETTINGS: Final = frozenset({"replica", "telemetry.listen"})
-"""Settings that are each replica's own."""
+"""Settings that are expected to differ between the replicas of a component."""
 
 
 class OwnerConfig(Struct, frozen=True, kw_only=True):
@@ -48,10 +48,10 @@ class OwnerConfig(Struct, frozen=True, kw_only=True):
         self.require_positive("expected_replicas", "concurrency", "election_seconds")
 
     def require_positive(self, *fields: str) -> None:
-        """Refuse settings that must be above 0 and are not.
+        """Check that the given settings are greater than 0.
 
         Raises:
-            BadConfig: Names the first one, and its value.
+            BadConfig: A setting is 0 or negative. The error names the first such setting.
         """
         for field in fields:
             value = getattr(self, field)

@@ -1,6 +1,7 @@
-"""The format version of etcd: each component records its own, and refuses a newer one of any.
+"""Records and checks the format version of the data that Cilia stores in etcd.
 
-Components read each other's keys, so one newer component stops all older ones.
+Each component records the version that it writes. Components read each other's keys, so a component
+refuses to run if any other has recorded a newer version than it supports.
 """
 
 from collections.abc import Iterable

@@ -32,7 +32,7 @@ _DECODER: Final = msgspec.json.Decoder(PolicyRevision)
 
 
 class HistoryTooShort(Refused):
-    """A revision lies before the history that is kept."""
+    """The requested revision is not in the retained history."""
 
     def __init__(self, noun: str, revision: int, oldest: int) -> None:
         kept = f"starts at revision {oldest}" if oldest else "is empty"
@@ -41,7 +41,7 @@ class HistoryTooShort(Refused):
 
 
 class HistoryDamaged(Refused):
-    """A revision can't be read, so that nobody knows what it changed."""
+    """A history entry cannot be decoded, so the changes of its revision are unknown."""
 
     def __init__(self, revision: int) -> None:
         text = f"revision {revision} of the policy history is damaged, so the state before it is unknown"
@@ -49,19 +49,20 @@ class HistoryDamaged(Refused):
 
 
 def check_text(field: str, text: str) -> None:
-    """Refuse what is no name of a person, an owner or a file.
+    """Validate a free-text field, such as an author, an owner or a file name.
 
     Raises:
-        Refused: Names the field.
+        Refused: The text is invalid. The error names the field.
     """
     if not is_text(text):
         raise Refused(Problem(ProblemCode.INVALID, f"{field} must be {TEXT_IN_WORDS}", field, text[:MAX_TEXT_LENGTH]))
 
 
 def record_change(prefix: str, change: PolicyRevision) -> Op:
-    """Return the operation that writes a revision down, for the transaction of its change.
+    """Return the etcd operation that adds a history entry, for use in the change's transaction.
 
-    Nobody waits for anybody else: the key is new for each, and etcd's revision gives the order.
+    Concurrent changes do not conflict, because each entry has a new key. Entries are ordered by
+    their etcd revision.
     """
     key = f"{prefix}{change.applied_ns:020}-{secrets.token_hex(4)}"
     return put(key, zlib.compress(msgspec.json.encode(change)))
@@ -69,7 +70,7 @@ def record_change(prefix: str, change: PolicyRevision) -> Op:
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """Revisions that are kept, and the removal of old ones."""
+    """Reads and prunes the history entries under one etcd prefix."""
 
     etcd: Etcd
     prefix: str
@@ -79,52 +80,54 @@ class History:
         return self.prefix.split("/")[-2]
 
     async def read(self) -> list[HistoryRow]:
-        """Return what is kept, the oldest first; a damaged revision says so, and has no steps."""
+        """Return all entries, oldest first. A corrupt entry is marked as damaged and has no
+        steps.
+        """
         return [_show_row(record) for record in reversed(await self._newest_first())]
 
     async def _newest_first(self, *, keys_only: bool = False) -> list[Record]:
-        """Return what is kept, as it is stored: each may be megabytes when it is read."""
+        """Return the entries without decoding them, because a decoded entry can take megabytes."""
         records, _ = await self.etcd.range(self.prefix, keys_only=keys_only)
         return sorted(records, key=lambda record: (record.mod_revision, record.key), reverse=True)
 
     async def since(self, revision: Revision) -> list[HistoryRow]:
-        """Return what came after ``revision``, the newest first, if that tells the state at it.
+        """Return the entries after ``revision``, newest first, to reconstruct the state at it.
 
         Raises:
-            HistoryTooShort: It doesn't reach back.
-            HistoryDamaged: It does, but for a revision that can't be read.
+            HistoryTooShort: The history does not go back to ``revision``.
+            HistoryDamaged: A required entry cannot be decoded.
         """
         records = await self._newest_first()
         oldest = records[-1].mod_revision if records else 0
-        if not oldest or revision < oldest - 1:  # the oldest tells what was just before it
+        if not oldest or revision < oldest - 1:  # an entry also has the previous objects
             raise HistoryTooShort(self._noun, revision, oldest)
         return [_read_row(record) for record in records if record.mod_revision > revision]
 
     async def list(self, query: HistoryQuery) -> PolicyHistory:
-        """Answer the call ``history``.
+        """Handle a ``history`` request.
 
         Raises:
-            HistoryTooShort: The one revision that is asked for isn't there.
+            HistoryTooShort: The query names a revision that is not in the history.
         """
         records = await self._newest_first()
         oldest = Revision(records[-1].mod_revision if records else 0)
         wanted = (record for record in records if query.revision in (0, record.mod_revision))
-        rows = (row for row in map(_show_row, wanted) if _is_asked(query, row))
+        rows = (row for row in map(_show_row, wanted) if _matches_query(query, row))
         found = tuple(islice(rows, max(query.limit, 1)))
         if query.revision and not found:
             raise HistoryTooShort(self._noun, query.revision, oldest)
         return PolicyHistory(tuple(map(_without_documents, found)) if query.brief else found, oldest)
 
     async def prune(self, keep: int = MAX_REVISIONS) -> int:
-        """Remove the oldest revisions beyond ``keep``; returns how many."""
+        """Delete all but the newest ``keep`` entries, and return the number deleted."""
         surplus = (await self._newest_first(keys_only=True))[keep:]
         await self.etcd.delete_many([record.key for record in surplus])
         return len(surplus)
 
     async def prune_while(self, leading: Callable[[], bool]) -> None:
-        """Keep the history bounded while this replica is the elected one; until cancelled.
+        """Prune the history periodically while this replica is the leader, until cancelled.
 
-        Two at once remove the same.
+        Two overlapping leaders are harmless, because both delete the same entries.
         """
         while True:
             await asyncio.sleep(PRUNE_SECONDS)
@@ -157,5 +160,5 @@ def _without_documents(row: HistoryRow) -> HistoryRow:
     return replace(row, change=replace(row.change, steps=steps))
 
 
-def _is_asked(query: HistoryQuery, row: HistoryRow) -> bool:
+def _matches_query(query: HistoryQuery, row: HistoryRow) -> bool:
     return not query.key or any(is_policy_called(step.key, query.key) for step in row.change.steps)

@@ -25,31 +25,31 @@ EVENTS_AT_ONCE: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Informer:
-    """Feeds a cache, and from it the tables."""
+    """Applies etcd's changes to a cache, and commits the resulting rows to the tables."""
 
     mirror: Mirror
     prefixes: Sequence[str]
-    """Prefixes of the keys that the cache wants."""
+    """The etcd key prefixes to watch for the cache."""
     cache: Cache
     publishers: Sequence[TablePublisher[Any, Any]]
     survivors: Survivors | None = None
-    """Those of these keys that exist by themselves."""
+    """The watched keys that describe live state, and are rewritten after an etcd restore."""
     unreadable: Unreadable = field(default_factory=Unreadable)
     ready: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set once the whole state is here."""
+    """Set when the initial load from etcd is complete."""
 
     async def run(self) -> None:
-        """Follow etcd until cancelled."""
+        """Watch etcd until cancelled."""
         async for step in self.mirror.follow(self.prefixes, self.survivors):
             await in_steps(self._take(step))
             self.ready.set()
 
     def take(self, step: Reset | Changes) -> None:
-        """Fold a step in and commit it to every table, without pausing."""
+        """Apply a step to the cache and all tables, without yielding to the event loop."""
         at_once(self._take(step))
 
     def _take(self, step: Reset | Changes) -> Steps[None]:
-        """Apply a step. Once the cache is ready, it is at one revision during every pause."""
+        """Apply a step. After the initial load, the cache is consistent at every yield."""
         if isinstance(step, Changes):
             for part in _divide(step):
                 self._advance(part)
@@ -108,7 +108,7 @@ def _divide(step: Changes) -> Iterator[Changes]:
 
 
 def fold(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> list[RowChange[Any, Any]]:
-    """Fold a step into the cache; return the changes of tables that it means, in order."""
+    """Apply a step to the cache, and return the resulting row changes in order."""
     return [change for changes in _fold_each(cache, step, unreadable) for change in changes]
 
 
@@ -127,7 +127,7 @@ def _fold_each(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> I
 
 
 def commit_step(publisher: TablePublisher[Any, Any], rows: dict[Any, Any], step: Reset | Changes, epoch: int) -> None:
-    """Hand a table the rows that a step changed, or all after a reset; None: it went."""
+    """Commit the changed rows to a table, or all rows after a reset. None marks a deleted row."""
     upserts = {key: row for key, row in rows.items() if row is not None}
     match step:
         case Reset(revision):

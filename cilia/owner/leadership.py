@@ -21,7 +21,7 @@ MAX_PAUSE_SECONDS: Final = 2.0
 
 
 def leader_fence(keys: Keys, service: str, replica: str) -> Compare:
-    """Return the condition that a replica leads its service, for etcd to check."""
+    """Return the etcd transaction condition that ``replica`` is its component's leader."""
     return value_is(keys.leader(service), replica.encode())
 
 
@@ -40,14 +40,15 @@ class Elected(Protocol):
 
     @property
     def term(self) -> int:
-        """Number that changes whenever it is elected anew."""
+        """A number that changes each time this replica is elected."""
         ...
 
 
 async def publish_while_elected(election: Elected, publishers: Sequence[TablePublisher[Any, Any]]) -> None:
-    """Have the tables published while this replica is elected; until cancelled.
+    """Publish the tables while this replica is the leader, until cancelled.
 
-    Two at once do no harm: a delta says what it follows on, and its rows carry the newest state.
+    Two overlapping leaders are harmless, because each delta names the sequence that precedes it and
+    carries the latest state of its rows.
     """
     leading = False
     while True:
@@ -62,7 +63,7 @@ async def publish_while_elected(election: Elected, publishers: Sequence[TablePub
 
 
 async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]]) -> None:
-    """Have ``run`` run in each term of this replica, again after Unavailable; until cancelled."""
+    """Run ``run`` whenever this replica is the leader, and restart it if it raises Unavailable."""
     backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     while True:
         await election.changed.wait_until(lambda: election.leading)

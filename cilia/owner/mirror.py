@@ -27,18 +27,18 @@ from cilia.owner.survivors import Survivors, write_survivors
 log = logging.getLogger(__name__)
 
 OWNERS: Final = ("ipam", "identity")
-"""Services whose rows exist by themselves; in a cluster that has remotes, mesh is one, too."""
+"""Components that rewrite their live state after a restore. mesh also does if it has remotes."""
 OWNERS_SECONDS: Final = 5.0
-"""Time that they are given to start writing them again, or to take over from a failed replica."""
+"""Time allowed for a component to start rewriting its rows, or to replace a failed replica."""
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 0.5
 
 
 class Mirror:
-    """Follower of etcd for one service.
+    """Watches etcd for one replica of a component.
 
     Args:
-        clock: Seconds.
+        clock: Returns the time in seconds.
     """
 
     def __init__(self, etcd: Etcd, keys: Keys, service: str, *, clock: Callable[[], float] = time.monotonic) -> None:
@@ -53,42 +53,42 @@ class Mirror:
 
     @property
     def epoch(self) -> int:
-        """Name of etcd's history in tables."""
+        """The epoch of the published tables. It increases when etcd is restored from a backup."""
         return self._etcd.history + 1
 
     @property
     def silence(self) -> float:
-        """Seconds since etcd told something that has been taken in; infinite before the first."""
+        """Seconds since the last update from etcd was processed; infinite before the first."""
         return 0.0 if self._taking_in else self._clock() - self._heard
 
     def expect(self, revision: int) -> None:
-        """Note that somebody knows a revision; if etcd doesn't, it was restored."""
+        """Record a revision that a subscriber has seen. If etcd is older, it was restored."""
         self._expected = max(self._expected, revision)
 
     async def confirm(self) -> int:
-        """Make sure that etcd is the one that all this comes from: for a moment after a restore a
-        replica knows nothing of it, while others change things there already.
+        """Check that etcd was not restored since this replica loaded its state.
+
+        A replica detects a restore with a delay, during which other replicas may already write.
 
         Returns:
-            Its revision.
+            The current revision of etcd.
 
         Raises:
-            Restored: It isn't; a new history will begin.
-            Unavailable: It doesn't answer.
+            Restored: etcd was restored, so a new history will begin.
+            Unavailable: etcd does not respond.
         """
         return await self._detector.check(self._etcd)
 
     async def follow(
         self, prefixes: Sequence[str], survivors: Survivors | None = None
     ) -> AsyncGenerator[Reset | Changes, None]:
-        """Yield all that is below ``prefixes`` and then each change, for ever; all again after a
-        restore.
+        """Yield all keys under ``prefixes``, and then each change. Start over after a restore.
 
         Args:
-            survivors: What a restore must not undo, as of the last step.
+            survivors: The rows to rewrite after a restore, as of the last yielded step.
 
         Raises:
-            Unavailable: etcd doesn't answer the first read.
+            Unavailable: etcd does not respond to the first read.
             UnsupportedFormat: A newer release has written to etcd. That step is not yielded.
         """
         keys, backoff = self._keys, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
@@ -107,7 +107,7 @@ class Mirror:
                         self._taking_in = self._heard > -inf
                         yield step
                         self._heard, self._taking_in = self._clock(), False
-                        await self._look_for_expected()
+                        await self._check_expected()
                 backoff.reset()
             except Restored as error:
                 log.error("%s; reloading all state from etcd", error)
@@ -122,19 +122,21 @@ class Mirror:
                 self._taking_in = False
 
     def _begins_history(self, step: Reset | Changes) -> bool:
-        """Tell whether a step has the number of a newer history; the first may, too, if that was
-        written since we looked.
+        """Return True if a step contains a newer history number.
+
+        Even the initial load can, if the number was written after this replica last read it.
         """
         numbers = (int(record.value) for record in _written(step, self._keys.histories))
         return any(number > self._etcd.history for number in numbers)
 
-    async def _look_for_expected(self) -> None:
-        """Make sure that etcd knows what others know, and have this replica get there.
+    async def _check_expected(self) -> None:
+        """Check that etcd has the revision that subscribers have seen, and catch up with it.
 
-        A write does both: below the root nothing may have happened since what they know.
+        One write does both. It returns etcd's revision, and it advances the watch even if no other
+        key of the cluster has changed.
 
         Raises:
-            Restored: It doesn't.
+            Restored: etcd is older than the expected revision.
         """
         if not self._expected:
             return
@@ -143,13 +145,13 @@ class Mirror:
         except Restored:
             raise
         except Unavailable:
-            return  # looked for again with the next step
+            return  # checked again after the next step
         expected, self._expected = self._expected, 0
         if revision < expected:
             raise Restored(expected, f"it is at {revision}")
 
     async def _histories(self) -> dict[str, int]:
-        """Return the history that each service has begun."""
+        """Return the history number that each component has stored."""
         records, _ = await self._etcd.range(self._keys.histories)
         return {record.key.removeprefix(self._keys.histories): int(record.value) for record in records}
 
@@ -163,7 +165,7 @@ class Mirror:
         return (*OWNERS, Role.MESH) if remotes else OWNERS
 
     async def _carry_over(self, survivors: Survivors | None) -> None:
-        """Write down what survives, and the number of the history; wait until all owners have."""
+        """Write the live rows and the history number, then wait for the other components' rows."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             try:
@@ -187,7 +189,7 @@ class Mirror:
         """Write the rows and the history number; return false if another replica is doing so."""
         async with try_lock(self._etcd, self._keys.restore_lock(self._service)) as is_held:
             if is_held and not await self._is_written():
-                await upgrade_format(self._etcd, self._keys, self._service)  # of the backup
+                await upgrade_format(self._etcd, self._keys, self._service)  # the backup may be older
                 if survivors is not None:
                     await write_survivors(self._etcd, survivors)
                 await self._etcd.put(self._keys.history(self._service), str(self._etcd.history).encode())
@@ -199,7 +201,7 @@ class Mirror:
         return any(record.key in locks for record in records)
 
     async def _wait_for_owners(self) -> None:
-        """Wait until all owners have written their rows, or none has been writing for a while."""
+        """Wait until all live rows are rewritten, or no component has been writing for a while."""
         log.info("waiting for nodes and endpoints to be written back to the restored etcd")
         backoff, until = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), self._clock() + OWNERS_SECONDS
         while True:

@@ -1,6 +1,7 @@
-"""Publishes tables that are newer than a release, once the bus permits it.
+"""Publishes recently introduced tables, but only once NATS permits their subjects.
 
-A NATS configuration from that release lacks the tables. Everything else must work there.
+A NATS configuration that an earlier release generated has no permissions for these tables. The rest
+of the component must still work with that configuration.
 """
 
 import asyncio
@@ -23,10 +24,11 @@ class OptionalTables:
         self._publishers = publishers
 
     async def run(self, election: Elected, is_needed: Callable[[], bool]) -> None:
-        """Publish until cancelled.
+        """Wait for permission, and then publish the tables until cancelled.
 
         Args:
-            is_needed: Returns True if it is worth asking again after a refusal, which NATS logs.
+            is_needed: Returns True if the tables are in use. A denied subscription is retried only
+                then, because NATS logs every denial.
         """
         subject = self._bus.subjects.snapshot(self._publishers[0].changelog.table)
         self.is_refused = not await self._bus.may_subscribe(subject)

@@ -1,6 +1,7 @@
-"""Keeps user objects and Kubernetes objects separate, and fences the Kubernetes watcher.
+"""Prevents objects applied with ``cilia`` and objects from Kubernetes from replacing each other.
 
-See :mod:`cilia.contracts.origins`.
+It also rejects delayed writes from a previous leader of the kubernetes component. See
+:mod:`cilia.contracts.origins`.
 """
 
 from cilia.contracts.keys import Keys
@@ -12,7 +13,7 @@ from cilia.kvstore import Compare, Etcd, Txn, unchanged
 
 
 class OtherOrigin(Refused):
-    """A change names an object of the other origin, which ``author`` has stored."""
+    """A user tried to change a Kubernetes object, or the reverse. ``author`` stored the object."""
 
     def __init__(self, key: str, author: str) -> None:
         if is_imported(author):
@@ -23,7 +24,7 @@ class OtherOrigin(Refused):
 
 
 class Fenced(Refused):
-    """A change in the name of Kubernetes' watcher isn't the newest of its leader."""
+    """A change claims to come from Kubernetes, but is not the current leader's latest request."""
 
     def __init__(self, fence: Fence | None) -> None:
         text = f"the author {Role.KUBERNETES} is reserved for the current request of the elected Kubernetes watcher"
@@ -31,23 +32,23 @@ class Fenced(Refused):
 
 
 def fence_conditions(keys: Keys, owner: Role, author: str, fence: Fence | None) -> list[Compare]:
-    """Return the conditions that a change's transaction has for its author; people have none.
+    """Return the etcd conditions that fence a change from Kubernetes. A user's change has none.
 
     Raises:
-        Fenced: It bears the watcher's name without a fence.
+        Fenced: The author is the kubernetes component, but the request has no valid fence.
     """
     if not is_imported(author):
         return []
-    if fence is None or min(fence.term, fence.token) <= 0:  # 0 is the revision of what isn't there
+    if fence is None or min(fence.term, fence.token) <= 0:  # revision 0 would match a missing key
         raise Fenced(fence)
     return [unchanged(keys.leader(Role.KUBERNETES), fence.term), unchanged(keys.fence(owner), fence.token)]
 
 
 async def require_fence(etcd: Etcd, conditions: list[Compare], fence: Fence | None) -> None:
-    """Let a change whose transaction failed be tried again, unless its fence was the reason.
+    """Check that the fence is still valid before a failed transaction is retried.
 
     Raises:
-        Fenced: It was.
+        Fenced: The fence is no longer valid.
     """
     if conditions and not (await etcd.txn(Txn(conditions, ()))).succeeded:
         raise Fenced(fence)

@@ -21,7 +21,7 @@ IPV6_SUFFIX: Final = "_v6"
 
 
 class PoolConflict(Exception):
-    """An object cannot be applied in this cluster; ``reason`` continues from the value."""
+    """A pod pool cannot be applied. ``reason`` completes a sentence that starts with the value."""
 
     def __init__(self, field: str, value: object, reason: str) -> None:
         super().__init__(f"{field}: {value} {reason}")

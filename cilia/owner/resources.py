@@ -20,9 +20,7 @@ from cilia.rpc.pauses import Pauses
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """Connections, settings, what stands on them in every replica, and the event that tells it to
-    stop.
-    """
+    """The settings, connections, leader election and stop event that every replica has."""
 
     service: str
     config: OwnerConfig
@@ -41,10 +39,11 @@ async def open_resources(
     """Connect to the bus and to etcd, and migrate the keys that an earlier release left there.
 
     Args:
-        unfit: Returns why the replica must not lead, beside its vital signs, or an empty text.
+        unfit: Returns a component-specific reason why the replica must not lead, or an empty
+            string. The connections are checked in any case.
 
     Raises:
-        Unavailable: One of them doesn't answer.
+        Unavailable: The bus or etcd does not respond.
         UnsupportedFormat: A newer release has written to etcd.
     """
     async with (

@@ -1,4 +1,8 @@
-"""Runs all loops of a table-writing component's replica under the supervisor."""
+"""Runs one replica of a control-plane component that stores its state in etcd.
+
+It supervises the component's own loops together with the common ones: request handling, table
+publishing, leader election and health checks.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -33,14 +37,14 @@ EXPECTATIONS_SECONDS: Final = 0.5
 
 @dataclass(frozen=True, kw_only=True)
 class Owner:
-    """A replica of a service that owns tables, ready to run.
+    """A replica of a component that writes tables.
 
     Attributes:
-        publishers: Publishers of its tables.
-        calls: Calls that it answers once it is ``ready``: its cache holds the whole state.
-        loops: Its own, beside those that every owner has; one of them is the informer.
-        ailment: Returns what it lacks beside etcd and the bus, or an empty text.
-        unreadable: Keys in etcd whose values it cannot read.
+        publishers: The publishers of the component's tables.
+        calls: Request handlers. They are served once ``ready`` is set, when the cache is loaded.
+        loops: The component's own loops, including its informer.
+        ailment: Returns why the replica is degraded, apart from etcd and the bus; empty if healthy.
+        unreadable: Keys in etcd whose values cannot be decoded.
         agent_builds: Returns the builds that the agents run; only ipam knows them.
         warnings: Returns the warnings for ``cilia status``.
     """
@@ -57,12 +61,12 @@ class Owner:
     warnings: Callable[[], tuple[str, ...]] = tuple
 
     async def run(self) -> None:
-        """Run all loops until the replica is told to stop."""
+        """Run all loops until the stop event is set."""
         service, telemetry = self.resources.service, self.resources.config.telemetry
         election = self.resources.election
         for publisher in self.publishers:
             self.metrics.count("publisher", publisher.counters, table=publisher.name)
-        self.metrics.gauge("leading", "1 while this replica publishes the tables", lambda: election.leading)
+        self.metrics.gauge("leading", "1 while this replica is the leader of its component", lambda: election.leading)
         measure_process(self.metrics)
         tables = {name: loop for publisher in self.publishers for name, loop in publisher.loops().items()}
         report_started(self.metrics, self._ailment)
@@ -115,7 +119,9 @@ class Owner:
         )
 
     async def _heed_subscribers(self) -> None:
-        """Have the mirror look for what subscribers know and this replica doesn't."""
+        """Check etcd for a restore when a subscriber requests a sequence that this replica
+        lacks.
+        """
         resources, behind = self.resources, Wakeup()
         for publisher in self.publishers:
             publisher.on_behind(behind.set)
@@ -130,4 +136,8 @@ class Owner:
             await asyncio.sleep(EXPECTATIONS_SECONDS)
 
     def _ailment(self) -> str:
-        return (self.resources.vitals.ailment() or self.ailment()) if self.ready.is_set() else "no state yet"
+        return (
+            (self.resources.vitals.ailment() or self.ailment())
+            if self.ready.is_set()
+            else "loading its state from etcd"
+        )

@@ -15,18 +15,18 @@ from cilia.kvstore.client import LARGE_READ_RETRIES
 log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 5
-"""Each is lost only to others who write the same rows at once."""
+"""Maximum number of attempts. An attempt only fails if another writer changes the same rows."""
 KEYS_AT_ONCE: Final = 50
 TRANSACTIONS_AT_ONCE: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
 class Survivors:
-    """All rows below some prefixes.
+    """The rows under some etcd prefixes that must survive a restore from a backup.
 
     Attributes:
-        rows: Returns them by key, as the service has last heard of them. Many rows are better
-            returned as lazy pairs; the cache does not change while they are read.
+        rows: Returns the values by key, from the component's cache. Large sets should be returned
+            as lazy pairs; the cache does not change while they are read.
     """
 
     prefixes: tuple[str, ...]
@@ -34,7 +34,7 @@ class Survivors:
 
 
 class Step(NamedTuple):
-    """A key to write, or to remove (None), if it is still of ``revision``; 0: absent."""
+    """A write, or a deletion (None), if the key is still at ``revision`` (0 means absent)."""
 
     key: str
     value: bytes | None
@@ -42,7 +42,7 @@ class Step(NamedTuple):
 
 
 def plan(rows: Mapping[str, bytes], records: Iterable[Record]) -> list[Step]:
-    """Return what makes ``records`` the same as ``rows``; only differences are written."""
+    """Return the writes and deletions that make ``records`` equal to ``rows``."""
     found = {record.key: record for record in records}
     steps = [Step(key, None, record.mod_revision) for key, record in found.items() if key not in rows]
     for key, value in rows.items():
@@ -53,12 +53,12 @@ def plan(rows: Mapping[str, bytes], records: Iterable[Record]) -> list[Step]:
 
 
 async def write_survivors(etcd: Etcd, survivors: Survivors) -> None:
-    """Write what a restored etcd lacks and remove what it has too much.
+    """Write the rows that are missing or different in a restored etcd, and delete surplus rows.
 
-    What others change all the time is left to them.
+    Rows that conflict with other writers in every attempt are left to those writers.
 
     Raises:
-        Unavailable: Some of it may be written.
+        Unavailable: etcd does not respond. Some rows may have been written.
     """
     for _ in range(ATTEMPTS):
         steps, is_complete = await _compare(etcd, survivors), True

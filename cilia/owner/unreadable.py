@@ -36,16 +36,16 @@ class Unreadable:
         return tuple(sorted(self._keys)[:MAX_REPORTED_KEYS])
 
     def clear(self) -> None:
-        """Forget them; the whole state follows."""
+        """Forget all keys before a full reload from etcd."""
         self._keys.clear()
 
     def guard(self, key: str, read: Callable[[], T], default: T) -> T:
-        """Return what ``read`` makes of the value of a key, or ``default`` if it can't."""
+        """Return the result of ``read``, or record the key and return ``default`` if it fails."""
         try:
             value = read()
         except (ValueError, msgspec.MsgspecError, zlib.error, Refused) as error:
             if key not in self._keys:
-                log.error("the value of %s can't be read, so it is ignored: %s", key, error)
+                log.error("the value of etcd key %s can't be read, so it is ignored: %s", key, error)
             self._keys.add(key)
             return default
         self._keys.discard(key)
@@ -53,7 +53,7 @@ class Unreadable:
 
 
 def measure_unreadable(metrics: Metrics, unreadable: Unreadable) -> None:
-    """Show how many values are left out."""
+    """Register the metric that counts unreadable values."""
     metrics.gauge(
         "unreadable_values", "unreadable values in etcd that are ignored; the log names them", lambda: len(unreadable)
     )

@@ -9,12 +9,14 @@ from cilia.owner.mirror import Mirror
 from cilia.rpc.pauses import Pauses
 
 SILENCE_SECONDS: Final = 1.5
-"""Silence after which another replica may do better; both are asked each half second."""
+"""Time without a response from etcd or the bus after which a replica must not lead. Both are
+normally probed every half second.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Vitals:
-    """Signs of one replica. ``run`` goes to the supervisor."""
+    """The connection health checks of one replica. The supervisor must run ``run``."""
 
     mirror: Mirror
     bus: Pauses
@@ -40,5 +42,5 @@ class Vitals:
         return f"the bus has not answered for {bus:.1f} s" if bus > bus_limit else ""
 
     async def run(self) -> None:
-        """Ask the bus now and then, until cancelled; the mirror asks etcd."""
+        """Probe the bus periodically, until cancelled. The mirror probes etcd."""
         await self.bus.run()
