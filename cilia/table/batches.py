@@ -18,10 +18,10 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 MAX_PAIRS: Final = 50_000
-"""Most deltas in all batches together. Beyond that, copying them would block the event loop."""
+"""Maximum number of deltas in all batches together. Copying more would block the event loop."""
 
 SubscribersOf = Callable[[str], Iterable[str] | None]
-"""Shard -> names of the subscribers that hold it; None if they are not known."""
+"""Returns the names of a shard's subscribers, or None if they are unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Packed(Generic[K, V]):
 
 
 def pack(outgoing: Sequence[Outgoing[K, V]], subscribers_of: SubscribersOf) -> Packed[K, V]:
-    """Choose the way that takes fewer messages; each batch must fit into one."""
+    """Batch the deltas by subscriber if that needs fewer messages and each batch fits a message."""
     if any(each.packed is not None for each in outgoing):
         return Packed((), outgoing)
     by_subscriber: dict[str, list[Outgoing[K, V]]] = {}

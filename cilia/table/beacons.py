@@ -14,17 +14,17 @@ BEACON_SECONDS: Final = 1.0
 IDLE_BEACON_SECONDS: Final = 10.0
 """Interval of an idle table's beacons. All tables of a process send them at the same moment."""
 BEACON_GAP_SECONDS: Final = 0.1
-"""Least distance of beacons that follow batches."""
+"""Minimum interval between the beacons that follow batches of deltas."""
 BEACON_WINDOW: Final = 10
-"""Regular beacons over which one reaches back."""
+"""Number of beacon intervals that a periodic beacon covers."""
 HEADS_PER_SECOND: Final = 32
-"""Shards that beacons name, in the long run: some 400 bytes a second to each agent."""
+"""Sustained rate at which beacons may list shards: about 400 bytes a second to each agent."""
 HEADS_AT_ONCE: Final = 1024
-"""Shards that they name after a quiet time, as when a policy changes."""
+"""Burst of shards that beacons may list after a quiet period, for example when a policy changes."""
 
 
 class BeaconSchedule:
-    """Sequences of the last beacons, and the time of the next regular one."""
+    """Tracks the sequences of recent beacons, and when the next periodic beacon is due."""
 
     def __init__(self) -> None:
         self._marks: deque[int] = deque(maxlen=BEACON_WINDOW)  # sequences at the regular beacons
@@ -35,11 +35,11 @@ class BeaconSchedule:
         self._spared_at = 0.0
 
     def window(self, log_start: int) -> int:
-        """Return the sequence that a regular beacon reaches back to."""
+        """Return the sequence at which the range covered by a periodic beacon starts."""
         return self._marks[0] if self._marks else log_start
 
     def seconds_left(self, now: float) -> float:
-        """Return the time until the next regular beacon is due."""
+        """Return the time until the next periodic beacon is due."""
         return max(0.0, self._regular_at - now)
 
     def note_activity(self) -> bool:
@@ -50,11 +50,11 @@ class BeaconSchedule:
         return was_idle
 
     def is_regular(self, now: float, *, asked_for: bool) -> bool:
-        """Tell whether the beacon that is sent now is a regular one."""
+        """Return True if a beacon sent now counts as the periodic beacon."""
         return not asked_for or now >= self._regular_at
 
     def begin_interval(self, now: float, sequence: int, log_start: int) -> int:
-        """Begin a regular beacon's interval at ``sequence``; return what it reaches back to."""
+        """Record a periodic beacon at ``sequence``, and return the start of the range it covers."""
         self._frequent_left -= 1
         self._regular_at = now + BEACON_SECONDS
         if self._frequent_left < 0:
@@ -69,16 +69,16 @@ class BeaconSchedule:
         return self._last
 
     def vouch_from(self, sequence: int) -> None:
-        """Note that deltas up to ``sequence`` may not have been published."""
+        """Record that deltas up to ``sequence`` may not have been published."""
         self._last = sequence
 
     def room(self, now: float) -> int:
-        """Return how many shards a beacon may name now."""
+        """Return the maximum number of shards that a beacon may list now."""
         self._spared = min(HEADS_AT_ONCE, self._spared + HEADS_PER_SECOND * (now - self._spared_at))
         self._spared_at = now
         return int(self._spared)
 
     def note(self, sequence: int, named: int) -> None:
-        """Note a beacon at ``sequence`` that named so many shards."""
+        """Record that a beacon at ``sequence`` listed ``named`` shards."""
         self._last = sequence
         self._spared -= named

@@ -24,18 +24,18 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 LOG_LIMIT: Final = 65_536
-"""Changes of rows that the log holds."""
+"""Maximum number of row changes in the log."""
 MANY_SHARDS: Final = 4096
 """Packed changes to this many shards bypass the log. A subscriber that misses them resyncs."""
 Rows = Collection[tuple[K, V | None]] | Packed[tuple[K, V | None]]
-"""Keys with their rows; None stands for a removed one."""
+"""Pairs of key and row. None marks a removed row."""
 
 
 class Outgoing(Struct, Generic[K, V], frozen=True, gc=False):
-    """A delta on its way, with the trace context of the newest commit in it.
+    """A delta to send, with the trace context of its newest commit.
 
     Attributes:
-        packed: The rows, if they are so many that they are encoded as they leave.
+        packed: The rows in compact form, if there are many. They are encoded when they are sent.
     """
 
     shard: str
@@ -44,21 +44,21 @@ class Outgoing(Struct, Generic[K, V], frozen=True, gc=False):
     packed: Packed[tuple[K, V | None]] | None = None
 
     def encode(self) -> list[bytes]:
-        """Return its messages."""
+        """Encode the delta as one or more bus messages."""
         return encode_delta(self.delta) if self.packed is None else encode_packed(self.delta, self.packed)
 
 
 class _Pending(Struct, Generic[K, V], gc=False):
-    """Changes of a shard since ``previous`` to publish; None stands for a removed row."""
+    """A shard's unpublished changes since ``previous``. None marks a removed row."""
 
     previous: int
     changes: dict[K, V | None] = field(default_factory=dict)
     traceparent: str = ""
     packed: Packed[tuple[K, V | None]] | None = None
-    """The only changes, as long as there are no others."""
+    """Changes in compact form. They are expanded into ``changes`` when others are added."""
 
     def add(self, rows: Rows[K, V]) -> None:
-        """Add what a commit changed; the same again does no harm."""
+        """Add the rows that a commit changed. This is idempotent."""
         if isinstance(rows, Packed) and not self.changes and self.packed in (None, rows):
             self.packed = rows
             return
@@ -72,8 +72,8 @@ class Changelog(Generic[K, V]):
     """Rows, log and pending deltas of one table. ``sequence`` is 0 until the first reset.
 
     Args:
-        computed: Gives the rows by shard where somebody else holds them in a smaller form; at each
-            ``commit`` and ``reset`` it is already at that sequence.
+        computed: A view of the rows by shard, if the component stores them in a more compact form.
+            The view must already be up to date when ``commit`` or ``reset`` is called.
     """
 
     def __init__(
@@ -91,7 +91,9 @@ class Changelog(Generic[K, V]):
         self._computed = computed
         self._reset_at = 0
         self.expected = 0
-        """Newest sequence that a subscriber knew, and this replica didn't in time."""
+        """The highest sequence that a subscriber requested and this replica did not reach in
+        time.
+        """
         self.log_start = 0
         """The log holds every change in (log_start, sequence]."""
         self.leading = False
@@ -125,12 +127,11 @@ class Changelog(Generic[K, V]):
         return lent
 
     def reset(self, rows: Mapping[K, V] | Reload[K, V], sequence: int, epoch: int) -> None:
-        """Take over the whole table as of ``sequence``; ``rows`` are without meaning where they are
-        computed.
+        """Replace the table with its state at ``sequence``. A computed table ignores ``rows``.
 
-        Within one epoch this is a commit of the differences, so that subscribers need no snapshot.
-        They do need one if the differences are many, or the rows are computed. An older state is
-        ignored. Epochs begin at 1.
+        Within one epoch, this commits the differences, so that subscribers need no snapshot. They
+        do need a snapshot if there are many differences, or if the rows are computed. An older
+        state is ignored. Epochs begin at 1.
         """
         if (epoch, sequence) < (self.epoch, self.sequence):
             return
@@ -167,13 +168,13 @@ class Changelog(Generic[K, V]):
         traceparent: str = "",
         together: bool = False,
     ) -> None:
-        """Apply the changes of ``sequence``; none at all only move the sequence.
+        """Apply the changes of ``sequence``. An empty commit only advances the sequence.
 
-        A sequence that is not newer is ignored: it is part of the state already. With ``together``,
-        subscribers hand the changes of all their shards over at once.
+        A sequence that was already applied is ignored.
 
         Args:
-            packed: Changes of further shards that are many; for tables whose rows are computed.
+            packed: Large changes to further shards, in compact form. Only for computed tables.
+            together: Subscribers deliver the changes of all their shards to the reader at once.
         """
         if sequence <= self.sequence:
             return
@@ -235,7 +236,10 @@ class Changelog(Generic[K, V]):
             del self._rows[shard], self._versions[shard]
 
     def _forget_oldest(self) -> None:
-        """Forget what one commit changed of one shard: with a row of it the rest is of no use."""
+        """Drop the oldest log entry, which is one commit's changes to one shard.
+
+        It is dropped entirely, because an incomplete entry would be useless.
+        """
         self.log_start, shard = self._order.popleft()
         entries = self._log[shard]
         self._logged -= len(entries.popleft()[1])
@@ -243,13 +247,13 @@ class Changelog(Generic[K, V]):
             del self._log[shard]
 
     def version(self, shard: str) -> tuple[int, int]:
-        """Name the present content of the shard's rows, for caches."""
+        """Return a cache key that identifies the shard's current content."""
         if self._computed is None and shard not in self._rows:
             return 0, 0
         return self.epoch, self._versions.get(shard, self._reset_at)
 
     def changes(self, shard: str, since: int) -> dict[K, V | None] | None:
-        """Return the shard's changes after ``since``; None if the log doesn't reach back so far."""
+        """Return the shard's changes after ``since``, or None if the log no longer has them all."""
         if not self.heads.changed(shard, since):
             return {}
         if since < self.log_start:
@@ -258,11 +262,11 @@ class Changelog(Generic[K, V]):
         return {key: row for _, rows in reversed(recent) for key, row in rows}
 
     def lead(self, since: int) -> int:
-        """Begin to publish, with changes after ``since`` that the last leader may not have sent.
+        """Start publishing, and resend changes after ``since`` in case the previous leader did not.
 
         Returns:
-            The sequence after which every change is published: ``since``, or later if the log
-            doesn't reach back so far.
+            The sequence after which every change is published. It is later than ``since`` if the
+            log does not go back that far.
         """
         self.leading = True
         since, self._pending = max(since, self.log_start), {}
@@ -292,12 +296,13 @@ class Changelog(Generic[K, V]):
 
     @property
     def has_pending(self) -> bool:
-        """Tell whether there is something to publish."""
+        """Return True if there is something to publish."""
         return bool(self._pending)
 
     def beacon(self, since: int, most: int) -> Beacon | None:
-        """Return the beacon that covers (``since``, sequence], or what is known of that; None if it
-        had to name more than ``most`` shards.
+        """Return a beacon for the range (``since``, sequence], or for the known part of it.
+
+        Return None if the beacon would have to list more than ``most`` shards.
         """
         since = max(since, self.heads.start)
         heads = dict(islice(self.heads.since(since), most + 1))

@@ -18,10 +18,10 @@ V = TypeVar("V")
 
 
 class PendingChanges(Generic[K, V]):
-    """Changes by shard that the reader has not taken.
+    """The changes that the reader has not consumed yet, by shard.
 
     Args:
-        assembly_seconds: Longest pause for the other shards of a transaction; 0: none.
+        assembly_seconds: Maximum time to wait for a transaction's other shards; 0 disables waiting.
     """
 
     def __init__(self, assembly_seconds: float, counters: SubscriberCounters) -> None:
@@ -29,7 +29,7 @@ class PendingChanges(Generic[K, V]):
         self._counters = counters
         self._pending: dict[str, Change[K, V]] = {}
         self._some = Wakeup()
-        self._beacon = 0  # sequence of the newest
+        self._beacon = 0  # sequence of the newest beacon
         self._assembling_to = 0
         self._assembled = Broadcast()
 
@@ -42,19 +42,19 @@ class PendingChanges(Generic[K, V]):
             self._some.set()
 
     def expect_others(self, sequence: int) -> None:
-        """Note that other shards change at ``sequence``, too, and a beacon follows them."""
+        """Record that other shards also change at ``sequence``, and that a beacon will follow."""
         if sequence > self._beacon:
             self._assembling_to = sequence
 
     def reach(self, sequence: int) -> None:
-        """Note that a beacon says: all up to ``sequence`` were sent."""
+        """Record a beacon, which confirms that all deltas up to ``sequence`` were sent."""
         self._beacon = sequence
         if sequence >= self._assembling_to:
             self._assembling_to = 0
             self._assembled.notify()
 
     async def take(self) -> list[Change[K, V]]:
-        """Wait for changes and take all there are, one per shard."""
+        """Wait for changes, and then remove and return all of them, one per shard."""
         while True:
             await self._some.wait()
             await self._assemble()
@@ -62,7 +62,7 @@ class PendingChanges(Generic[K, V]):
                 return changes
 
     def take_now(self) -> list[Change[K, V]]:
-        """Take the changes that there are."""
+        """Remove and return the pending changes without waiting."""
         changes, self._pending = self._pending, {}
         return list(changes.values())
 

@@ -1,4 +1,7 @@
-"""Publishers that wake agents less often for a busy table. Waking is half of a message's cost."""
+"""Table publishers that send fewer messages while a table changes rapidly.
+
+This saves CPU time on every node, because waking the agent is half the cost of a message.
+"""
 
 import asyncio
 from typing import Final, TypeVar

@@ -7,12 +7,12 @@ from cilia.diagnostics.metrics import counter
 
 @dataclass(slots=True)
 class PublisherCounters:
-    """Messages of a table that its owner sent."""
+    """Counts the messages that a table's publisher sent."""
 
-    deltas: int = counter("deltas published")
-    delta_batches: int = counter("messages with the deltas of many shards published")
+    deltas: int = counter("table updates (deltas) published")
+    delta_batches: int = counter("published messages that combine the updates of several table shards")
     batches: int = counter("batches of deltas published")
-    beacons: int = counter("beacons published")
+    beacons: int = counter("table heartbeats (beacons) published")
     beacon_bytes: int = counter("bytes of beacons published, which every subscriber receives")
     answers: int = counter("snapshot requests answered")
     answer_bytes: int = counter("bytes of responses to snapshot requests")
@@ -23,10 +23,10 @@ class PublisherCounters:
 class SubscriberCounters:
     """Messages of a table that a subscriber received, requested or missed."""
 
-    deltas: int = counter("deltas received")
+    deltas: int = counter("table updates (deltas) received")
     changes: int = counter("shard changes delivered to the reader")
-    requests: int = counter("snapshots requested")
+    requests: int = counter("table snapshots requested")
     rows: int = counter("rows received in snapshots")
-    useless_answers: int = counter("snapshots that were too old, or incomplete")
+    useless_answers: int = counter("snapshot requests that failed, or returned outdated or incomplete data")
     dropped: int = counter("messages dropped because the subscriber lagged")
     assembly_timeouts: int = counter("transactions whose shards did not all arrive in time to be delivered together")

@@ -9,11 +9,11 @@ from itertools import takewhile
 from typing import Final
 
 HEADS_LIMIT: Final = 131_072
-"""Shards whose heads are kept, some 100 bytes each."""
+"""Maximum number of tracked shards. Each takes about 100 bytes."""
 
 
 class Heads:
-    """Sequence of each shard's newest change, of all that changed after ``start``."""
+    """The sequence of the latest change of each shard that has changed after ``start``."""
 
     def __init__(self, limit: int = HEADS_LIMIT) -> None:
         self._limit = limit
@@ -21,12 +21,12 @@ class Heads:
         self.start = 0
 
     def reset(self, start: int) -> None:
-        """Forget all; nothing has changed since ``start``."""
+        """Discard all heads, and track changes after ``start``."""
         self._heads.clear()
         self.start = start
 
     def move(self, shard: str, sequence: int) -> int:
-        """Note a change; return the head before, or ``start`` if the shard hasn't changed since."""
+        """Record a change. Return the shard's previous head, or ``start`` if it had none."""
         before = self._heads.pop(shard, self.start)
         self._heads[shard] = sequence
         if len(self._heads) > self._limit:
@@ -34,11 +34,12 @@ class Heads:
         return before
 
     def changed(self, shard: str, since: int) -> bool:
-        """Tell whether a shard may have changed after ``since``."""
+        """Return True if a shard may have changed after ``since``."""
         return since < self.start or self._heads.get(shard, 0) > since
 
     def since(self, since: int) -> Iterator[tuple[str, int]]:
-        """Give the shards that changed after ``since`` (at least ``start``) with their head, newest
-        first.
+        """Yield each shard that changed after ``since`` with its head, newest first.
+
+        ``since`` must be at least ``start``.
         """
         return takewhile(lambda each: each[1] > since, reversed(self._heads.items()))

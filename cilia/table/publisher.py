@@ -1,4 +1,4 @@
-"""Publishes a table's deltas and beacons while this replica is the leader.
+"""Publishes a table's updates (deltas) and heartbeats (beacons) while this replica is the leader.
 
 A delta is sent immediately if no batch is in flight. Otherwise, changes accumulate for the next
 batch. Every replica serves snapshots (cilia.table.snapshot_server).
@@ -35,10 +35,10 @@ V = TypeVar("V")
 
 
 class TablePublisher(Generic[K, V]):
-    """Publisher of one table.
+    """The publisher of one table.
 
-    ``reset`` and ``commit`` are called by the one loop of the service that follows the kvstore,
-    ``lead`` and ``follow`` by its election; ``loops`` go to the supervisor.
+    The component's etcd watch loop calls ``reset`` and ``commit``, and its leader election calls
+    ``lead`` and ``follow``. The supervisor must run ``loops``.
     """
 
     def __init__(
@@ -53,15 +53,14 @@ class TablePublisher(Generic[K, V]):
         log_limit: int = LOG_LIMIT,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Make a publisher.
+        """Create a publisher.
 
         Args:
             computed: See :class:`Changelog`.
-            turn: Held while the rows are read, for tables whose rows are computed; whoever changes
-                them holds it from then to the commit.
-            subscribers_of: Subscribers known to hold a shard, who may get its deltas by name.
-            pause_seconds: Time in which changes gather before they leave, so that tables that
-                matter more go first.
+            turn: A lock that is held while computed rows are read. A task that changes the rows
+                must hold it until it has committed them.
+            subscribers_of: Returns a shard's known subscribers, to which deltas may be addressed.
+            pause_seconds: Delay before changes are sent, so that more urgent tables go first.
         """
         self._bus = bus
         self._table = table
@@ -82,7 +81,7 @@ class TablePublisher(Generic[K, V]):
         bus.on_reconnect(self._announce)
 
     def reset(self, rows: Mapping[K, V] | Reload[K, V], sequence: int, epoch: int) -> None:
-        """Take over the whole table as of ``sequence``; see :meth:`Changelog.reset`."""
+        """Replace the table with its state at ``sequence``; see :meth:`Changelog.reset`."""
         before = self.changelog.epoch, self.changelog.heads.start
         self.changelog.reset(rows, sequence, epoch)
         if (self.changelog.epoch, self.changelog.heads.start) != before:
@@ -101,10 +100,10 @@ class TablePublisher(Generic[K, V]):
         together: bool = False,
         announce: bool = False,
     ) -> None:
-        """Take over what changed at ``sequence``; see :meth:`Changelog.commit`.
+        """Apply the changes of ``sequence``; see :meth:`Changelog.commit`.
 
-        With ``announce``, subscribers hear at once that they have it, also those of shards that did
-        not change.
+        With ``announce``, a beacon is sent immediately, so that subscribers of unchanged shards
+        also advance to ``sequence``.
         """
         is_new = sequence > self.changelog.sequence
         self.changelog.commit(sequence, upserts, removes, packed=packed, traceparent=traceparent, together=together)
@@ -115,7 +114,7 @@ class TablePublisher(Generic[K, V]):
             self._beacon_due.set()
 
     def _note_activity(self) -> None:
-        if self._beacons.note_activity() and not self.changelog.has_pending:  # else one follows the batch
+        if self._beacons.note_activity() and not self.changelog.has_pending:  # else a beacon follows the batch
             self._beacon_due.set()
 
     def _announce(self) -> None:
@@ -128,7 +127,7 @@ class TablePublisher(Generic[K, V]):
         self._advanced.notify()
 
     def lead(self) -> None:
-        """Begin to publish, with all recent changes: the leader before may not have sent them."""
+        """Start publishing, and resend recent changes in case the previous leader did not."""
         if not self.changelog.leading:
             self._beacons.vouch_from(self.changelog.lead(self._window()))
             self._notify()
@@ -163,10 +162,10 @@ class TablePublisher(Generic[K, V]):
             if self._pause_seconds:
                 await asyncio.sleep(self._pause_seconds)
             await self._bus.wait_connected()
-            self._sending = True  # no beacon calls for what is on its way
+            self._sending = True  # a beacon must not announce deltas that are still being sent
             try:
                 await self._publish_batch()
-            except Unavailable as error:  # the beacon tells subscribers what they missed
+            except Unavailable as error:  # subscribers detect the loss from the beacon
                 self.counters.failures += 1
                 self._beacons.vouch_from(self.changelog.sequence)
                 self._announce()
@@ -223,17 +222,19 @@ class TablePublisher(Generic[K, V]):
             await self._bus.publish(self._bus.subjects.beacon(self._table), payload)
             self.counters.beacons += 1
             self.counters.beacon_bytes += len(payload)
-        except Unavailable as error:  # the next second has another
+        except Unavailable as error:  # the next periodic beacon replaces it
             self.counters.failures += 1
             log.debug("failed to publish the beacon of table %s, will retry: %s", self._table.name, error)
 
     def _next_beacon(self, since: int) -> Beacon | None:
-        """Return a beacon that reaches back to ``since``, if it may name so many shards, or else to
-        the one before; None while the deltas that it would be about are on their way.
+        """Return a beacon that covers the changes after ``since``, within the size limit.
+
+        If too many shards changed, it covers only the changes since the previous beacon. If those
+        are still too many, it lists no shards, and is None until their deltas have been sent.
         """
         schedule, changelog = self._beacons, self.changelog
-        room = schedule.room(self._clock())
-        named = changelog.beacon(since, room) or changelog.beacon(schedule.last, room)
+        max_shards = schedule.room(self._clock())
+        named = changelog.beacon(since, max_shards) or changelog.beacon(schedule.last, max_shards)
         if named is not None:
             schedule.note(named.sequence, len(named.heads or ()))
             return named

@@ -10,23 +10,23 @@ from cilia.concurrency.backoff import Backoff
 from cilia.table.shards import ResyncReason
 
 MAX_IN_FLIGHT: Final = 8
-"""Requests at once."""
+"""Maximum number of concurrent snapshot requests."""
 CHUNK_SECONDS: Final = 3.0
-"""Silence after which a request has failed: no chunk of its snapshot came for so long."""
+"""A request fails if no chunk of its snapshot arrives for this long."""
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 5.0
 NEXT_BEACON_SECONDS: Final = 1.2
-"""Time in which the next beacon comes, which clears most suspicions."""
+"""Time to wait for the next beacon, which usually shows that a suspected loss did not happen."""
 PROOF_SECONDS: Final = 30.0
-"""Time in which a quiet moment of the table may prove what was assumed."""
+"""Time to wait for a busy table to calm down, so that a beacon can confirm the assumed sequence."""
 DELAY_SECONDS: Final = {
     ResyncReason.NEW: (0.0, 0.0),
     ResyncReason.GAP: (0.0, 0.2),
     ResyncReason.SUSPECT: (NEXT_BEACON_SECONDS, NEXT_BEACON_SECONDS + 3.0),
     ResyncReason.UNPROVEN: (PROOF_SECONDS, 2 * PROOF_SECONDS),
 }
-"""Time after which the first request is due, at random between the two: a beacon or a late delta
-may spare it, and not all subscribers ask at once.
+"""Range of the random delay before the first request. A beacon or a late delta may make the request
+unnecessary, and the jitter keeps subscribers from all sending theirs at once.
 """
 
 
@@ -36,7 +36,7 @@ class _Request:
     due: float
     backoff: Backoff
     deadline: float | None = field(default=None)
-    """Time at which it has failed, while it is in flight."""
+    """The time at which the request times out; None unless it is in flight."""
 
 
 class ResyncSchedule:
@@ -47,7 +47,9 @@ class ResyncSchedule:
         self._requests: dict[str, _Request] = {}
 
     def choose(self, stale: Mapping[str, ResyncReason], now: float) -> list[str]:
-        """Return the shards to request now, each in flight until ``stale`` lacks it or it fails."""
+        """Return the shards to request now. Each is in flight until it fails or leaves
+        ``stale``.
+        """
         if not (stale or self._requests):
             return []
         for shard in [shard for shard in self._requests if shard not in stale]:
@@ -80,20 +82,20 @@ class ResyncSchedule:
         return MAX_IN_FLIGHT - sum(request.deadline is not None for request in self._requests.values())
 
     def progress(self, shard: str, now: float) -> None:
-        """Note that a chunk of the snapshot has come."""
+        """Extend a request's deadline, because a chunk of its snapshot has arrived."""
         request = self._requests.get(shard)
         if request is not None and request.deadline is not None:
             request.deadline = now + CHUNK_SECONDS
 
     def fail(self, shard: str, now: float) -> None:
-        """Note that a request had no answer that helped: repeat it, later each time."""
+        """Schedule a retry with backoff, because a request got no usable response."""
         request = self._requests.get(shard)
         if request is not None:
             request.deadline = None
             request.due = now + request.backoff.next_seconds()
 
     def settle(self, shard: str) -> None:
-        """Note that a request had its answer: another one of the shard begins anew."""
+        """Complete a request. The next request for the shard starts without backoff."""
         self._requests.pop(shard, None)
 
 

@@ -22,20 +22,20 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 KEPT_DELTAS: Final = 256
-"""Deltas that are kept ahead of the rows, at most."""
+"""Maximum number of buffered deltas that cannot be applied yet."""
 
 BEACONS_BEHIND: Final = 3
-"""Beacons in a row that may be behind the rows, as those of a new leader are for a moment."""
+"""Number of consecutive outdated beacons that triggers a resync. A new leader may send a few."""
 
 
 class Change(Struct, Generic[K, V], frozen=True):
-    """Difference of a shard's rows to those of the changes given before; empty: only newer.
+    """The difference from a shard's previously reported rows. If empty, only the sequence advanced.
 
     Attributes:
-        sequence: The shard's rows are now those at this sequence.
-        upserts: Rows that are new or different.
-        removes: Keys whose rows are gone.
-        full: A whole snapshot or the end of interest is behind it, not single changes.
+        sequence: The sequence of the shard after this change.
+        upserts: Rows that were added or changed.
+        removes: Keys of the removed rows.
+        full: The change results from a full snapshot or from unsubscribing, not from deltas.
         traceparent: W3C trace context of the newest cause, or empty.
         blocks: Compressed rows that replace the shard before the upserts and removes apply. Only a
             :class:`~cilia.table.stream.TableStream` sets them.
@@ -50,7 +50,7 @@ class Change(Struct, Generic[K, V], frozen=True):
     blocks: tuple[bytes, ...] | None = None
 
     def then(self, later: "Change[K, V]") -> "Change[K, V]":
-        """Return both as one."""
+        """Merge this change with a later change."""
         if later.blocks is not None:
             return later
         upserts = {key: row for key, row in self.upserts.items() if key not in later.removes} | later.upserts
@@ -70,7 +70,7 @@ class Snapshot(Struct, Generic[K, V], frozen=True):
 
 
 class SubscribedShard(Generic[K, V]):
-    """Rows of one shard at ``(epoch, sequence)``; ``complete`` once a snapshot made them whole."""
+    """The rows of one shard at ``(epoch, sequence)``. ``complete`` is set by the first snapshot."""
 
     def __init__(self, shard: str) -> None:
         self.shard = shard
@@ -79,10 +79,12 @@ class SubscribedShard(Generic[K, V]):
         self.complete = False
         self.rows: dict[K, V] = {}
         self.suspect = False
-        """Messages may have been lost: resync, unless a beacon says first that all is well."""
+        """Messages may have been lost. The shard resyncs unless a beacon shows that it is
+        current.
+        """
         self._beacons_behind = 0
-        self._assumed = 0  # a beacon that names no shards said that all deltas up to here were sent
-        self._heard = (0, 0)
+        self._assumed = 0  # all deltas up to here were sent, according to a beacon without a shard list
+        self._newest_seen = (0, 0)
         self._kept: dict[int, Delta[K, V]] = {}
         self._parts: list[Delta[K, V]] = []
         self._traceparents: dict[int, str] = {}
@@ -94,73 +96,73 @@ class SubscribedShard(Generic[K, V]):
 
     @property
     def behind(self) -> bool:
-        """Tell whether a snapshot is needed."""
-        return not self.complete or self._heard > self.position
+        """Return True if a snapshot is needed."""
+        return not self.complete or self._newest_seen > self.position
 
     @property
     def reached(self) -> int:
-        """Sequence that the rows are of, if no delta was lost that nobody knows of."""
+        """The sequence of the rows, assuming that no delta was lost undetected."""
         return max(self.sequence, self._assumed)
 
     @property
     def unproven(self) -> bool:
-        """Tell whether somebody should be asked now and then whether that is so."""
+        """Whether ``reached`` is only assumed, so that a snapshot request should verify it."""
         return self._assumed > self.sequence
 
     @property
     def wanted(self) -> int:
-        """Least sequence of a snapshot that is of use; 0: any."""
-        return max(self._heard[1], self.sequence)
+        """The minimum sequence of a useful snapshot; 0 accepts any."""
+        return max(self._newest_seen[1], self.sequence)
 
     def start(self, empty: "SubscribedShard[K, V]") -> None:
-        """Begin as a shard that is known to be empty where another one stands."""
+        """Initialise this shard as empty, at the position of the placeholder shard ``empty``."""
         self.epoch, self.sequence, self.complete = empty.epoch, empty.sequence, empty.complete
         self._assumed = empty.reached
 
     def feed_delta(self, delta: Delta[K, V], traceparent: str = "") -> list[Change[K, V]]:
-        """Take a delta; return what it changed, if anything could be applied."""
+        """Apply or buffer a delta, and return the resulting changes."""
         if (delta.epoch, delta.sequence) <= self.position and self.complete:
             return []
         if self._is_next(delta):
-            self._heard = max(self._heard, (delta.epoch, delta.sequence))
+            self._newest_seen = max(self._newest_seen, (delta.epoch, delta.sequence))
             upserts = dict(delta.upserts)
             return [self._apply(delta.sequence, upserts, delta.removes, traceparent=traceparent)]
         whole = self._assemble(delta)
-        self._hear(delta.epoch, delta.sequence)
-        if whole is None or whole.epoch < self._heard[0]:
+        self._note_position(delta.epoch, delta.sequence)
+        if whole is None or whole.epoch < self._newest_seen[0]:
             return []
         self._keep(whole, traceparent)
         return self._apply_kept()
 
     def feed_beacon(self, beacon: Beacon) -> None:
-        """Take a beacon: advance if it says that nothing has changed, else be behind.
+        """Apply a beacon: advance if the shard is unchanged, and otherwise mark it as behind.
 
-        A publisher that is behind the rows for long may follow a kvstore that was restored: to ask
-        for these rows tells it.
+        If beacons stay older than the rows, etcd may have been restored from a backup. The shard
+        then requests a snapshot at its own sequence, which makes the publisher detect the restore.
         """
         self._beacons_behind = self._beacons_behind + 1 if (beacon.epoch, beacon.sequence) < self.position else 0
         self.suspect = self.suspect or self._beacons_behind >= BEACONS_BEHIND
-        if beacon.epoch < self._heard[0] or self._beacons_behind:
+        if beacon.epoch < self._newest_seen[0] or self._beacons_behind:
             return
-        self._hear(beacon.epoch, 0)
+        self._note_position(beacon.epoch, 0)
         if not self.complete or self.epoch != beacon.epoch:
             return
         if beacon.heads is None:
             if self.reached < beacon.since:
-                self._hear(beacon.epoch, beacon.since)
+                self._note_position(beacon.epoch, beacon.since)
             elif not (self.suspect or self.behind):
                 self._assumed = beacon.sequence
             return
         head = beacon.heads.get(self.shard)
         if head is not None and head > self.sequence:
-            self._hear(beacon.epoch, head)
+            self._note_position(beacon.epoch, head)
         elif head is None and self.reached < beacon.since:
-            self._hear(beacon.epoch, beacon.since)
+            self._note_position(beacon.epoch, beacon.since)
         elif head is None and self.sequence < beacon.since:
             self._assumed = self._assumed if self.suspect else beacon.sequence
         else:
             self.sequence = max(self.sequence, beacon.sequence)
-            self.suspect = self.suspect and self._heard > self.position
+            self.suspect = self.suspect and self._newest_seen > self.position
 
     @staticmethod
     def advance_unchanged(
@@ -191,15 +193,15 @@ class SubscribedShard(Generic[K, V]):
         return others
 
     def feed_snapshot(self, snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
-        """Take a snapshot; one older than the rows, or than an epoch heard of, changes nothing."""
-        if snapshot.epoch < self._heard[0]:
+        """Apply a snapshot, unless it is older than the rows or than the newest known epoch."""
+        if snapshot.epoch < self._newest_seen[0]:
             return []
         if self.complete and (snapshot.epoch, snapshot.sequence) <= self.position:
             self.suspect = self.suspect and (snapshot.epoch, snapshot.sequence) < self.position
             return []
         if snapshot.since and not (self.complete and self.epoch == snapshot.epoch and snapshot.since <= self.sequence):
             return []
-        self._hear(snapshot.epoch, 0)
+        self._note_position(snapshot.epoch, 0)
         if snapshot.epoch != self.epoch:
             self._assumed = 0
         self.epoch, self.complete, self.suspect = snapshot.epoch, True, False
@@ -208,20 +210,20 @@ class SubscribedShard(Generic[K, V]):
         return [change, *self._apply_kept()]
 
     def forget(self) -> Change[K, V]:
-        """Return the change that removes every row: interest in the shard has ended."""
+        """Return the change that removes every row, for when the subscription ends."""
         return Change(self.shard, self.sequence, {}, frozenset(self.rows), full=True)
 
-    def _hear(self, epoch: int, sequence: int) -> None:
-        if epoch > self._heard[0]:
+    def _note_position(self, epoch: int, sequence: int) -> None:
+        if epoch > self._newest_seen[0]:
             self._kept.clear()
             self._parts.clear()
-        self._heard = max(self._heard, (epoch, sequence))
+        self._newest_seen = max(self._newest_seen, (epoch, sequence))
 
     def _is_next(self, delta: Delta[K, V]) -> bool:
-        """Tell whether a delta fits on the rows, as nearly all do, and none is kept beside it."""
+        """Return True in the common case: the delta applies directly, and none is buffered."""
         is_plain = delta.parts == 1 and not self._kept and not self._parts
-        is_of_now = delta.epoch == self.epoch == self._heard[0]
-        return is_plain and is_of_now and self.complete and delta.previous <= self.sequence
+        is_current_epoch = delta.epoch == self.epoch == self._newest_seen[0]
+        return is_plain and is_current_epoch and self.complete and delta.previous <= self.sequence
 
     def _assemble(self, delta: Delta[K, V]) -> Delta[K, V] | None:
         if delta.parts == 1:
@@ -229,7 +231,7 @@ class SubscribedShard(Generic[K, V]):
         if delta.part == 0:
             self._parts = []
         elif len(self._parts) != delta.part or self._parts[0].batch != delta.batch:
-            return None  # a part is missing: the sequence was heard, so a snapshot follows
+            return None  # a part is missing: the shard is marked as behind, so a snapshot follows
         self._parts.append(delta)
         if len(self._parts) < delta.parts:
             return None

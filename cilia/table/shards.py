@@ -21,24 +21,22 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 REQUEST_EVERY: Final = 8
-"""Stale shards beyond which one request for all of them is cheaper."""
+"""If more shards than this are stale, one combined request is cheaper than separate requests."""
 MAX_REQUESTED: Final = 4096
-"""Shards that one request names; the others follow."""
+"""Maximum number of shards in one request. Further shards are requested afterwards."""
 
 
 class ResyncReason(Enum):
-    """Reason to request a snapshot; the later, the less it hurries."""
+    """Reasons to request a snapshot, most urgent first."""
 
     NEW = auto()
-    """Nothing is known of the shard."""
+    """The shard has not been loaded yet."""
     GAP = auto()
     """A delta is missing for certain."""
     SUSPECT = auto()
     """Messages may have been lost."""
     UNPROVEN = auto()
-    """No beacon named the shards that changed, which are too many: only an answer shows that no
-    delta was lost.
-    """
+    """Too many shards changed for beacons to list them, so only a request can rule out a loss."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,10 +48,12 @@ class _RowsByShard(Generic[K, V]):
 
 
 class SubscribedShards(Generic[K, V]):
-    """Shards by name. ``every``: of all shards there are; otherwise of those that were added.
+    """The subscribed shards by name.
 
     Args:
-        count: Number of shards that the table can have. Once all are known, the rest is ignored.
+        every: Track all shards of the table, instead of only those passed to :meth:`add`.
+        count: Number of shards that the table can have. Once all are known, the placeholder for
+            unseen shards is ignored.
     """
 
     def __init__(
@@ -71,31 +71,33 @@ class SubscribedShards(Generic[K, V]):
         self._rest: SubscribedShard[K, V] = SubscribedShard(EVERY_SHARD)
         self._asked: tuple[str, ...] = ()  # names in the last request for several shards
         self._stale: dict[str, SubscribedShard[K, V]] = {}
-        """Shards that are behind or suspect, so that a delta does not cost a look at all."""
+        """Shards that are behind or suspect. This index avoids scanning all shards for each
+        delta.
+        """
         self._may_be_unproven = False
 
     def add(self, shard: str) -> None:
-        """Begin to follow a shard."""
+        """Start tracking a shard."""
         self._classify(self.shards.setdefault(shard, self._new_shard(shard)))
 
     def drop(self, shard: str) -> Change[K, V] | None:
-        """Cease to follow a shard; return the change that removes its rows."""
+        """Stop tracking a shard, and return the change that removes its rows."""
         self._stale.pop(shard, None)
         known = self.shards.pop(shard, None)
         return known.forget() if known is not None else None
 
     @property
     def complete(self) -> bool:
-        """Tell whether every shard of interest is whole. It may still be behind."""
+        """Whether every subscribed shard has been loaded. A loaded shard may still be behind."""
         return all(each.complete for each in chain(self._stale.values(), self._rests()))
 
     def sequence(self, shard: str) -> int:
-        """Return the sequence up to which a shard is known; 0: not at all, or nobody follows it."""
+        """Return the sequence that a shard has reached; 0 if it is not loaded or not subscribed."""
         known = self.shards.get(shard, self._rest if self.every else None)
         return known.reached if known is not None and known.complete else 0
 
     def feed_delta(self, shard: str, delta: Delta[K, V], traceparent: str = "") -> list[Change[K, V]]:
-        """Take a shard's delta."""
+        """Apply a shard's delta, and return the resulting changes."""
         known = self._named(shard)
         if known is None:
             return []
@@ -104,7 +106,7 @@ class SubscribedShards(Generic[K, V]):
         return changes
 
     def feed_beacon(self, beacon: Beacon) -> None:
-        """Take the table's beacon."""
+        """Apply the table's beacon to all shards."""
         if self.every:
             for shard in beacon.heads or ():
                 self._named(shard)
@@ -115,7 +117,7 @@ class SubscribedShards(Generic[K, V]):
             self._classify(known)
 
     def feed_snapshot(self, shard: str, snapshot: Snapshot[K, V]) -> list[Change[K, V]]:
-        """Take a snapshot of ``shard``; of EVERY_SHARD: of all, or of those last asked for."""
+        """Apply a snapshot of ``shard``. EVERY_SHARD means all shards, or those last requested."""
         if shard != EVERY_SHARD:
             known = self.shards.get(shard)
             return self._feed_snapshot(known, snapshot) if known is not None else []
@@ -132,26 +134,26 @@ class SubscribedShards(Generic[K, V]):
         return changes
 
     def suspect_loss(self) -> None:
-        """Note that messages may have been missed, such as while the connection was away."""
+        """Record that messages may have been lost, for example while the bus was disconnected."""
         for known in self._all():
             known.suspect = True
         self._stale = dict(self.shards)
 
     def stale(self) -> dict[str, ResyncReason]:
-        """Return the snapshots to request, and why: of shards, or of EVERY_SHARD for many."""
+        """Return the shards that need a snapshot, with the reason. EVERY_SHARD replaces many."""
         candidates = chain(self._stale.values(), self._rests())
         stale = {known.shard: _reason(known) for known in candidates if known.behind or known.suspect}
         if EVERY_SHARD in stale or len(stale) > REQUEST_EVERY:
             return {EVERY_SHARD: min(stale.values(), key=lambda reason: reason.value)}
         self._may_be_unproven = self._may_be_unproven and any(known.unproven for known in self._all())
         if self._may_be_unproven:
-            # Whoever follows a single shard may not be permitted to ask for others.
+            # A subscriber of a single shard may lack the permission to request other shards.
             name = next(iter(self.shards)) if len(self.shards) == 1 and not self.every else EVERY_SHARD
             stale.setdefault(name, ResyncReason.UNPROVEN)
         return stale
 
     def request(self, shard: str) -> SnapshotRequest:
-        """Return the request that brings a shard, or for EVERY_SHARD the stale ones, forward."""
+        """Return the snapshot request for a shard, or for all stale shards if it is EVERY_SHARD."""
         known = [self.shards[shard]] if shard != EVERY_SHARD else list(self._all())
         names: tuple[str, ...] = ()
         if shard == EVERY_SHARD and not self.every:
@@ -164,7 +166,7 @@ class SubscribedShards(Generic[K, V]):
         return SnapshotRequest(epochs.pop(), min(each.sequence for each in known), at_least, names)
 
     def _most_urgent(self) -> list[SubscribedShard[K, V]]:
-        """Return shards that one request may name; those that are wanted whole go first."""
+        """Select the shards for one combined request. Shards that need a full snapshot go first."""
         known = self.shards.values()
         stale = [each for each in known if each.behind or each.suspect]
         if len(stale) > REQUEST_EVERY:
@@ -175,7 +177,7 @@ class SubscribedShards(Generic[K, V]):
         return chain(self.shards.values(), self._rests())
 
     def _rests(self) -> tuple[SubscribedShard[K, V], ...]:
-        """Return the rest, if it may stand for a shard."""
+        """Return the placeholder for unseen shards, unless there cannot be any."""
         return (self._rest,) if self.every and len(self.shards) != self._count else ()
 
     def _feed_snapshot(self, known: SubscribedShard[K, V], snapshot: Snapshot[K, V]) -> list[Change[K, V]]:

@@ -17,7 +17,7 @@ V = TypeVar("V")
 
 @dataclass(slots=True)
 class _InFlight(Generic[K, V]):
-    """A request and the chunks that have come of its snapshot."""
+    """A request, and the chunks of its snapshot that have arrived."""
 
     shard: str
     chunks: int = 0
@@ -26,7 +26,7 @@ class _InFlight(Generic[K, V]):
 
 
 class SnapshotRequests(Generic[K, V]):
-    """Requests by name: the last token of the subject that their answers come on."""
+    """The requests in flight. Each is named by the last token of its reply subject."""
 
     def __init__(self, random: Random, counters: SubscriberCounters) -> None:
         self._schedule = ResyncSchedule(random)
@@ -53,9 +53,9 @@ class SnapshotRequests(Generic[K, V]):
         return self._schedule.next_time()
 
     def take(self, name: str, chunk: SnapshotChunk[K, V], now: float) -> tuple[str, Snapshot[K, V]] | None:
-        """Take a chunk; return the shard and its snapshot if this was the last.
+        """Add a chunk. If it was the last, return the shard and its assembled snapshot.
 
-        A chunk that is not the next one fails the request; one of no request is ignored.
+        An out-of-order chunk fails the request. A chunk of an unknown request is ignored.
         """
         request = self._in_flight.get(name)
         if request is None:
@@ -76,21 +76,21 @@ class SnapshotRequests(Generic[K, V]):
         )
 
     def note_useless(self, shard: str, now: float) -> None:
-        """Note that a snapshot left its shard stale: request it again, later."""
+        """Record that a snapshot left its shard stale: request it again, later."""
         self._counters.useless_answers += 1
         self._schedule.fail(shard, now)
 
     def settle(self, shard: str) -> None:
-        """Note that a snapshot told all that was asked."""
+        """Record that a snapshot has brought its shard up to date."""
         self._schedule.settle(shard)
 
     def fail(self, name: str, now: float) -> None:
-        """Give a request up, as nobody answers it; one that is not in flight is ignored."""
+        """Abandon a request and schedule a retry. A request that is not in flight is ignored."""
         request = self._in_flight.pop(name, None)
         if request is not None:
             self.note_useless(request.shard, now)
 
     def fail_all(self, now: float) -> None:
-        """Give all requests up: the connection that their answers come by broke."""
+        """Abandon all requests, because the connection to the bus was interrupted."""
         for name in list(self._in_flight):
             self.fail(name, now)

@@ -1,4 +1,8 @@
-"""Serves snapshot requests, with bounded load, on every replica that has loaded its state."""
+"""Sends a table's current rows to subscribers that start up or have missed an update.
+
+Every replica that has loaded its state serves these snapshot requests. The queue and the number of
+concurrent responses are limited.
+"""
 
 import asyncio
 import logging
@@ -29,19 +33,19 @@ V = TypeVar("V")
 AT_LEAST_SECONDS: Final = 1.0
 """Time that a replica is given to reach the sequence that a request names."""
 CONCURRENCY: Final = 16
-"""Requests that are answered at once."""
+"""Maximum number of requests that are served concurrently."""
 PENDING: Final = 8192
-"""Requests that are kept for that: all agents may ask at once."""
+"""Maximum number of queued requests. It is large because all agents may send one at once."""
 PATIENCE_SECONDS: Final = CHUNK_SECONDS
-"""Time after which whoever asked asks again: an answer to the first request would delay others."""
+"""Maximum time in the queue. The subscriber retries after it, so a response would be wasted."""
 
 
 class SnapshotServer(Generic[K, V]):
-    """Server of one table's snapshots.
+    """The server of one table's snapshots.
 
     Args:
-        advanced: Notified when the changelog's sequence has moved.
-        turn: Held while the rows are read.
+        advanced: Notified when the changelog's sequence has advanced.
+        turn: A lock that is held while the rows are read.
     """
 
     def __init__(
@@ -57,22 +61,22 @@ class SnapshotServer(Generic[K, V]):
         self._changelog = changelog
         self._advanced = advanced
         self._counters = counters
-        self._turn = turn
+        self._lock = turn
         self._snapshots = Snapshots(changelog)
         self._requests: Inbox[tuple[float, Msg]] = Inbox(PENDING)
         self.on_request: Callable[[], None] = lambda: None
         self.on_behind: Callable[[], None] = lambda: None
 
     async def serve(self) -> None:
-        """Answer requests, as one of the table's replicas, once it has a state; until cancelled."""
+        """Wait until the table is loaded, and then serve requests in the replicas' queue group."""
         await self._advanced.wait_until(lambda: self._changelog.sequence > 0)
 
         clock = asyncio.get_running_loop().time
 
         async def deliver(message: Msg) -> None:
-            if is_inbox(message.reply):  # or others had us publish where they may not
+            if is_inbox(message.reply):  # else a client could make this replica publish on any subject
                 self.on_request()
-                self._requests.offer((clock(), message))  # whoever finds no room asks again
+                self._requests.offer((clock(), message))  # if the queue is full, the subscriber retries
 
         table = self._changelog.table
         subscription = await self._bus.subscribe(self._bus.subjects.snapshot(table), deliver, queue=table.owner)
@@ -96,19 +100,19 @@ class SnapshotServer(Generic[K, V]):
                 await self._answer(message, request)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
                 log.warning("ignoring an invalid snapshot request on %s: %s", message.subject, error)
-            except Unavailable as error:  # the subscriber asks again
+            except Unavailable as error:  # the subscriber retries
                 self._counters.failures += 1
                 log.debug("failed to send a snapshot: %s", error)
 
     async def _answer(self, message: Msg, request: SnapshotRequest) -> None:
-        async with self._turn:
+        async with self._lock:
             chunks = self._snapshots.stream(message.subject.rpartition(".")[2], request)
             if self._changelog.is_computed:
                 chunks = iter(await in_steps(collect(chunks)))
         for chunk in chunks:
             await self._bus.publish(message.reply, chunk)
             self._counters.answer_bytes += len(chunk)
-            await asyncio.sleep(0)  # a Pace would give a whole turn to each of the workers
+            await asyncio.sleep(0)  # a Pace would give a full time slice to each of the workers
         self._counters.answers += 1
 
     async def _wait_for(self, sequence: int) -> None:

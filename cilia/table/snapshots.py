@@ -21,16 +21,16 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 KEPT_BYTES: Final = 32_000_000
-"""Encoded rows that are kept, at most."""
+"""Maximum size of the cache of encoded rows."""
 COMPRESSED_BYTES: Final = 4096
-"""Size of a shard from which on it is compressed."""
+"""Minimum encoded size at which a shard is compressed."""
 COMPRESSION: Final = 1
-"""Level of zlib: the next ones save a tenth more, for twice the time."""
+"""The zlib level. The next higher levels save a tenth more, but take twice the time."""
 
 
 @dataclass(slots=True)
 class _Kept:
-    """Encoded rows of a shard, and once they were asked for twice, compressed."""
+    """The cached encoding of a shard's rows. It is compressed on the second request."""
 
     version: tuple[int, int]
     blocks: Sequence[Block]
@@ -54,8 +54,9 @@ class Snapshots(Generic[K, V]):
         self._size = 0
 
     def answer(self, shard: str, request: SnapshotRequest) -> list[bytes]:
-        """Return the chunks that answer a request; if ``shard`` is EVERY_SHARD, for those that the
-        request names, or for all.
+        """Return the chunks of the response to a snapshot request.
+
+        EVERY_SHARD selects the shards that the request names, or all shards if it names none.
         """
         return list(self.stream(shard, request))
 
@@ -107,8 +108,8 @@ class Snapshots(Generic[K, V]):
         for block in pack(rows.get(shard, {}).items()):  # maybe computed just now
             blocks.append(block)
             yield block
-        if former := self._kept.pop(shard, None):
-            self._size -= former.size
+        if previous := self._kept.pop(shard, None):
+            self._size -= previous.size
         kept = self._kept[shard] = _Kept(version, blocks, sum(len(block.items) for block in blocks))
         self._size += kept.size
         while self._size > KEPT_BYTES and len(self._kept) > 1:

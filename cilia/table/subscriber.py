@@ -38,14 +38,14 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 EVENTS: Final = 65_536
-"""Messages pending for the loop, at most; more are dropped, and found missing."""
+"""Maximum number of queued messages. Further messages are dropped, and recovered by a resync."""
 EVENTS_AT_ONCE: Final = 512
 BYTES_AT_ONCE: Final = 128 << 10
-"""Size of the messages after which other tasks get their turn."""
+"""Number of bytes to process before yielding to other tasks."""
 
 
 class Every(Enum):
-    """Interest in all shards of a table: ``TableSubscriber(bus, table, ALL)``."""
+    """Subscribes to all shards of a table: ``TableSubscriber(bus, table, ALL)``."""
 
     ALL = auto()
 
@@ -54,10 +54,7 @@ ALL: Final = Every.ALL
 
 
 class TableSubscriber(Generic[K, V]):
-    """Replica of the shards of a table that its process is interested in.
-
-    ``run`` goes to the supervisor.
-    """
+    """A local copy of the subscribed shards of a table. The supervisor must run ``run``."""
 
     def __init__(
         self,
@@ -73,14 +70,15 @@ class TableSubscriber(Generic[K, V]):
         holder: str = "",
         gather_seconds: float = 0.0,
     ) -> None:
-        """Make a subscriber.
+        """Create a subscriber.
 
         Args:
-            shards: Those of interest at the start.
-            name: Name by which the owner knows which shards it holds; empty: the owner doesn't.
+            shards: The shards to subscribe to initially.
+            name: The name to which the publisher may address batches of deltas; empty if it does
+                not track this subscriber's shards.
             assembly_seconds: See :meth:`changes`.
-            is_optional: A cluster may lack its owner: when nobody is there to answer, it asks
-                again only after a beacon.
+            is_optional: The cluster may have no publisher of this table. If a request has no
+                responders, it is only retried after a beacon arrives.
             holder, gather_seconds: The old names of ``name`` and ``assembly_seconds``.
         """
         self._bus = bus
@@ -110,67 +108,71 @@ class TableSubscriber(Generic[K, V]):
 
     @property
     def complete(self) -> bool:
-        """Tell whether every shard of interest is known whole, so that others may prune by it."""
+        """Whether all subscribed shards are loaded, so that a missing row may be pruned
+        elsewhere.
+        """
         return self._shards.complete and self._interest.difference(self._shards.shards) <= {"*"}
 
     @property
     def is_current(self) -> bool:
-        """Tell whether the rows are whole, and nothing suggests that a change was missed."""
+        """Whether all subscribed shards are loaded, and nothing suggests that a change was
+        missed.
+        """
         return self._bus.connected and self.complete and {*self._shards.stale().values()} <= {ResyncReason.UNPROVEN}
 
     def shard_complete(self, shard: str) -> bool:
-        """Tell whether one shard is known whole."""
+        """Return True if a shard has been loaded."""
         return self._shards.sequence(shard) > 0
 
     def sequence(self, shard: str) -> int:
-        """Return the sequence up to which a shard is known; 0: not at all."""
+        """Return the sequence that a shard has reached, or 0 if it is not loaded."""
         return self._shards.sequence(shard)
 
     def rows(self, shard: str) -> Mapping[K, V]:
-        """Return a shard's rows; a live view, to read and not to keep."""
+        """Return a live view of a shard's rows. The caller must not modify or keep it."""
         known = self._shards.shards.get(shard)
         return known.rows if known is not None else {}
 
     @property
     def shards(self) -> Iterable[str]:
-        """Shards that are known, whole or not."""
+        """The names of all tracked shards, including those that are not loaded yet."""
         return self._shards.shards.keys()
 
     async def wait_complete(self) -> None:
-        """Wait until every shard of interest is whole; bound it with ``asyncio.timeout``."""
+        """Wait until all subscribed shards are loaded. The caller must apply a timeout."""
         await self._advanced.wait_until(lambda: self.complete)
 
     async def wait_sequence(self, shard: str, sequence: int) -> None:
-        """Wait until a shard is known at ``sequence`` or later; bound it likewise."""
+        """Wait until a shard has reached ``sequence``. The caller must apply a timeout."""
         await self._advanced.wait_until(lambda: self.sequence(shard) >= sequence)
 
     async def wait_until(self, holds: Callable[[], bool]) -> None:
-        """Wait until ``holds`` does, looking again as shards advance; bound it likewise."""
+        """Wait until ``holds`` returns True after an update. The caller must apply a timeout."""
         await self._advanced.wait_until(holds)
 
     async def changes(self) -> AsyncIterator[list[Change[K, V]]]:
-        """Give what changed, in batches with one change per shard; for one reader.
+        """Yield batches of changes, with one change per shard. Only one reader is supported.
 
-        Shards that one transaction changed are given at once; they are kept back until the last of
-        them has come, ``assembly_seconds`` at most.
+        The shards that one transaction changed are yielded together. They are held back until the
+        last of them has arrived, for at most ``assembly_seconds``.
         """
         while True:
             yield await self._changes.take()
 
     def take_changes(self) -> list[Change[K, V]]:
-        """Give that reader now what :meth:`changes` would give next."""
+        """Remove and return the batch that :meth:`changes` would yield next, without waiting."""
         return self._changes.take_now()
 
     # requests of readers
 
     def add_shard(self, shard: str) -> None:
-        """Take interest in a shard; it is complete once its snapshot has come."""
+        """Subscribe to a shard. It is complete once its snapshot has arrived."""
         self._interest.add(shard)
         self._interest_changed = True
         self._wake.set()
 
     def drop_shard(self, shard: str) -> None:
-        """Lose interest in a shard; its rows are given as removed."""
+        """Unsubscribe from a shard. Its rows are reported as removed."""
         self._interest.discard(shard)
         self._interest_changed = True
         self._wake.set()
@@ -198,7 +200,7 @@ class TableSubscriber(Generic[K, V]):
                 self._take_events()
                 await self._request_snapshots(inbox)
                 if self._wake.is_set:
-                    await asyncio.sleep(0)  # a busy table leaves others their turn
+                    await asyncio.sleep(0)  # a busy table must not starve other tasks
                 await self._wake.wait(self._seconds_to_next_request())
         finally:
             for subscription in (*fixed, *self._subscriptions.values()):
@@ -270,7 +272,7 @@ class TableSubscriber(Generic[K, V]):
 
     def _on_chunk(self, message: Msg) -> None:
         name, now = _last_token(message), self._clock()
-        if not message.data:  # the server: no responders
+        if not message.data:  # NATS reports that there are no responders
             self._awaits_beacon = self._is_optional
             self._requests.fail(name, now)
             return

@@ -1,7 +1,6 @@
-"""Rows as messages: arrays of encoded rows, packed to a size that the bus carries.
+"""Encodes table rows as msgpack arrays that fit within the message size limit of NATS.
 
-A row is encoded once and its bytes are kept (:class:`Block`), whatever number of subscribers ask
-for it.
+A row is encoded once, and its bytes (:class:`Block`) are reused for all subscribers.
 """
 
 import random
@@ -22,7 +21,7 @@ Item = TypeVar("Item", covariant=True)
 
 BLOCK_ROWS: Final = 4096
 BLOCK_BYTES: Final = 400_000
-"""Half of what a message may be (nats-server: 1 MiB), so that one big row more still fits."""
+"""Under half of the message size limit of NATS (1 MiB), so that one more large row still fits."""
 
 _encoder = msgspec.msgpack.Encoder()
 encode = _encoder.encode
@@ -30,7 +29,7 @@ encode = _encoder.encode
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """``count`` encoded items, one after the other, without the array's head."""
+    """``count`` concatenated msgpack items, without an array header."""
 
     count: int
     items: bytes
@@ -40,14 +39,14 @@ EMPTY: Final = Block(0, b"")
 
 
 class Packed(Sized, Iterable[Item]):
-    """Changes of one shard that are kept in a smaller form than rows, and encode themselves.
+    """A compact representation of one shard's changes, with its own encoder.
 
-    Iteration gives them as rows; ``len`` is the room that they take in a log, in rows.
+    Iteration yields the changes as rows. ``len`` is their weight in the change log, in rows.
     """
 
     @abstractmethod
     def pack(self) -> Iterator[tuple[Block, Block]]:
-        """Yield upserts and removes, as many of each as one message takes."""
+        """Yield pairs of upserts and removes. Each pair fits into one message."""
 
 
 def array(block: Block) -> Raw:
@@ -87,7 +86,7 @@ def encode_delta(delta: Delta[K, V]) -> list[bytes]:
 
 
 def encode_packed(delta: Delta[K, V], changes: Packed[tuple[K, V | None]]) -> list[bytes]:
-    """Return the messages of a delta whose rows are ``changes``; its own are without meaning."""
+    """Encode a delta as messages, with ``changes`` in place of the delta's own rows."""
     return _encode_parts(delta, list(changes.pack()))
 
 
