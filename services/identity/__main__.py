@@ -37,7 +37,7 @@ from services.identity.survivors import survivors_of
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it is stopped."""
     numbers = number_range(config.numbering, config.identities)
     label_filter = read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
@@ -95,7 +95,7 @@ async def run(config: Config) -> None:
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("identity", Config, run)
 
 

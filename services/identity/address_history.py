@@ -1,6 +1,7 @@
 """Remembers which pods recently had each address, and which changes to announce. No I/O.
 
-Agents name a flow some time after its packet, when the address may already belong to another pod.
+Agents look up the pod names of a flow some time after its packet. By then, the address may already
+belong to another pod.
 """
 
 import time
@@ -17,9 +18,9 @@ KEEP_SECONDS: Final = 120.0
 MAX_ENDED: Final = 65_536
 MAX_PER_ADDRESS: Final = 4
 MAX_REUSED: Final = 1024
-"""Reused addresses in one announcement. More than that invalidate all cached names."""
+"""Maximum number of reused addresses in one announcement. More invalidate all cached names."""
 MAX_CHANGED: Final = 64
-"""Other addresses in one announcement. Cached names of further ones expire by age."""
+"""Maximum number of other addresses in one announcement. Cached names of the rest expire by age."""
 
 
 class _Ended(NamedTuple):

@@ -20,8 +20,7 @@ def prefix_labels(prefix: str) -> str:
     """Return the canonical labels of a prefix such as ``10.0.0.0/8``.
 
     Raises:
-        BadField: It is none, has bits behind its length, or is all of its family, which is the
-            world.
+        BadField: The prefix is malformed, has host bits set, or is a /0, which is ``world``.
     """
     try:
         network = ip_network(prefix)
@@ -34,10 +33,10 @@ def prefix_labels(prefix: str) -> str:
 
 @lru_cache(maxsize=65_536)
 def node_labels(texts: tuple[str, ...]) -> str:
-    """Return the canonical labels of a node with labels such as ``zone=a``; empty for one without.
+    """Return the canonical form of node labels such as ``zone=a``; empty if there are none.
 
     Raises:
-        BadLabel: A text is no label, or a key has two values.
+        BadLabel: A label is malformed, or a key has two values.
     """
     return canonical(node(texts))
 
@@ -58,5 +57,5 @@ def node_prefixes(row: Node) -> tuple[str, ...]:
 
 
 def prefix_of(labels: Labels) -> str:
-    """Return the prefix that labels stand for; empty if for none."""
+    """Return the prefix of the first CIDR label, or an empty string if there is none."""
     return next((str(parse_prefix(label.key)) for label in labels if label.source == CIDR), "")

@@ -31,7 +31,7 @@ ROUND_SECONDS: Final = 2.0
 KEYS_AT_ONCE: Final = 100
 COMPARISONS_AT_ONCE: Final = 256
 RESERVE_SECONDS: Final = 2.0
-"""Longest time that a policy change waits for the leader to store new labels."""
+"""Maximum time that a policy change waits for the leader to store new labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,11 @@ async def reserve_criteria(etcd: Etcd, keys: Keys, cache: IdentityCache, criteri
             while await _compare(cache):
                 await cache.addresses_changed.wait()
     except TimeoutError:
-        log.warning("the nodes lack the labels for a new policy after %g s; they follow later", RESERVE_SECONDS)
+        log.warning(
+            "timed out after %g s waiting for the node identities that a new policy needs; "
+            "the policy will match those nodes once their identities are updated",
+            RESERVE_SECONDS,
+        )
     return cache.addresses.revision
 
 

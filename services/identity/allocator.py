@@ -1,13 +1,14 @@
 """Allocates cluster-wide unique identities for label sets, each in one etcd transaction.
 
+The transaction also writes the *use* of the identity, which is an endpoint's row or a reference.
 Replicas allocate concurrently. A replica's cache may be stale, so the transaction verifies it::
 
     labels cached as n  if value/<labels> = n:          put the use
     labels not cached   if no value/<labels>, no id/n:  put id/n, value/<labels>, the use
                         else the existing value gives the identity, or n is already taken
 
-An identity from a previous range counts as missing. Its labels get a replacement, provided that the
-value key is unchanged (renumbering.py). Nothing is allocated under a superseded numbering.
+An identity from a previous ID range counts as missing. Its labels get a replacement, provided that
+the value key is unchanged (renumbering.py). Nothing is allocated in a superseded range.
 
 The transaction that starts using an identity also removes its garbage collection mark (gc_plan.py).
 
@@ -37,10 +38,10 @@ ATTEMPTS: Final = 12
 FIRST_PAUSE_SECONDS: Final = 0.002
 MAX_PAUSE_SECONDS: Final = 0.1
 MAX_RECENT: Final = 4096
-"""Numbers that were found in etcd and are remembered until the cache has long heard of them."""
+"""Maximum number of recent allocations that are remembered while the cache catches up."""
 
 Use = Callable[[Identity], Op]
-"""Writes what uses the identity: a reference, or an endpoint's row."""
+"""Returns the etcd operation that writes a use of an identity: a reference or an endpoint's row."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,43 +55,42 @@ class _AnyOf(Container[Identity]):
 
 @dataclass(frozen=True, slots=True)
 class Allocator:
-    """Finds or makes the identity of a label set."""
+    """Finds or creates the identity of a label set."""
 
     etcd: Etcd
     keys: Keys
     cache: IdentityCache
     numbers: range
-    """Numbers by the settings; they yield to a numbering that another replica has stored since."""
+    """The configured ID range. A newer range that another replica has stored takes precedence."""
     random: Random
     _recent: dict[str, Identity] = field(default_factory=dict)
-    """Canonical labels -> number, the latest last, which the cache may not know yet."""
+    """Recent identities by canonical labels, newest last. The cache may not have them yet."""
     _making: dict[str, "asyncio.Future[None]"] = field(default_factory=dict)
-    """Canonical labels whose identity is being made -> the end of that."""
+    """A future for each label set whose identity is being created, for other requests to await."""
 
     async def reserve(self, canonical: str) -> tuple[Identity, Revision]:
-        """Have an identity that nobody is said to use; it goes in time unless the cache finds a
-        use of it.
+        """Allocate an identity without a reference. It is garbage-collected unless it gets a user.
 
         Raises:
-            IdentitiesExhausted, TooContended, Unavailable: As :meth:`allocate`.
+            IdentitiesExhausted, TooContended, Unavailable: See :meth:`allocate`.
         """
         return await self._attempt(canonical, None)
 
     async def allocate(self, canonical: str, use: Use, member: Member | None = None) -> tuple[Identity, Revision]:
-        """Write ``use`` of the identity of ``canonical``, which is made if need be.
+        """Find or create the identity of ``canonical``, and write ``use`` in the same transaction.
 
         Args:
-            member: The node that it is for; None: no node's.
+            member: The node for which the use is written, if any.
 
         Returns:
             The identity, and the revision at which it and its use exist.
 
         Raises:
-            IdentitiesExhausted: The labels are new, and every number is in use.
+            IdentitiesExhausted: The labels are new, and every ID is in use.
             NotMember: The node has been removed.
-            ForeignAddress: The use is of an address that isn't the node's.
-            TooContended: Others won every attempt.
-            Unavailable: etcd doesn't answer.
+            ForeignAddress: An address is outside the node's blocks.
+            TooContended: Every attempt conflicted with another writer.
+            Unavailable: etcd does not respond.
         """
         return await self._attempt(canonical, use, member)
 
@@ -104,15 +104,15 @@ class Allocator:
         return await self._attempt_until_done(canonical, use, member)
 
     async def _make(self, canonical: str, use: Use | None, member: Member | None) -> tuple[Identity, Revision]:
-        """Make an identity for all who wait for it; without etcd all of them fail at once."""
+        """Create an identity for all waiting requests. If etcd is down, they all fail together."""
         made = self._making[canonical] = asyncio.get_running_loop().create_future()
         try:
             return await self._attempt_until_done(canonical, use, member)
-        except TooLate:  # its own caller has gone; others have not
+        except TooLate:  # only this request has timed out, not the waiting ones
             raise
         except Unavailable as error:
             made.set_exception(error)
-            made.exception()  # maybe nobody else waits
+            made.exception()  # marks it as retrieved, in case no other request is waiting
             raise
         finally:
             del self._making[canonical]
@@ -146,7 +146,7 @@ class Allocator:
                 continue
             value = outcome.value(self.keys.identity_value(canonical))
             found = None if value is None else Identity(int(value))
-            if found == known:  # the labels are as we thought, so the number is taken, or out of range now
+            if found == known:  # the labels' key is unchanged, so the ID is taken or now out of range
                 lost.add(number)
                 await backoff.pause()
             known = found

@@ -25,7 +25,7 @@ ROUND_SECONDS: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Backfill:
-    """Allocates what is missing. ``run`` goes to the supervisor."""
+    """Allocates missing identities. The supervisor must run ``run``."""
 
     prefixes: Allocator
     nodes: Allocator
@@ -34,7 +34,7 @@ class Backfill:
     elected: Callable[[], bool]
 
     async def run(self) -> None:
-        """Look now and then, until cancelled; of two replicas at once the second finds it done."""
+        """Check for missing identities periodically. Two overlapping leaders are harmless."""
         is_due = asyncio.Event()
         self.cache.on_listed = is_due.set
         while True:

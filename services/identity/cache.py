@@ -54,10 +54,10 @@ Change = RowChange[Any, Any]
 
 
 class IdentityCache:
-    """Identities, who uses them, and which await deletion.
+    """Tracks identities, their users, and their garbage collection marks.
 
     Args:
-        numbering: The one that holds until etcd tells one; None: the default.
+        numbering: The ID range to assume until one is read from etcd; None selects the default.
     """
 
     def __init__(self, keys: Keys, numbering: Numbering | None = None, *, cidrs_match_nodes: bool = False) -> None:
@@ -68,7 +68,7 @@ class IdentityCache:
         self.address_changes = 0
         """Number of notifications of ``addresses_changed``."""
         self.numbering = numbering or Numbering()
-        """Numbering that was stored last; it outlives the removal of its key."""
+        """The most recently stored ID range. It remains valid if its key is deleted."""
         self.prefixes = (
             keys.identities,
             keys.identity_refs,
@@ -82,23 +82,23 @@ class IdentityCache:
             keys.remote_endpoints,
             *self._about_addresses,
         )
-        """Prefixes of the keys that it folds."""
+        """The etcd key prefixes that this cache needs."""
         self.on_listed: Callable[[], None] = lambda: None
-        """Is called when backends of a service that a policy names may lack an identity."""
+        """Called when the backends of a Service that a policy names may lack an identity."""
         self.history = AddressHistory()
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state before a full reload from etcd."""
         self.history.reset()
         self.endpoints = EndpointIndex(self.history)
         self.addresses = NodeAddresses(cidrs_match_nodes=self._cidrs_match_nodes)
         self._addresses_with: dict[str, set[str]] = {}
         """Canonical labels -> the addresses for which they are stored."""
         self.numbering_revision = Revision(0)
-        """Revision of the numbering's key; 0: there is none."""
+        """The revision of the ID range's key, or 0 if the key does not exist."""
         self.strays: set[Identity] = set()
-        """Identities of our pods that a former numbering gave."""
+        """Local pod identities that were allocated in a previous ID range."""
         self._remote = RemoteIdentities()
         self._numbers: dict[str, Identity] = {}
         self._created: dict[Identity, Revision] = {}
@@ -134,7 +134,7 @@ class IdentityCache:
 
     @property
     def identities(self) -> Mapping[Identity, str]:
-        """Number -> canonical labels, of this cluster's own."""
+        """The canonical labels of each identity of the local cluster."""
         return self._canonical
 
     @property
@@ -148,15 +148,15 @@ class IdentityCache:
         return self._marks
 
     def number_of(self, canonical: str) -> Identity | None:
-        """Return the number of a label set, if it has one."""
+        """Return the identity of a label set, or None if it has none."""
         return self._numbers.get(canonical)
 
     def labels_of(self, identity: Identity) -> str:
-        """Return the canonical labels of an identity, ours or a remote cluster's; empty: none."""
+        """Return the canonical labels of a local or remote-cluster identity; empty if unknown."""
         return self._canonical.get(identity) or self._remote.labels_of(identity)
 
     def is_stray(self, identity: int) -> bool:
-        """Tell whether a number is for pods, and none that the cluster may allocate now."""
+        """Return True for a pod identity outside the cluster's current ID range."""
         return FIRST_ALLOCATED <= identity < PREFIX_SCOPE and identity not in self.numbering.numbers
 
     def users(self, identity: Identity) -> int:
@@ -168,7 +168,7 @@ class IdentityCache:
         return canonical in self._required
 
     def unused(self) -> dict[Identity, Revision]:
-        """Return the identities that nobody uses, and the revision of each one's master key."""
+        """Return the unused identities, each with the revision of its master key."""
         return {
             identity: revision
             for identity, revision in self._created.items()
@@ -178,7 +178,9 @@ class IdentityCache:
         }
 
     def missing(self) -> tuple[str, ...]:
-        """Return canonical labels of policies' prefixes and of nodes without lasting identity."""
+        """Return the required prefix and node label sets whose identity is absent or marked
+        unused.
+        """
         return tuple(labels for labels in self._required if self._lasting(labels) is None)
 
     def listed_servers(self) -> set[Criterion]:
@@ -191,12 +193,12 @@ class IdentityCache:
         return self._node_of_address.get(address, ("", ""))[1]
 
     def _lasting(self, labels: str) -> Identity | None:
-        """Return the identity of canonical labels, unless it is about to go."""
+        """Return the identity of canonical labels, unless it is marked for garbage collection."""
         identity = self._numbers.get(labels)
         return None if identity in self._marks else identity
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
-        """Fold a written key in; return the changes of tables that it means."""
+        """Apply a write of an etcd key, and return the resulting row changes."""
         keys = self._keys
         if key.startswith(keys.endpoints):
             return self.endpoints.put(_ENDPOINT.decode(value), revision)
@@ -230,7 +232,7 @@ class IdentityCache:
         return ()
 
     def delete(self, key: str) -> Iterable[Change]:
-        """Fold a deleted key in; return the changes of tables that it means."""
+        """Apply the deletion of an etcd key, and return the resulting row changes."""
         keys = self._keys
         if key.startswith(keys.endpoints):
             return self.endpoints.delete(_endpoint_key(key.removeprefix(keys.endpoints)))
@@ -299,10 +301,10 @@ class IdentityCache:
         self.addresses_changed.notify()
 
     def _put_remote(self, key: str, value: bytes, revision: Revision) -> tuple[Change, ...]:
-        """Fold a remote cluster's row into the tables, and into nothing that allocates or collects.
+        """Apply a remote cluster's row to the tables. Allocation and garbage collection ignore it.
 
         Raises:
-            ValueError: An endpoint is another than its key says, and might pass for one of ours.
+            ValueError: An endpoint does not match its key, so it could impersonate a local pod.
         """
         if key.startswith(self._keys.remote_endpoints):
             row, named = _ENDPOINT.decode(value), _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
@@ -336,7 +338,7 @@ class IdentityCache:
         self._canonical[identity] = canonical
         if self.is_stray(identity):
             self.strays.add(identity)
-            self._numbers.setdefault(canonical, identity)  # its twin comes first
+            self._numbers.setdefault(canonical, identity)  # its replacement takes precedence
         else:
             self._numbers[canonical] = identity
         self._created[identity] = revision
@@ -355,7 +357,9 @@ class IdentityCache:
         return tuple(map(self._change_at, self._prefixes_of(identity)))
 
     def _change_at(self, prefix: str) -> Change:
-        """Return the prefix's row of now: a node's identity if it is one's address, or its own."""
+        """Return a prefix's current row. A node's identity takes precedence over a CIDR
+        identity.
+        """
         stored = self.addresses.stored.get(prefix)
         # Stored labels keep their identities, so a late mark of garbage collection does not count.
         if stored and (identity := self.number_of(stored.labels.labels)):
@@ -366,7 +370,7 @@ class IdentityCache:
         return RowChange(PREFIXES, prefix, None if identity is None else PrefixRow(identity))
 
     def _prefixes_of(self, identity: Identity) -> tuple[str, ...]:
-        """Return the prefixes that an identity is of; none for those of pods."""
+        """Return the prefixes that have an identity. A pod identity has none."""
         canonical = self._canonical.get(identity, "")
         found = sorted(self._addresses_with.get(canonical, ()))
         if identity in node_range():
@@ -376,13 +380,13 @@ class IdentityCache:
         return tuple(dict.fromkeys(found))
 
     def _put_node(self, key: str, labels: str, prefixes: tuple[str, ...]) -> tuple[Change, ...]:
-        """Note the labels and addresses of a node; of one without labels, nothing."""
+        """Record the labels and addresses of a node. A node without labels is not recorded."""
         self._notify_addresses()
         node = (labels, prefixes) if labels else ("", ())
-        _, before = former = self._nodes.pop(key, ("", ()))
+        _, before = previous = self._nodes.pop(key, ("", ()))
         if labels:
             self._nodes[key] = node
-        if node == former:
+        if node == previous:
             return ()
         for prefix in before:
             if self._node_of_address.get(prefix, ("", ""))[0] == key:
@@ -392,7 +396,7 @@ class IdentityCache:
         return tuple(map(self._change_at, {*before, *node[1]}))
 
     def _require_listed(self, services: Iterable[str]) -> None:
-        """Note the listed backends of some services, as far as policies name these."""
+        """Require identities for the listed backends of the given Services that policies name."""
         for service in services:
             listed = listed_prefixes(self._services.parts_of(service)) if self._services.is_named(service) else []
             self._require(service, tuple(prefix_labels(str(prefix)) for prefix in listed))
@@ -403,7 +407,7 @@ class IdentityCache:
                 self.on_listed()
 
     def _require(self, key: str, labels: tuple[str, ...]) -> None:
-        """Note the canonical labels that need an identity for a policy, a service or a node."""
+        """Record the label sets for which a policy, a Service or a node needs identities."""
         for each in self._required_by.pop(key, ()):
             self._required[each] -= 1
             if not self._required[each]:

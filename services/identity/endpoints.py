@@ -47,7 +47,7 @@ class EndpointIndex:
 
     @property
     def rows(self) -> Iterator[Endpoint]:
-        """Rows of this cluster's own. The index may change while they are iterated."""
+        """The rows of the local cluster. The index may change while they are iterated."""
         for node in list(self._by_node):
             if not cluster_of(node):
                 yield from list(self._by_node.get(node, {}).values())
@@ -68,7 +68,9 @@ class EndpointIndex:
         yield from {id(row): row for address in addresses if (row := self._owner(address)) is not None}.values()
 
     def other_owners(self, owners: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
-        """Yield the addresses that don't have the owners given, with the numbers that they have."""
+        """Yield each address whose owner differs from the given owner, with the actual owner's
+        ID.
+        """
         for address, believed in owners:
             row = self._owner(address)
             number = NOBODY if row is None else owner_number(row.node, row.id)
@@ -76,11 +78,11 @@ class EndpointIndex:
                 yield address, number
 
     def put(self, row: Endpoint, revision: Revision) -> tuple[Change, ...]:
-        """Take a written row; return the changes of tables that it means."""
+        """Add or update an endpoint, and return the resulting row changes."""
         row = _compact(row)
         key, is_remote = EndpointKey(row.node, row.id), cluster_of(row.node)
         owners = self._owners_before(key, row)
-        former = self._remove(key)
+        previous = self._remove(key)
         self._by_node.setdefault(row.node, {})[key] = row
         self._by_namespace.setdefault(row.namespace, {})[key] = row
         self.count += 1
@@ -93,17 +95,17 @@ class EndpointIndex:
         else:
             self._remote_since[key] = revision
             addresses = self._remote_addresses(row)
-        moved = () if former is None or former.identity == row.identity else (_left(former),)
-        names = _name_changes(key, former, row)
-        return RowChange(ENDPOINTS, key, row), addresses, *moved, *names, *self._rivals(former), *self._rivals(row)
+        moved = () if previous is None or previous.identity == row.identity else (_left(previous),)
+        names = _name_changes(key, previous, row)
+        return RowChange(ENDPOINTS, key, row), addresses, *moved, *names, *self._rivals(previous), *self._rivals(row)
 
     def delete(self, key: EndpointKey) -> tuple[Change, ...]:
-        """Take a deleted row; return the changes of tables that it means."""
+        """Remove an endpoint, and return the resulting row changes."""
         owners = self._owners_before(key, None)
-        former = self._remove(key)
+        previous = self._remove(key)
         self._note_owners(owners)
-        left = () if former is None else (_left(former),)
-        return RowChange(ENDPOINTS, key, None), *left, *_name_changes(key, former, None), *self._rivals(former)
+        left = () if previous is None else (_left(previous),)
+        return RowChange(ENDPOINTS, key, None), *left, *_name_changes(key, previous, None), *self._rivals(previous)
 
     def _owners_before(self, key: EndpointKey, row: Endpoint | None) -> dict[str, Endpoint | None]:
         """Return the current owners of the addresses that a write or deletion affects."""
@@ -118,15 +120,15 @@ class EndpointIndex:
         return self._at.get(address) or self._remote_at.get(address)
 
     def _remote_addresses(self, row: Endpoint) -> Change:
-        """Return the change that a remote pod has those of its addresses that none of ours has."""
+        """Return the address row of a remote-cluster pod, without addresses that local pods
+        have.
+        """
         ipv4, ipv6 = ("" if address in self._at else address for address in (row.ipv4, row.ipv6))
         since = self._remote_since[EndpointKey(row.node, row.id)]
         return RowChange(ADDRESSES, _pod_key(row), PodAddresses(ipv4, ipv6, since) if ipv4 or ipv6 else None)
 
     def _rivals(self, row: Endpoint | None) -> list[Change]:
-        """Return the changes of remote pods that claim an address which a pod of ours takes or
-        gives up.
-        """
+        """Return the updated rows of remote-cluster pods that claim an address of a local pod."""
         if row is None or not self._remote_at or cluster_of(row.node):
             return []
         rivals = (self._remote_at.get(address) for address in (row.ipv4, row.ipv6))
@@ -166,12 +168,12 @@ def _compact(row: Endpoint) -> Endpoint:
     return replace(row, node=_shared(row.node), identity=identity, namespace=namespace, named_ports=ports, owner=owner)
 
 
-def _name_changes(key: EndpointKey, former: Endpoint | None, row: Endpoint | None) -> tuple[Change, ...]:
-    """Return the change of a pod's DNS names. A remote cluster cannot name its pods in ours."""
+def _name_changes(key: EndpointKey, previous: Endpoint | None, row: Endpoint | None) -> tuple[Change, ...]:
+    """Return the change of a pod's DNS names. The names of remote-cluster pods are ignored."""
     if row and row.dns_names and not cluster_of(key.node):
         addresses = tuple(filter(None, (row.ipv4, row.ipv6)))
         return (RowChange(POD_NAMES, key, PodNames(row.namespace, row.dns_names, addresses)),)
-    return (RowChange(POD_NAMES, key, None),) if former and former.dns_names else ()
+    return (RowChange(POD_NAMES, key, None),) if previous and previous.dns_names else ()
 
 
 def _pod_key(row: Endpoint) -> PodKey:
@@ -179,5 +181,5 @@ def _pod_key(row: Endpoint) -> PodKey:
 
 
 def _left(row: Endpoint) -> Change:
-    """Return the change that a pod is none of its identity's any more."""
+    """Return the change that removes a pod from the addresses of its identity."""
     return RowChange(ADDRESSES, _pod_key(row), None)

@@ -18,7 +18,7 @@ from cilia.errors import Refused
 
 
 class IdentitiesExhausted(Refused):
-    """Every number of this cluster's range is in use."""
+    """Every identity in this cluster's range is in use."""
 
     def __init__(self, numbers: range) -> None:
         text = (
@@ -29,7 +29,7 @@ class IdentitiesExhausted(Refused):
 
 
 class NotMember(Refused):
-    """A node that is no member any more, or anew, owns none of the addresses that it had."""
+    """The node was removed or has re-registered, so it no longer owns its previous addresses."""
 
     def __init__(self, node: NodeName, incarnation: Incarnation) -> None:
         text = (
@@ -40,7 +40,7 @@ class NotMember(Refused):
 
 
 class ForeignAddress(Refused):
-    """A node publishes an endpoint with an address that isn't its own to give."""
+    """A node tried to publish an endpoint with an address outside its blocks."""
 
     def __init__(self, node: NodeName, address: str, blocks: Sequence[str]) -> None:
         text = f"{address} is outside the address blocks of node {node!r} ({', '.join(blocks) or 'it has none'})"
@@ -48,14 +48,14 @@ class ForeignAddress(Refused):
 
 
 class BadField(Refused):
-    """A field of a request makes no sense."""
+    """A field of the request is invalid."""
 
     def __init__(self, field: str, value: str, reason: str) -> None:
         super().__init__(Problem(ProblemCode.INVALID, reason, field=field, value=value))
 
 
 class TooContended(Refused):
-    """Other writers won every attempt."""
+    """Every attempt of a transaction conflicted with another writer."""
 
     def __init__(self, what: str, attempts: int) -> None:
         text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"

@@ -40,9 +40,9 @@ class IdentityGC:
     counters: GCCounters
 
     async def run(self) -> None:
-        """Do a round every ``round_seconds`` until cancelled.
+        """Run a round every ``round_seconds``, until cancelled.
 
-        Two replicas at once do no harm: what a round removes depends on the mark that it has seen.
+        Two overlapping leaders are harmless, because a deletion requires an unchanged mark.
         """
         marks: Mapping[Identity, Revision] = dict(self.cache.marks)
         unused = self.cache.unused()
@@ -58,18 +58,18 @@ class IdentityGC:
         among: Container[Identity] | None = None,
         spared: Container[Identity] = (),
     ) -> Mapping[Identity, Revision]:
-        """Do one round; return the marks that it saw, for the next.
+        """Run one round, and return the marks that it saw as input for the next round.
 
         Args:
-            among: Identities that it is confined to; None: all.
-            spared: Identities that it leaves alone.
+            among: Restricts the round to these identities; None means all.
+            spared: Identities to skip.
         """
         marks, unused = dict(self.cache.marks), self.cache.unused()
         steps = plan_round(unused=unused, marks=marks, marks_before=marks_before, known=self.cache.identities)
         steps = [step for step in steps if step.identity not in spared]
         try:
             await self._carry_out([step for step in steps if among is None or step.identity in among])
-        except Unavailable as error:  # the next round sees what is left
+        except Unavailable as error:  # the next round plans the remaining steps
             self.counters.failed_rounds += 1
             log.warning("failed to garbage-collect identities, will retry: %s", error)
         return marks
@@ -79,7 +79,7 @@ class IdentityGC:
             if not self.elected():
                 return
             outcome = await self.etcd.txn(self._transaction(step))
-            if isinstance(step, Delete) and not outcome.succeeded and self._has_twin(step, outcome):
+            if isinstance(step, Delete) and not outcome.succeeded and self._has_replacement(step, outcome):
                 outcome = await self.etcd.txn(self._deletion(step))
             match step, outcome.succeeded:
                 case Mark(), True:
@@ -112,8 +112,10 @@ class IdentityGC:
         unreferenced = absent_prefix(f"{self.keys.identity_refs}{step.identity}/")
         return Txn((unchanged(mark, step.mark_revision), unreferenced), (delete(master), delete(mark)))
 
-    def _has_twin(self, step: Delete, refused: TxnResult) -> bool:
-        """Tell whether the key of an identity's labels has passed to a twin (renumbering.py), which
-        may be gone too. It never comes back while the identity exists.
+    def _has_replacement(self, step: Delete, refused: TxnResult) -> bool:
+        """Return True if the key of an identity's labels was moved to a replacement identity.
+
+        The replacement (renumbering.py) may have been deleted since. The key never points back to
+        the old identity while that exists.
         """
         return refused.value(self.keys.identity_value(step.canonical)) != str(step.identity).encode()

@@ -67,9 +67,9 @@ def plan_round(
 
     Args:
         unused: Identities without a user -> revision of their master key.
-        marks: The marks there are -> their revision.
+        marks: The current marks -> their revision.
         marks_before: The marks that the previous round saw. A new leader has none, and so only
-            begins to count.
+            deletes identities from its next round on.
         known: All identities -> their canonical labels.
     """
     steps: list[Step] = [

@@ -1,7 +1,9 @@
-"""Keeps criteria in effect for a while without a policy or an EndpointSlice that names them.
+"""Temporarily keeps the *criteria* by which node and API server addresses get identity labels.
 
-An API server leaves its EndpointSlice before its connections end, so its address lingers. A
-policy's criteria are held before the policy is stored, so that nodes have their labels first.
+A criterion is a node label or a CIDR that a policy selects, or an API server's address. An API
+server leaves its EndpointSlice before its connections end, so its address is held for a while
+longer. A policy's criteria are held before the policy is stored, so that nodes have their labels
+first.
 """
 
 from collections.abc import Mapping, Set

@@ -22,13 +22,13 @@ _parse_block: Final = lru_cache(maxsize=65_536)(ip_network)
 
 
 class Blocks(NamedTuple):
-    """Blocks of a node's pods, as of the revision that last changed its row; 0: not known."""
+    """A node's pod address blocks, with the revision of the node's row (0 if unknown)."""
 
     revision: Revision = Revision(0)
     cidrs: Sequence[str] = ()
 
     def foreign(self, addresses: Sequence[str]) -> str:
-        """Return the first of a pod's addresses that is of none of them; empty if there is none."""
+        """Return the first address that is outside all blocks, or an empty string."""
         blocks = [_parse_block(cidr) for cidr in self.cidrs]
         outside = (each for each in addresses if not any(ip_address(each) in block for block in blocks))
         return next(outside, "")
@@ -36,12 +36,12 @@ class Blocks(NamedTuple):
 
 @dataclass(slots=True)
 class Member:
-    """One incarnation of a node, and the addresses for which it writes.
+    """One registration of a node, and the pod addresses that it wants to publish.
 
-    What is known of its blocks may be old. The transaction tells, and the next one knows better.
+    The cached blocks may be stale. The transaction then fails, and reads them for the next attempt.
 
     Raises:
-        NotMember: It is none.
+        NotMember: The incarnation is not positive.
     """
 
     keys: Keys
@@ -51,14 +51,14 @@ class Member:
     known: Blocks = field(default=Blocks())
 
     def __post_init__(self) -> None:
-        if self.incarnation <= 0:  # to etcd, 0 says that there is no such node
+        if self.incarnation <= 0:  # in etcd, revision 0 would match a missing node
             raise NotMember(self.node, self.incarnation)
         if self.known.foreign(self.addresses):
             self.known = Blocks()
 
     @property
     def conditions(self) -> tuple[Compare, Compare]:
-        """The node is registered, as this incarnation, and has the blocks that are known."""
+        """The etcd conditions that the node's registration and blocks are unchanged."""
         key = self.keys.node(self.node)
         return created_at(key, self.incarnation), unchanged(key, self.known.revision)
 
@@ -68,11 +68,11 @@ class Member:
         return get(self.keys.node(self.node))
 
     def learn(self, refused: TxnResult) -> bool:
-        """Take note of the node's row that a failed transaction read; tell whether it is news.
+        """Update the blocks from a failed transaction; return True if the node's row has changed.
 
         Raises:
-            NotMember: The transaction failed for good, since the node isn't that member.
-            ForeignAddress: Likewise, since an address isn't the node's.
+            NotMember: The node was removed or has re-registered, so a retry cannot succeed.
+            ForeignAddress: An address is outside the node's blocks, so a retry cannot succeed.
         """
         row = next((record for record in refused.records if record.key == self.keys.node(self.node)), None)
         if row is None or row.create_revision != self.incarnation:

@@ -1,4 +1,4 @@
-"""Stores the cluster's identity numbering in etcd, so that all replicas use the same range.
+"""Stores the cluster ID and its width (the *numbering*) in etcd. They define the identity range.
 
 Each replica compares its settings with the stored numbering at startup. A different numbering is
 accepted only if the settings name the stored one as the previous numbering and no remote cluster is
@@ -20,17 +20,17 @@ log = logging.getLogger(__name__)
 NUMBERING: Final = msgspec.json.Decoder(Numbering)
 
 
-def check_change(stored: Numbering, wanted: Numbering, former: Numbering, remotes: list[str]) -> None:
-    """Refuse settings that would replace the stored numbering by mistake, or under a mesh.
+def check_change(stored: Numbering, wanted: Numbering, previous: Numbering, remotes: list[str]) -> None:
+    """Reject a new numbering that is not confirmed, or while remote clusters are connected.
 
     Raises:
-        BadConfig: Names the setting that differs, and what helps.
+        BadConfig: The error names the setting that differs, and how to proceed.
     """
     field = "cluster_id" if wanted.cluster_id != stored.cluster_id else "cluster_id_bits"
     has = f"the cluster has ID {stored.cluster_id} ({stored.cluster_id_bits} bits)"
     if remotes:
         reason = f"{has} and is connected to {', '.join(remotes)}; run `cilia mesh disconnect` before changing the ID"
-    elif former != stored:
+    elif previous != stored:
         consent = f"former_cluster_id={stored.cluster_id} and former_cluster_id_bits={stored.cluster_id_bits}"
         reason = f"{has}, and all replicas must agree; to renumber it, also set {consent}"
     else:
@@ -39,20 +39,20 @@ def check_change(stored: Numbering, wanted: Numbering, former: Numbering, remote
 
 
 async def store_if_absent(etcd: Etcd, keys: Keys, numbering: Numbering) -> None:
-    """Write the numbering again after somebody has removed its key.
+    """Store the numbering again if its etcd key was deleted.
 
     Raises:
-        Unavailable: etcd doesn't answer.
+        Unavailable: etcd does not respond.
     """
     await etcd.txn(Txn((absent(keys.numbering),), (put(keys.numbering, msgspec.json.encode(numbering)),)))
 
 
-async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, former: Numbering) -> None:
-    """Have ``wanted`` stored; a cluster that has always had the default stores nothing.
+async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, previous: Numbering) -> None:
+    """Store the numbering ``wanted``. A cluster that has always used the default stores nothing.
 
     Raises:
-        BadConfig: As :func:`check_change`.
-        Unavailable: etcd doesn't answer.
+        BadConfig: See :func:`check_change`.
+        Unavailable: etcd does not respond.
     """
     while True:
         records, _ = await etcd.range(keys.numbering)
@@ -62,7 +62,7 @@ async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, former: Nu
         conditions = [absent(keys.numbering)]
         if records:
             remotes = [each.key.removeprefix(keys.remotes) for each in (await etcd.range(keys.remotes))[0]]
-            check_change(stored, wanted, former, remotes)
+            check_change(stored, wanted, previous, remotes)
             conditions = [unchanged(keys.numbering, records[0].mod_revision), absent_prefix(keys.remotes)]
         if (await etcd.txn(Txn(conditions, (put(keys.numbering, msgspec.json.encode(wanted)),)))).succeeded:
             log.info("changed the cluster ID to %d (%d bits)", wanted.cluster_id, wanted.cluster_id_bits)

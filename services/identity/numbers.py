@@ -11,17 +11,18 @@ from cilia.contracts.labels import Labels
 from cilia.errors import BadConfig
 
 PROBES: Final = 16
-"""Random tries before the range is searched: with a half full range all fail once in 65,536 times.
+"""Number of random tries before a linear search. If half the range is in use, all of them fail in
+one of 65,536 allocations.
 """
 
 RESERVED_BY_LABEL: Final[Mapping[str, Identity]] = {each.label: Identity(each) for each in Reserved}
 
 
 def pick_number(numbers: range, taken: Container[int], random: Random) -> Identity | None:
-    """Pick a free number at random, or return None if ``taken`` holds them all.
+    """Pick a free identity at random, or return None if all are taken.
 
-    At random, so that replicas seldom collide, and a number that was freed just now seldom returns
-    while some node still remembers its old meaning.
+    A random choice makes collisions between replicas rare. It also makes it unlikely that a
+    recently freed identity is reused while a node still associates it with the old labels.
     """
     for _ in range(PROBES):
         number = numbers[random.randrange(len(numbers))]
@@ -36,23 +37,20 @@ def pick_number(numbers: range, taken: Container[int], random: Random) -> Identi
 
 
 def reserved_identity(labels: Labels) -> Identity | None:
-    """Return the number of a set that is exactly one known ``reserved:`` label; None for all other
-    sets.
-    """
+    """Return the reserved identity if ``labels`` is exactly one known ``reserved:`` label."""
     if len(labels) != 1:
         return None
     return RESERVED_BY_LABEL.get(str(next(iter(labels))))
 
 
 def number_range(numbering: Numbering, limits: str) -> range:
-    """Return the numbers that this cluster may allocate: all of its range, or the part named by
-    ``limits``.
+    """Return the range of identities that this cluster may allocate.
 
     Args:
-        limits: Empty, or ``first-last`` within the cluster's range.
+        limits: Empty for the cluster's entire range, or ``first-last`` within that range.
 
     Raises:
-        BadConfig: The cluster's id, its bits or the limits are impossible.
+        BadConfig: The cluster ID, its width or the limits are invalid.
     """
     cluster_id, bits = numbering.cluster_id, numbering.cluster_id_bits
     if bits not in CLUSTER_ID_BITS:

@@ -1,11 +1,13 @@
-"""Identities of remote clusters, as mesh stores them. Pure."""
+"""Tracks the identities that the mesh component has imported from remote clusters. No I/O."""
 
 from cilia.contracts.ids import Identity
 
 
 class RemoteIdentities:
-    """Canonical labels by number. A number may pass from a cluster that has left to a new one, so
-    only the key that brought it takes it away.
+    """The canonical labels of each remote identity.
+
+    A new cluster can reuse an identity of a cluster that has left. An entry is therefore removed
+    only when the etcd key that last wrote it is deleted.
     """
 
     def __init__(self) -> None:
@@ -16,13 +18,13 @@ class RemoteIdentities:
         return self._known.get(identity, ("", ""))[1]
 
     def put(self, key: str, canonical: str) -> Identity:
-        """Take a written key; return its identity."""
+        """Apply a write of an identity's etcd key, and return the identity."""
         identity = _number(key)
         self._known[identity] = key, canonical
         return identity
 
     def delete(self, key: str) -> Identity:
-        """Take a deleted key; return its identity."""
+        """Apply the deletion of an identity's etcd key, and return the identity."""
         identity = _number(key)
         if self._known.get(identity, ("", ""))[0] == key:
             del self._known[identity]

@@ -35,13 +35,13 @@ from services.identity.numbering import store_if_absent
 log = logging.getLogger(__name__)
 
 AT_ONCE: Final = 32
-"""Pods that are moved at a time."""
+"""Maximum number of pods that are renumbered concurrently."""
 ANSWER_SECONDS: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Renumbering:
-    """Mover of pods. ``run`` goes to the supervisor."""
+    """Moves pods to their new identities. The supervisor must run ``run``."""
 
     bus: Bus
     allocator: Allocator
@@ -50,7 +50,7 @@ class Renumbering:
     round_seconds: float
 
     async def run(self) -> None:
-        """Do a round every ``round_seconds`` while elected, until cancelled."""
+        """Run a round every ``round_seconds`` while elected, until cancelled."""
         cache = self.allocator.cache
         marks: Mapping[Identity, Revision] = {}
         while True:
@@ -67,10 +67,10 @@ class Renumbering:
                 log.warning("failed to renumber identities, will retry: %s", error)
 
     async def _move_pods(self) -> None:
-        """Move the pods of all strays whose twins are known.
+        """Move pods off each legacy identity whose replacement the nodes have programmed.
 
         Raises:
-            Refused, Unavailable: No number is free, or etcd or the policy service doesn't answer.
+            Refused, Unavailable: No identity is free, or etcd or the policy component is down.
         """
         cache, absent = self.allocator.cache, set[NodeName]()
         pods = defaultdict[Identity, list[Endpoint]](list)
@@ -84,9 +84,9 @@ class Renumbering:
                 return
             if stray not in cache.strays:
                 continue
-            twin, revision = await self.allocator.reserve(cache.identities[stray])
-            question = WaitKnown(twin, revision)
-            known = await self.bus.request(self.bus.subjects.request("policy", "known"), question, Realised)
+            replacement, revision = await self.allocator.reserve(cache.identities[stray])
+            request = WaitKnown(replacement, revision)
+            known = await self.bus.request(self.bus.subjects.request("policy", "known"), request, Realised)
             if known.complete:
                 await self._move(rows, absent)
             else:
@@ -97,7 +97,9 @@ class Renumbering:
                 )
 
     async def _move(self, rows: Sequence[Endpoint], absent: set[NodeName]) -> None:
-        """Ask the agents of some pods; those that don't answer are noted, and asked no more."""
+        """Make the agents republish these pods. A node that fails joins ``absent`` and is
+        skipped.
+        """
 
         async def ask(row: Endpoint) -> None:
             subject = self.bus.subjects.node(row.node, "endpoint-republish")

@@ -68,7 +68,7 @@ from services.identity.numbers import reserved_identity
 from services.identity.search import search_endpoints
 
 WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
-"""Sources of the labels that workloads have by themselves or by their namespace."""
+"""The label sources that a workload's own labels and its namespace's labels may have."""
 
 MAX_NAMED_PORTS: Final = 256
 
@@ -77,7 +77,7 @@ WORKLOAD_RESERVED: Final = frozenset({Reserved.INIT.label, Reserved.HEALTH.label
 
 @dataclass(frozen=True, slots=True)
 class Requests:
-    """Calls that the service answers."""
+    """The request handlers of the identity component."""
 
     etcd: Etcd
     keys: Keys
@@ -87,11 +87,11 @@ class Requests:
     label_filter: LabelFilter
     cache: IdentityCache
     sequence: Callable[[], int]
-    """Gives the revision that the cache is at."""
+    """Returns the etcd revision that the cache has reached."""
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
             "allocate": (AllocateIdentity, self.allocate),
             "prefixes": (AllocatePrefixes, self.prefixes),
@@ -103,7 +103,9 @@ class Requests:
         }
 
     async def allocate(self, request: AllocateIdentity) -> Allocated:
-        """Give the identity of a label set, referenced by the holder until it releases it."""
+        """Return the identity of a label set. The holder references it until it calls
+        ``release``.
+        """
         labels = labels_that_count(self.label_filter, request.labels)
         check_holder(request.holder)
 
@@ -116,8 +118,9 @@ class Requests:
         return Allocated(*await self.allocator.allocate(canonical(labels), refer))
 
     async def publish(self, request: PublishEndpoint) -> Published:
-        """Write an endpoint's row with the identity of its labels, in one transaction, as long as
-        its node is a member and has the address.
+        """Allocate an endpoint's identity and write its row, in one transaction.
+
+        The endpoint's node must be registered, and must own the endpoint's addresses.
         """
         row, labels = request.endpoint, labels_that_count(self.label_filter, request.labels)
         check_endpoint(row)
@@ -154,29 +157,29 @@ class Requests:
         return PodsLocated(pods, {each: _shown(self.cache.labels_of(each)) for each in identities}, ages, previous)
 
     async def check_owners(self, request: CheckOwners) -> OwnersChanged:
-        """Tell which addresses have other owners than the caller believes.
+        """Return the addresses whose owners differ from those in the request.
 
         Raises:
-            Unavailable: This replica hasn't heard of all that the caller has.
+            Unavailable: This replica has not reached the caller's revision.
         """
         if self.sequence() < request.at_least:
             raise Unavailable("identity", f"this replica has not reached revision {request.at_least} yet")
         return OwnersChanged(tuple(self.cache.endpoints.other_owners(request.owners)))
 
     async def prefixes(self, request: AllocatePrefixes) -> Revised:
-        """Have identities for prefixes that a policy is about to name."""
+        """Allocate identities for the prefixes and nodes of a policy that is about to be stored."""
         wanted = sorted(map(prefix_labels, request.prefixes))
-        reserved = await asyncio.gather(*map(self.cidrs.reserve, wanted))  # at once: together they are few requests
+        reserved = await asyncio.gather(*map(self.cidrs.reserve, wanted))  # concurrent transactions are batched
         of_nodes = await reserve_criteria(self.etcd, self.keys, self.cache, map(Criterion._make, request.node_criteria))
         return Revised(max([of_nodes, *(revision for _, revision in reserved)]))
 
     async def release(self, request: ReleaseIdentity) -> Revised:
-        """Give up a holder's reference; one that is not there is given up already."""
+        """Delete a holder's reference to an identity. A missing reference is not an error."""
         check_holder(request.holder)
         return await self._remove(self.keys.identity_ref(request.identity, request.holder))
 
     async def withdraw(self, request: WithdrawEndpoint) -> Revised:
-        """Remove an endpoint's row; one that is not there is withdrawn already."""
+        """Delete an endpoint's row. A missing row is not an error."""
         check_node("node", request.node)
         return await self._remove(self.keys.endpoint(request.node, EndpointId(request.id)))
 
@@ -198,11 +201,12 @@ def _shown(labels: str) -> tuple[str, ...]:
 
 @lru_cache(maxsize=4096)
 def labels_that_count(label_filter: LabelFilter, texts: tuple[str, ...]) -> Labels:
-    """Parse a request's labels and return those that count for an identity; pods of one Deployment
-    have the same.
+    """Parse a request's labels, and return those that are identity-relevant.
+
+    The result is cached, because all pods of a Deployment have the same labels.
 
     Raises:
-        BadField: As :func:`read_labels`, or none of them counts.
+        BadField: The labels are invalid (see :func:`read_labels`), or none is identity-relevant.
     """
     labels = label_filter.identity_labels(read_labels(texts))
     if not labels:
@@ -214,7 +218,8 @@ def read_labels(texts: Iterable[str]) -> Labels:
     """Parse a request's labels.
 
     Raises:
-        BadField: One is no label or names a cluster, a key has two values, or there are none.
+        BadField: A label is malformed or names a cluster, a key has two values, or the list is
+            empty.
     """
     try:
         labels = parse_labels(texts)
@@ -229,11 +234,10 @@ def read_labels(texts: Iterable[str]) -> Labels:
 
 
 def check_vouched(labels: Labels, row: Endpoint) -> None:
-    """Refuse labels by which an endpoint would pass for something else than a workload of its
-    namespace.
+    """Reject labels with which an endpoint could impersonate another namespace or a non-workload.
 
     Raises:
-        BadField: A label is of a source that no workload has, or names another namespace.
+        BadField: A label has a source that workloads may not use, or names another namespace.
     """
     for label in sorted(labels):
         if label.source not in WORKLOAD_SOURCES and str(label) not in WORKLOAD_RESERVED:
@@ -243,20 +247,20 @@ def check_vouched(labels: Labels, row: Endpoint) -> None:
 
 
 def check_holder(holder: str) -> None:
-    """Refuse what can't be the last part of a key.
+    """Check that a holder's name can be the last segment of an etcd key.
 
     Raises:
-        BadField: Names it.
+        BadField: The name is invalid.
     """
     if not holder or "/" in holder or not is_text(holder):
         raise BadField("holder", holder, f"a holder must be {TEXT_IN_WORDS}, without '/'")
 
 
 def check_node(field: str, node: str) -> None:
-    """Refuse what is no node's name.
+    """Validate a node name.
 
     Raises:
-        BadField: Names it.
+        BadField: The name is not a DNS label.
     """
     if not is_label(node):
         raise BadField(field, node, f"a node name must consist of {LABEL_IN_WORDS}")
@@ -272,10 +276,10 @@ def _check_names(row: Endpoint) -> None:
 
 
 def check_endpoint(row: Endpoint) -> None:
-    """Refuse a row that nodes could not use.
+    """Validate an endpoint's row before it is distributed to the nodes.
 
     Raises:
-        BadField: Names the field.
+        BadField: A field is invalid. The error names it.
     """
     check_node("endpoint.node", row.node)
     _check_names(row)
@@ -288,13 +292,15 @@ def check_endpoint(row: Endpoint) -> None:
             reason = f"name and protocol must consist of {LABEL_IN_WORDS}; the port must be 1 to 65535"
             raise BadField("endpoint.named_ports", f"{name}/{protocol}/{port}", reason)
     if len(row.dns_names) > MAX_NAMES or not all(map(is_dns_name, row.dns_names)):
-        raise BadField("endpoint.dns_names", ",".join(row.dns_names), f"up to {MAX_NAMES} names of {NAME_IN_WORDS}")
+        raise BadField(
+            "endpoint.dns_names", ",".join(row.dns_names), f"expected up to {MAX_NAMES} names of {NAME_IN_WORDS}"
+        )
     if not 1 <= row.id <= 65_535:
         raise BadField("endpoint.id", str(row.id), "an endpoint ID must be 1 to 65535")
     for field, address, kind in (("ipv4", row.ipv4, IPv4Address), ("ipv6", row.ipv6, IPv6Address)):
         if not address and (row.ipv4 or row.ipv6):
             continue
-        if "%" in address:  # ipaddress takes any text behind it
+        if "%" in address:  # the ipaddress module accepts any text as a zone
             raise BadField(f"endpoint.{field}", address, "the address must not have an IPv6 zone")
         try:
             kind(address)

@@ -16,14 +16,15 @@ from services.identity.holds import held_key
 
 
 def survivors_of(keys: Keys, cache: IdentityCache) -> Survivors:
-    """Return the rows as the cache has them."""
+    """Return the cached rows that must survive a restore."""
 
     def rows() -> Iterator[tuple[str, bytes]]:
         if cache.numbering_revision:
             yield keys.numbering, msgspec.json.encode(cache.numbering)
         for number, canonical in cache.identities.items():
             yield keys.identity(number), canonical.encode()
-            yield keys.identity_value(canonical), str(cache.number_of(canonical) or number).encode()  # twins share it
+            # A legacy identity and its replacement share this key.
+            yield keys.identity_value(canonical), str(cache.number_of(canonical) or number).encode()
         yield from ((key, b"") for key in cache.uses)
         yield from ((keys.identity_unused(number), b"") for number in cache.marks)
         yield from ((held_key(keys, criterion), b"") for criterion in cache.addresses.held)
