@@ -35,7 +35,7 @@ from services.ipam.requests import Requests
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it is stopped."""
     configured = parse_pools(config.pools) if config.pools else {}
     if configured:  # report bad settings even if etcd is down
         keep_back(configured, reserved=config.reserved, excluded=config.excluded)
@@ -90,7 +90,7 @@ async def run(config: Config) -> None:
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("ipam", Config, run)
 
 

@@ -36,10 +36,10 @@ Change = RowChange[Any, Any]
 
 
 def read_node(value: bytes) -> Node:
-    """Read a node's row, which every agent will act on.
+    """Decode and validate a node's row before it is distributed to the agents.
 
     Raises:
-        ValueError, msgspec.DecodeError: It is none, or holds what is no address.
+        ValueError, msgspec.DecodeError: The value is not a node, or has an invalid address.
     """
     row = _NODE.decode(value)
     for address in (row.ipv4, row.ipv6, *row.gateways, *row.addresses):
@@ -65,14 +65,14 @@ class Mark(NamedTuple):
 
 
 class Memory(NamedTuple):
-    """Memory of a node's last grant, and the revision that wrote it."""
+    """The record of a node's most recent blocks, and the revision that wrote it."""
 
     row: FormerGrant
     revision: Revision
 
 
 class IpamCache:
-    """Nodes, pools, and which blocks are whose."""
+    """The nodes, the pools, and the owner of each block."""
 
     def __init__(self, keys: Keys) -> None:
         self._keys = keys
@@ -80,14 +80,14 @@ class IpamCache:
         own = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.stale, keys.node_labels)
         self.encryption = EncryptionCache(keys)
         self.prefixes = (*own, self._objects_prefix, keys.remotes, *self.encryption.prefixes)
-        """Prefixes of the keys that it folds."""
+        """The etcd key prefixes that this cache needs."""
         self._known_pools: dict[str, AddressPool] = {}
         self.pools_changed = Wakeup()
         """Set when a pool or a CiliumPodIPPool changes."""
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state before a full reload from etcd."""
         self.encryption.clear()
         self._nodes: dict[NodeName, Node] = {}
         self._pools: dict[str, AddressPool] = {}
@@ -96,9 +96,9 @@ class IpamCache:
         self._blocks: dict[str, Block] = {}
         self._taken: dict[str, set[str]] = {}
         self.former_grants: dict[NodeName, Memory] = {}
-        """Last grants of all nodes, also of those that are gone."""
+        """The most recent blocks of each node, including removed nodes."""
         self.stale: dict[NodeName, Mark] = {}
-        """Nodes whose agents are silent."""
+        """Nodes whose agents have stopped sending heartbeats."""
         self.node_labels: dict[NodeName, NodeLabels] = {}
         """Labels of the Kubernetes Nodes."""
         self.pool_objects: dict[str, PodPoolSpec | None] = {}
@@ -150,8 +150,10 @@ class IpamCache:
 
     @property
     def lost_pools(self) -> Mapping[str, AddressPool]:
-        """Pools of which we have heard, and whose keys are gone. An object's pool without blocks is
-        not lost, because the object decides whether it exists.
+        """Previously seen pools whose etcd keys are missing.
+
+        A CiliumPodIPPool's pool without blocks is not included, because the object decides whether
+        that pool exists.
         """
         missing = ((name, pool) for name, pool in self._known_pools.items() if name not in self._pools)
         return {name: pool for name, pool in missing if pool.row.is_configured or self._taken.get(name)}
@@ -170,20 +172,24 @@ class IpamCache:
         return next((name for name, pool in self._pools.items() if pool.contains(cidr)), None)
 
     def is_for_pods(self, address: str) -> bool:
-        """Tell whether a pod may have an address, now or later."""
+        """Return True if an address is in a pod pool and is not excluded."""
         return any(pool.block_of(address) and not pool.excludes(address) for pool in self._pools.values())
 
     def regainable(self, node: NodeName, claimed: Iterable[str] = ()) -> tuple[str, ...]:
-        """Return the blocks of a node's former grant, in the order in which it got them, and those
-        that it claims beside, but for those of others. One that is its own here is free if the
-        node was removed, and we haven't heard of it yet.
+        """Return the blocks that a returning node can get back.
+
+        These are its previous blocks in their original order, and then the ``claimed`` blocks,
+        except those of other nodes. A block that is still cached as this node's is included,
+        because the cache may not have seen the node's removal yet.
         """
         memory = self.former_grants.get(node)
-        former = dict.fromkeys((*(memory.row.cidrs if memory else ()), *claimed))
-        return tuple(cidr for cidr in former if self.holder(cidr) in (None, node))
+        previous = dict.fromkeys((*(memory.row.cidrs if memory else ()), *claimed))
+        return tuple(cidr for cidr in previous if self.holder(cidr) in (None, node))
 
     def holder(self, cidr: str) -> NodeName | None:
-        """Return the node that has a block; empty: there is no such block."""
+        """Return a block's node; None if the block is free, and an empty name if it is in no
+        pool.
+        """
         pool = self.pool_of(cidr)
         if pool is None:
             return NodeName("")
@@ -196,7 +202,7 @@ class IpamCache:
         return {cidr for row in absent for cidr in row.cidrs}
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
-        """Fold a written key in; return the changes of tables that it means."""
+        """Apply a write of an etcd key, and return the resulting row changes."""
         keys = self._keys
         self.revision = max(self.revision, revision)
         if key.startswith(keys.nodes):
@@ -236,7 +242,7 @@ class IpamCache:
         return ()
 
     def delete(self, key: str) -> Iterable[Change]:
-        """Fold a deleted key in; return the changes of tables that it means."""
+        """Apply the deletion of an etcd key, and return the resulting row changes."""
         keys = self._keys
         if key.startswith(keys.nodes):
             name = NodeName(key.removeprefix(keys.nodes))

@@ -23,12 +23,12 @@ log = logging.getLogger(__name__)
 
 ROUND_SECONDS: Final = 600.0
 KEEP_SECONDS: Final = 7 * 86_400
-"""Time for which a node that is gone is remembered."""
+"""How long a removed node's blocks are remembered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Collection:
-    """Collector of former grants. ``run`` is for the elected replica; two at once do no harm."""
+    """Expires last-grant records. The leader runs it; two overlapping leaders are harmless."""
 
     etcd: Etcd
     keys: Keys
@@ -36,19 +36,19 @@ class Collection:
     wall_ns: Callable[[], int] = time.time_ns
 
     async def run(self) -> None:
-        """Do a round now and then, until cancelled."""
+        """Run a round periodically, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_SECONDS)
             try:
                 await self.collect()
-            except Unavailable as error:  # the next round sees what is left
+            except Unavailable as error:  # the next round continues the work
                 log.warning("failed to clean up the records of previous block allocations, will retry: %s", error)
 
     async def collect(self) -> None:
-        """Date what has no date, and remove what is old.
+        """Timestamp the records of newly removed nodes, and delete expired records.
 
         Raises:
-            Unavailable: Some of it may be done.
+            Unavailable: etcd does not respond. Some records may have been processed.
         """
         for txn in list(self._steps(self.wall_ns())):
             await self.etcd.txn(txn)
@@ -64,7 +64,9 @@ class Collection:
                 yield self._if_gone(node, memory, 0)
 
     def _if_gone(self, node: NodeName, memory: Memory, removed_ns: int) -> Txn:
-        """Date the memory of a node that is gone, or remove it where the date is 0."""
+        """Return the transaction that timestamps a removed node's record, or deletes it for time
+        0.
+        """
         key = self.keys.former_grant(node)
         dated = put(key, msgspec.json.encode(msgspec.structs.replace(memory.row, removed_ns=removed_ns)))
         return Txn(

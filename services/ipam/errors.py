@@ -32,12 +32,15 @@ class PoolExhausted(Refused):
 
     def __init__(self, *, pool: str, networks: Iterable[object], block_prefix: int, blocks: int) -> None:
         inside = ", ".join(map(str, networks))
-        text = f"pool {pool!r} is exhausted: all {blocks} blocks of /{block_prefix} in {inside} are allocated"
+        text = (
+            f"pool {pool!r} is exhausted: all {blocks} blocks of /{block_prefix} in {inside} are allocated; "
+            "add a network to the pool"
+        )
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="pool", value=pool))
 
 
 class ShareExhausted(Refused):
-    """A node has as many blocks of a pool as one gets."""
+    """A node has reached the per-node limit of blocks from a pool."""
 
     def __init__(self, *, node: NodeName, pool: str, share: int) -> None:
         text = f"node {node!r} has {share} blocks of pool {pool!r}, which is the limit per node"
@@ -53,7 +56,7 @@ class NoSuchPool(Refused):
 
 
 class WrongFamily(Refused):
-    """A node asks a pool for addresses of the other family."""
+    """A node requested addresses from a pool of the other IP family."""
 
     def __init__(self, field: str, pool: str, version: int) -> None:
         super().__init__(
@@ -84,7 +87,7 @@ class NotRegistered(Refused):
 
 
 class NoSuchNode(Refused):
-    """There is no node of a name."""
+    """No node has the given name."""
 
     def __init__(self, node: NodeName) -> None:
         super().__init__(Problem(ProblemCode.NOT_FOUND, f"there is no node {node!r}", field="node", value=node))
@@ -99,7 +102,7 @@ class NodeLives(Refused):
 
 
 class BlockNotHeld(Refused):
-    """A node gives a block back that it doesn't hold."""
+    """A node tried to release a block that it does not own."""
 
     def __init__(self, node: NodeName, cidr: str) -> None:
         super().__init__(
@@ -108,7 +111,7 @@ class BlockNotHeld(Refused):
 
 
 class BlockInUse(Refused):
-    """A node gives a block back that a pod has an address of."""
+    """A node tried to release a block that a pod still uses."""
 
     def __init__(self, cidr: str, endpoint: Endpoint) -> None:
         text = f"block {cidr} is still in use by endpoint {endpoint.namespace}/{endpoint.name}"
@@ -116,7 +119,7 @@ class BlockInUse(Refused):
 
 
 class BlockTaken(Refused):
-    """The block that Kubernetes gave a node is another node's."""
+    """The podCIDR that Kubernetes assigned to a node still belongs to another node."""
 
     def __init__(self, cidr: str, holder: str) -> None:
         whose = f"node {holder!r}" if holder else "another node"
@@ -125,21 +128,21 @@ class BlockTaken(Refused):
 
 
 class AddressNotFree(Refused):
-    """A pod can't have the address that it wants."""
+    """The address that a pod requested cannot be allocated on its node."""
 
     def __init__(self, address: str, reason: str) -> None:
         super().__init__(Problem(ProblemCode.CONFLICT, f"address {address}: {reason}", field="address", value=address))
 
 
 class BadField(Refused):
-    """A field of a request makes no sense."""
+    """A field of the request is invalid."""
 
     def __init__(self, field: str, value: str, reason: str) -> None:
         super().__init__(Problem(ProblemCode.INVALID, f"{field} {value!r}: {reason}", field=field, value=value))
 
 
 class TooContended(Refused):
-    """Other writers won every attempt."""
+    """Every attempt of a transaction conflicted with another writer."""
 
     def __init__(self, what: str, attempts: int) -> None:
         text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"

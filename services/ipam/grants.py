@@ -65,16 +65,16 @@ class Grants:
     random: Random
 
     async def register(self, request: RegisterNode) -> Registration:
-        """Enter a node, or find it again with the incarnation and the blocks that it has.
+        """Register a node. A node that is already registered keeps its incarnation and blocks.
 
         Raises:
-            BadField: Its address is one for pods, or what is assigned is no block of its pools.
-            BlockTaken: What is assigned to it is another node's.
-            NodeConflict: The name belongs to another machine; one that shows its incarnation is the
-                same.
-            NoSuchPool, WrongFamily, PoolExhausted: There is no block to begin with; for a node that
-                never had one.
-            TooContended, Unavailable: Try again.
+            BadField: The node's address is in a pod pool, or a podCIDR is not a block of its pools.
+            BlockTaken: A podCIDR belongs to another node.
+            NodeConflict: The name is registered with another address. A request with the current
+                incarnation may change the address.
+            NoSuchPool, WrongFamily: A requested pool cannot be used.
+            PoolExhausted: No block is free for a node that never had a block.
+            TooContended, Unavailable: The caller should retry.
         """
         for field, address in (("ipv4", request.ipv4), ("ipv6", request.ipv6)):
             if address and self.cache.is_for_pods(address):
@@ -104,12 +104,12 @@ class Grants:
         return Registration(_NODE.decode(found.value), Incarnation(found.create_revision), Revision(found.mod_revision))
 
     async def grow(self, request: GrowBlocks) -> Granted:
-        """Grant a node one more block; one that it has without knowing it is the first choice.
+        """Grant a node another block, or repeat an earlier grant that the node has not received.
 
         Raises:
-            NotRegistered: The incarnation is not the node's.
-            AddressNotFree: It can't have the address for which it wants the block.
-            ShareExhausted: It has as many as a node gets.
+            NotRegistered: The incarnation is outdated.
+            AddressNotFree: The requested address cannot be allocated to this node.
+            ShareExhausted: The node has reached its limit of blocks.
             NoSuchPool, PoolExhausted, TooContended, Unavailable: See :meth:`register`.
         """
         node, incarnation = request.node, request.incarnation
@@ -119,9 +119,9 @@ class Grants:
             found = await self.find(node)
             if found is None or found.incarnation != incarnation:
                 raise NotRegistered(node, incarnation)
-            unheard = self._unheard(found.row, request)
-            if unheard:
-                return Granted(unheard, found.revision)
+            unreported = self._unreported(found.row, request)
+            if unreported:
+                return Granted(unreported, found.revision)
             cidr = self._block_with(request.address, lost) or self._choose(request.pool, node, lost)
             if not self._within_share(found.row.pod_cidrs, (cidr,)):
                 pool = self._pool(self._pool_of(cidr))
@@ -134,12 +134,13 @@ class Grants:
         raise TooContended(f"allocate another block to node {node}", ATTEMPTS)
 
     async def tell_addresses(self, node: NodeName, incarnation: Incarnation, addresses: tuple[str, ...]) -> Revision:
-        """Enter the addresses of a node's devices, but those that are for pods: whoever claims one
-        would get what is sent to it. Nothing is written if its row has them.
+        """Store the addresses of a node's devices. An unchanged row is not written.
+
+        Addresses in pod pools are ignored, because the node could use them to capture pod traffic.
 
         Raises:
-            NotRegistered: ``incarnation`` is not the node's.
-            TooContended, Unavailable: Try again.
+            NotRegistered: The incarnation is outdated.
+            TooContended, Unavailable: The caller should retry.
         """
         own = tuple(address for address in addresses if not self.cache.is_for_pods(address))
         return await self.update(node, incarnation, lambda row: msgspec.structs.replace(row, addresses=own))
@@ -149,7 +150,7 @@ class Grants:
 
         Raises:
             NotRegistered: ``incarnation`` is not the node's.
-            TooContended, Unavailable: Try again.
+            TooContended, Unavailable: The caller should retry.
         """
         backoff = self._backoff()
         for _ in range(ATTEMPTS):
@@ -164,11 +165,11 @@ class Grants:
         raise TooContended(f"update node {node}", ATTEMPTS)
 
     async def drain(self, node: NodeName, *, draining: bool) -> Revision:
-        """Note whether a node takes new pods.
+        """Set or clear a node's drain flag. A draining node accepts no new pods.
 
         Raises:
-            NoSuchNode: There is none of this name.
-            TooContended, Unavailable: Try again.
+            NoSuchNode: The node is not registered.
+            TooContended, Unavailable: The caller should retry.
         """
         backoff = self._backoff()
         for _ in range(ATTEMPTS):
@@ -183,12 +184,12 @@ class Grants:
         raise TooContended(f"update the drain state of node {node}", ATTEMPTS)
 
     async def shrink(self, node: NodeName, cidr: str) -> Revision:
-        """Take a block back from a node, as long as no pod's row has an address of it.
+        """Release one of a node's blocks, provided that no endpoint has an address in it.
 
         Raises:
-            BlockNotHeld: The node doesn't have it.
-            BlockInUse: A pod has an address of it.
-            TooContended, Unavailable: Try again.
+            BlockNotHeld: The node does not own the block.
+            BlockInUse: A pod has an address in the block.
+            TooContended, Unavailable: The caller should retry.
         """
         backoff, endpoints = self._backoff(), self.keys.endpoints_of(node)
         for _ in range(ATTEMPTS):
@@ -214,17 +215,15 @@ class Grants:
         return None if revision is None else Registration(row, Incarnation(revision), revision)
 
     async def _return(self, found: Registration, request: RegisterNode, lost: set[str]) -> Registration | None:
-        """Keep incarnation and blocks of a node that registers again; None if its row changed or
-        went meanwhile.
-        """
-        former = found.row.pod_cidrs
-        if request.assigned and (returned := [cidr for cidr in former if cidr not in request.assigned]):
-            # They go by themselves, first: two nodes may each have been given the other's.
-            row = msgspec.structs.replace(found.row, pod_cidrs=tuple(c for c in former if c not in returned))
+        """Update a node that registers again, keeping its incarnation. None means: try again."""
+        previous = found.row.pod_cidrs
+        if request.assigned and (returned := [cidr for cidr in previous if cidr not in request.assigned]):
+            # Release the old blocks first, because Kubernetes may have swapped two nodes' podCIDRs.
+            row = msgspec.structs.replace(found.row, pod_cidrs=tuple(c for c in previous if c not in returned))
             await self._write(row, modified=found.revision, returned=returned)
             return None
-        granted = self._further(request, former, lost)
-        cidrs = (*former, *granted)
+        granted = self._further(request, previous, lost)
+        cidrs = (*previous, *granted)
         row = msgspec.structs.replace(
             found.row,
             ipv4=request.ipv4,
@@ -252,15 +251,15 @@ class Grants:
         conditions: Sequence[Compare] = (),
         lost: set[str] | None = None,
     ) -> Revision | None:
-        """Write a node's row with the blocks that come and go.
+        """Write a node's row, and grant and release blocks, in one transaction.
 
         Args:
-            modified: Revision that the row must still have; None: it must not exist.
-            conditions: What must hold beside.
-            lost: Receives those of ``granted`` that turned out to be another's.
+            modified: The revision that the row must still have; None if it must not exist.
+            conditions: Additional conditions of the transaction.
+            lost: Receives the blocks in ``granted`` that turn out to be taken.
 
         Returns:
-            The revision, or None if the row, a block or what must hold changed meanwhile.
+            The revision, or None if the row or a block has changed, or a condition failed.
         """
         node = self.keys.node(row.name)
         blocks = {cidr: self._block_key(cidr) for cidr in granted}
@@ -283,7 +282,7 @@ class Grants:
         return None
 
     def _further(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
-        """Return the blocks that a registration grants beside those that the node holds."""
+        """Return the blocks that a registration grants in addition to ``held``."""
         if not request.assigned:
             regained = self._regainable(request, held, lost)
             return (*regained, *self._choose_missing(request, (*held, *regained), lost))
@@ -293,7 +292,7 @@ class Grants:
         return wanted
 
     def _pools_of(self, request: RegisterNode) -> tuple[AddressPool, ...]:
-        """Return the pools that a node asks for, IPv4's first."""
+        """Return the pools that a node requests, with the IPv4 pool first."""
         wanted = {"pool": (request.pool, 4), "pool6": (request.pool6, 6)}
         for field, (name, version) in wanted.items():
             if name and self._pool(name, field).version != version:
@@ -301,12 +300,14 @@ class Grants:
         return tuple(self._pool(name) for name, _ in wanted.values() if name)
 
     def _regainable(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
-        """Return the free blocks beside ``held`` that a node had, as we know or as it says."""
+        """Return a node's recorded or claimed previous blocks that are free and not in ``held``."""
         known = self.cache.regainable(request.name, request.blocks)
         return self._within_share(held, (cidr for cidr in known if cidr not in lost and cidr not in held))
 
     def _within_share(self, held: Sequence[str], wanted: Iterable[str]) -> tuple[str, ...]:
-        """Return those of the ``wanted`` blocks that a node may have beside those that it holds."""
+        """Return the ``wanted`` blocks that fit within the per-node limit, in addition to
+        ``held``.
+        """
         had, found = Counter(map(self.cache.pool_of, held)), list[str]()
         for cidr in wanted:
             name = self._pool_of(cidr)
@@ -316,7 +317,7 @@ class Grants:
         return tuple(found)
 
     def _choose_missing(self, request: RegisterNode, cidrs: Sequence[str], lost: set[str]) -> tuple[str, ...]:
-        """Choose a block of each pool that a node asks for and that none of its ``cidrs`` is of."""
+        """Choose a block from each requested pool in which the node has no block yet."""
         present = {self.cache.pool_of(cidr) for cidr in cidrs}
         missing = [pool.name for pool in self._pools_of(request) if pool.name not in present]
         try:
@@ -324,10 +325,10 @@ class Grants:
         except PoolExhausted:
             if not request.blocks:
                 raise
-            return ()  # a node that had blocks hears that they are others' now, and gives them up
+            return ()  # register without a block, so that the node learns that it lost its old blocks
 
-    def _unheard(self, row: Node, request: GrowBlocks) -> str | None:
-        """Return a block as a node wants one, that it has, and doesn't say that it knows."""
+    def _unreported(self, row: Node, request: GrowBlocks) -> str | None:
+        """Return a suitable block that the node already owns, but does not list in its request."""
         if request.blocks is None:
             return None
         others = (cidr for cidr in row.pod_cidrs if cidr not in (request.blocks or ()))
@@ -336,10 +337,10 @@ class Grants:
         return next((cidr for cidr in others if self.cache.pool_of(cidr) == request.pool), None)
 
     def _block_with(self, address: str, lost: set[str]) -> str | None:
-        """Return the block of an address that a pod must have; None: it wants none.
+        """Return the block that contains a requested address; None if no address is requested.
 
         Raises:
-            AddressNotFree: It is of no pool, excluded, or another node's.
+            AddressNotFree: The address is in no pool, is excluded, or belongs to another node.
         """
         if not address:
             return None

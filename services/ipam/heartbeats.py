@@ -33,14 +33,14 @@ from services.ipam.summaries import Summaries
 log = logging.getLogger(__name__)
 
 CONCURRENCY: Final = 4096
-"""Heartbeats under way at once: after a pause of the bus, all agents send one."""
+"""Maximum number of concurrent heartbeats. After a bus outage, all agents send one at once."""
 MARKS_AT_ONCE: Final = 128
-"""Nodes marked stale or fresh at once. Thousands at once would block the event loop."""
+"""Number of stale marks that are written or deleted per batch. Thousands would block the loop."""
 
 
 @dataclass(slots=True)
 class LivenessCounters:
-    """Counts of what became of silent nodes."""
+    """Counts the nodes that became stale, recovered, or were removed."""
 
     fell_silent: int = counter("nodes that became stale")
     returned: int = counter("stale nodes that resumed sending heartbeats")
@@ -49,10 +49,10 @@ class LivenessCounters:
 
 @dataclass(slots=True)
 class Heartbeats:
-    """Listener to heartbeats. ``run`` is for the elected replica, for as long as it is that.
+    """Receives heartbeats and acts on missed ones. Only the leader runs it.
 
     Attributes:
-        leader_fence: Condition under which this replica is the elected one, for etcd to check.
+        leader_fence: The etcd condition that this replica is still the leader.
         stale_seconds, dead_seconds: See :class:`Liveness`.
     """
 
@@ -74,9 +74,9 @@ class Heartbeats:
     _missing: set[NodeName] = field(default_factory=set)
 
     async def run(self) -> None:
-        """Hear heartbeats and watch over silence, from a fresh start, until cancelled.
+        """Reset all timers, and then receive and monitor heartbeats until cancelled.
 
-        Two replicas at once do no harm: what either writes depends on its being the elected one.
+        Two overlapping leaders are harmless, because every write checks ``leader_fence``.
         """
         self._liveness = Liveness(self.stale_seconds, self.dead_seconds)
         self._summaries = Summaries(self.stale_seconds, self.clock())
@@ -88,10 +88,10 @@ class Heartbeats:
             group.create_task(self._watch())
 
     async def hear(self, request: Heartbeat) -> Empty:
-        """Take note of a heartbeat.
+        """Record a heartbeat.
 
         Raises:
-            NotRegistered: The node has been removed since.
+            NotRegistered: The node was removed after it registered.
         """
         name = request.node
         known = self._members.get(name) == request.incarnation and history_of(request.incarnation) == self.etcd.history
@@ -110,7 +110,7 @@ class Heartbeats:
         return group_by_build({name: self._builds.get(name, Build()) for name in self.cache.nodes})
 
     async def _verify(self, name: NodeName, incarnation: Incarnation) -> None:
-        """Ask etcd, which knows of a registration before the cache does."""
+        """Check a registration in etcd, because the cache may not have it yet."""
         found = await self.etcd.get(self.keys.node(name))
         if found is None or found.create_revision != incarnation:
             raise NotRegistered(name, incarnation)
@@ -129,11 +129,11 @@ class Heartbeats:
             marks = [step for step in steps if not isinstance(step, Dead)]
             try:
                 for first in range(0, len(marks), MARKS_AT_ONCE):
-                    await self._tell(marks[first : first + MARKS_AT_ONCE])
+                    await self._write_marks(marks[first : first + MARKS_AT_ONCE])
                 for step in steps:
                     if isinstance(step, Dead):
                         await self._declare_dead(step)
-            except (Unavailable, Refused) as error:  # the next sweep says the same again
+            except (Unavailable, Refused) as error:  # the next sweep repeats these steps
                 log.warning("failed to update the state of stale nodes, will retry: %s", error)
 
     def _forget_removed(self) -> None:
@@ -151,8 +151,10 @@ class Heartbeats:
             return False
         return True
 
-    async def _tell(self, steps: Sequence[Stale | Fresh]) -> None:
-        """Write who is stale, all at once: group commit makes few transactions of it."""
+    async def _write_marks(self, steps: Sequence[Stale | Fresh]) -> None:
+        """Write and delete stale marks concurrently, so that they are batched in few
+        transactions.
+        """
         outcomes = await asyncio.gather(*(self.etcd.txn(self._mark(step)) for step in steps))
         for step in (step for step, outcome in zip(steps, outcomes, strict=True) if outcome.succeeded):
             match step:

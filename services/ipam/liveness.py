@@ -14,14 +14,16 @@ from typing import Final
 from cilia.contracts.ids import NodeName
 
 SWEEPS: Final = 10
-"""Sweeps in the time after which a node is stale."""
+"""Number of sweeps per ``stale_seconds``."""
 PAUSE: Final = 1 / 3
-"""Share of that time for which a sweep may be late; later, this process was paused."""
+"""Fraction of ``stale_seconds`` by which a sweep may be late before it counts as a process
+stall.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Stale:
-    """Say that a node is silent."""
+    """Instruction to mark a node as stale."""
 
     node: NodeName
     silent_seconds: float
@@ -29,14 +31,14 @@ class Stale:
 
 @dataclass(frozen=True, slots=True)
 class Fresh:
-    """Say that a node is heard again."""
+    """Instruction to clear a node's stale mark, because its heartbeats have resumed."""
 
     node: NodeName
 
 
 @dataclass(frozen=True, slots=True)
 class Dead:
-    """Remove a node."""
+    """Instruction to remove a node."""
 
     node: NodeName
     silent_seconds: float
@@ -47,22 +49,22 @@ Step = Stale | Fresh | Dead
 
 @dataclass(slots=True)
 class Silence:
-    """Silence of one node."""
+    """The time since a node's last heartbeat."""
 
     seconds: float = 0.0
     counted_seconds: float = 0.0
-    """Part of it in which at least half of the nodes were heard."""
+    """The part of ``seconds`` during which at least half of the nodes were sending heartbeats."""
     was_heard: bool = False
-    """The node was heard in this term."""
+    """Whether this leader has received a heartbeat from the node."""
 
 
 @dataclass(slots=True)
 class Liveness:
-    """Silence of each node in one term of a leader.
+    """Tracks each node's time without a heartbeat, for one term of a leader.
 
     Attributes:
-        stale_seconds: Silence after which a node is stale.
-        dead_seconds: Counted silence after which it is dead; 0: never.
+        stale_seconds: Time without a heartbeat after which a node is stale.
+        dead_seconds: Value of ``Silence.counted_seconds`` at which a node is dead; 0 means never.
     """
 
     stale_seconds: float
@@ -75,19 +77,19 @@ class Liveness:
         return self.stale_seconds / SWEEPS
 
     def hear(self, node: NodeName) -> None:
-        """Take note of a heartbeat."""
+        """Record a heartbeat."""
         self._silences[node] = Silence(was_heard=True)
 
     def sweep(
         self, nodes: Collection[NodeName], stale: Set[NodeName], seconds: float, *, bus_answers: bool
     ) -> list[Step]:
-        """Let time pass; return what is to be said or done.
+        """Advance the timers, and return the instructions that are due.
 
         Args:
-            nodes: All nodes that there are.
-            stale: Those of which it is said already that they are silent.
+            nodes: All registered nodes.
+            stale: The nodes that are already marked as stale.
             seconds: Time since the last sweep.
-            bus_answers: The bus carried messages all the while.
+            bus_answers: Whether the bus was working during that time.
         """
         if not bus_answers or seconds > self.sweep_seconds + self.stale_seconds * PAUSE:
             self._silences = {name: Silence(was_heard=each.was_heard) for name, each in self._silences.items()}

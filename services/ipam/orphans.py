@@ -25,19 +25,19 @@ from services.ipam.removal import Removal
 log = logging.getLogger(__name__)
 
 ROUNDS: Final = 12
-"""Rounds in ``dead_seconds``. They are counted, so that neither a clock that steps nor a pause of
-this process makes that time shorter for a node that lives, and is about to register.
+"""Number of rounds per ``dead_seconds``. Rounds are counted instead of time, so that a clock step
+or a process stall cannot shorten the grace period of a live node that is about to register.
 """
 ROUND_SECONDS: Final = 600.0
-"""Time between two rounds where nothing is ever removed."""
+"""Interval between rounds if ``dead_seconds`` is 0, which disables removal."""
 
 
 @dataclass(slots=True)
 class Orphans:
-    """Collector of orphans. ``run`` is for the elected replica; two at once do no harm.
+    """Reports and removes orphans. The leader runs it; two overlapping leaders are harmless.
 
     Attributes:
-        dead_seconds: Time for which orphans are announced before they go; 0: they stay.
+        dead_seconds: How long orphans are reported before they are removed; 0 keeps them.
     """
 
     etcd: Etcd
@@ -47,25 +47,25 @@ class Orphans:
     dead_seconds: float
     wall_ns: Callable[[], int] = time.time_ns
     _rounds: dict[NodeName, int] = field(default_factory=dict)
-    """Rounds in a row in which each name was one of an orphan."""
+    """For each missing node, the number of consecutive rounds in which it had orphans."""
 
     async def run(self) -> None:
-        """Look now and then, until cancelled."""
+        """Check for orphans periodically, until cancelled."""
         self._rounds = {}
         while True:
             await asyncio.sleep(self.dead_seconds / ROUNDS or ROUND_SECONDS)
             try:
                 await self.collect()
-            except (Unavailable, Refused) as error:  # the next round sees what is left
+            except (Unavailable, Refused) as error:  # the next round continues the work
                 log.warning("failed to delete endpoints and address blocks of removed nodes, will retry: %s", error)
 
     async def collect(self) -> None:
-        """Announce the orphans that are new, and remove those that were there for long enough.
+        """Report new orphans, and remove those whose grace period has expired.
 
         Raises:
-            Unavailable, Refused: Some of it may be done.
+            Unavailable, Refused: The round failed. Some orphans may have been processed.
         """
-        members = set(self.cache.nodes)  # one may go, with its endpoints, while these are read
+        members = set(self.cache.nodes)  # a copy, because a node may be removed during the read
         names = {*map(NodeName, await self.etcd.children(self.keys.endpoints, members))}
         names |= {block.node for block in self.cache.blocks}
         self._rounds = {name: self._rounds.get(name, 0) + 1 for name in names - self.cache.nodes.keys()}

@@ -1,6 +1,7 @@
-"""Keeps the pools in etcd in line with the CiliumPodIPPool objects, on the leader.
+"""Synchronises the pools in etcd with the CiliumPodIPPool objects, on the leader.
 
-The pool of a deleted object is *retired*: it takes no new pods, and goes with its last block.
+The pool of a deleted object is *retired*: it accepts no new pods, and is deleted when its last
+block is released.
 """
 
 import logging

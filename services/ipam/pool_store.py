@@ -1,4 +1,4 @@
-"""Brings the configured pools into etcd, where every replica and every node finds them."""
+"""Stores the configured pod address pools in etcd, so that all replicas and nodes use the same."""
 
 import logging
 from collections.abc import Collection, Mapping, Sequence
@@ -28,7 +28,7 @@ OLD_DEFAULT_POOL: Final = "default=10.0.0.0/8/24"
 """The default of the releases 12a859c and 36902125."""
 LOOK_SECONDS: Final = 1.0
 ATTEMPTS: Final = 10
-"""Each is lost only to another replica that settles at the same time."""
+"""Maximum number of attempts. An attempt only fails if another replica writes at the same time."""
 
 
 async def store_pools(
@@ -109,10 +109,12 @@ async def _implicit_pools(etcd: Etcd, keys: Keys, stored: Mapping[str, AddressPo
 
 
 async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
-    """Write pools again whose keys somebody removed, until cancelled: nodes hold blocks of them.
+    """Restore pools whose etcd keys were deleted, because nodes still own blocks in them.
+
+    It runs until cancelled.
 
     Raises:
-        Unavailable: Begin again.
+        Unavailable: etcd does not respond. The caller should restart this loop.
     """
     while True:
         await wait_for_beat(LOOK_SECONDS)
@@ -123,10 +125,10 @@ async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
 
 
 async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, AddressPool]) -> None:
-    """Make sure that no pool lies where nodes hold blocks of one whose key somebody removed.
+    """Check that no pool overlaps the granted blocks of a pool whose etcd key was deleted.
 
     Raises:
-        BadConfig: Names the pool and the block.
+        BadConfig: A pool does. The error names the pool and the block.
     """
     records, _ = await etcd.range(keys.blocks, keys_only=True)
     for record in records:
@@ -141,10 +143,10 @@ async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, A
 async def _refuse_networks_of_remotes(
     etcd: Etcd, keys: Keys, pools: Collection[AddressPool], unreadable: Unreadable
 ) -> None:
-    """Make sure that no pool lies where a remote cluster has its pods or nodes.
+    """Check that no pool overlaps the pod or node networks of a remote cluster.
 
     Raises:
-        BadConfig: Names the pool, the cluster and its network.
+        BadConfig: A pool does. The error names the pool, the cluster and its network.
     """
     for record in (await etcd.range(keys.remotes))[0]:
         if remote := unreadable.guard(record.key, partial(msgspec.json.decode, record.value, type=Remote), None):

@@ -1,4 +1,4 @@
-"""Pools of pod addresses: networks of which nodes get blocks. Pure."""
+"""Parses and validates pod address pools, and chooses free address blocks for nodes. No I/O."""
 
 import zlib
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -16,21 +16,21 @@ from services.ipam.errors import BadField, PoolExhausted
 from services.ipam.ranges import BlockRange, Network, lies_in
 
 SMALLEST_BLOCK_BITS: Final = 2
-"""A block holds at least four addresses: its network's, the gateway's, and some pods'."""
+"""A block has at least four addresses: the network address, the gateway, and some for pods."""
 MAX_NODE_ADDRESSES: Final = 4096
-"""Addresses of a pool that one node gets: more than it has pods, and few enough that a compromised
-agent leaves others some.
+"""Maximum number of addresses that one node gets from a pool. This is more than its pods need, but
+keeps a compromised agent from taking the entire pool.
 """
 MIN_SHARE: Final = 16
-"""Blocks of a pool that a node gets in any case, however large they are."""
+"""Number of blocks that a node may always get from a pool, regardless of their size."""
 
 
 @dataclass(frozen=True)
 class AddressPool:
-    """Named networks of one family, cut into blocks of ``block_prefix``.
+    """A named list of networks of one IP family, divided into blocks of length ``block_prefix``.
 
-    Nodes get blocks of a network once those before it are full, so a pool grows without anybody
-    deciding it: all replicas and nodes know all its networks from the start.
+    Blocks come from a network only when the earlier networks are full. Moving on to the next needs
+    no coordination, because all replicas and nodes know all the networks from the start.
     """
 
     name: str
@@ -42,11 +42,10 @@ class AddressPool:
 
     @classmethod
     def from_row(cls, name: str, row: Pool) -> "AddressPool":
-        """Read a pool's row.
+        """Build a pool from its row.
 
         Raises:
-            ValueError: A network or the length of its blocks is impossible; the message says
-                which.
+            ValueError: A network or the block length is invalid.
         """
         networks = tuple(map(ip_network, row.cidrs))
         for network in networks:
@@ -70,39 +69,39 @@ class AddressPool:
 
     @cached_property
     def ranges(self) -> tuple[BlockRange, ...]:
-        """Its networks as nodes get blocks of them, in this order."""
+        """The pool's networks, in the order in which their blocks are allocated."""
         kept = (*self.reserved, *self.excluded)
         return tuple(BlockRange(network, self.block_prefix, kept) for network in self.networks)
 
     @property
     def blocks(self) -> int:
-        """Number of blocks that nodes get without asking for a certain address."""
+        """The number of blocks that are available for automatic allocation."""
         return sum(each.blocks for each in self.ranges)
 
     @property
     def share(self) -> int:
-        """Most blocks that one node gets."""
+        """The maximum number of blocks per node."""
         return max(MIN_SHARE, MAX_NODE_ADDRESSES >> (self.networks[0].max_prefixlen - self.block_prefix))
 
     def offers(self, cidr: str) -> bool:
-        """Tell whether a block of this pool is one that nodes get without asking for an address."""
+        """Return True if a block of this pool is eligible for automatic allocation."""
         return any(each.offers(cidr) for each in self.ranges)
 
     def block_of(self, address: str) -> str | None:
-        """Return the block that an address is of, if it is this pool's."""
+        """Return the block that contains an address, or None if it is outside this pool."""
         return next(filter(None, (each.block_of(address) for each in self.ranges)), None)
 
     def excludes(self, address: str) -> bool:
-        """Tell whether no pod gets an address."""
+        """Return True if an address is excluded from allocation."""
         return any(ip_address(address) in ip_network(cidr) for cidr in self.excluded)
 
     def overlaps(self, cidr: str) -> bool:
-        """Tell whether some address of a network is one of this pool's."""
+        """Return True if a network overlaps this pool."""
         network = ip_network(cidr)
         return any(each.version == network.version and each.overlaps(network) for each in self.networks)
 
     def contains(self, cidr: str) -> bool:
-        """Tell whether ``cidr`` is one of this pool's blocks."""
+        """Return True if ``cidr`` is one of this pool's blocks."""
         return any(each.contains(cidr) for each in self.ranges)
 
     def covers(self, other: "AddressPool") -> bool:
@@ -111,7 +110,7 @@ class AddressPool:
         return is_inside and self.block_prefix == other.block_prefix
 
     def __str__(self) -> str:
-        """Return the pool as a setting has it."""
+        """Format the pool in the syntax of the setting ``pools``."""
         return f"{self.name}={'+'.join(map(str, self.networks))}/{self.block_prefix}"
 
 
@@ -122,14 +121,14 @@ def choose_block(
     taken: Set[str],
     remembered: Set[str] = frozenset(),
 ) -> str:
-    """Choose a free block for a node, one that no absent node had if there is any.
+    """Choose a free block for a node, preferably one that no removed node had.
 
-    Each node starts to look at a place of its own (a hash of its name), so that nodes that register
-    at once seldom want the same block.
+    The search starts at a hash of the node's name, so that nodes that register concurrently rarely
+    choose the same block.
 
     Args:
         taken: CIDRs of granted blocks.
-        remembered: Blocks that absent nodes had and get back if they return in time.
+        remembered: Blocks that removed nodes had, and get back if they return in time.
 
     Raises:
         PoolExhausted: Every block is granted.
@@ -147,10 +146,10 @@ def choose_block(
 
 
 def check_assigned(cidrs: Sequence[str], pools: Sequence[AddressPool]) -> None:
-    """Make sure that the blocks which Kubernetes gave a node are one of each of its pools.
+    """Check that a node's Kubernetes podCIDRs are exactly one block from each of its pools.
 
     Raises:
-        BadField: Names the block, and what the pool would have to be.
+        BadField: A podCIDR does not fit. The error explains how the pool must be configured.
     """
     blocks: dict[int, Network] = {block.version: block for block in map(ip_network, cidrs)}
     if len(cidrs) != len(pools) or blocks.keys() != {pool.version for pool in pools}:
@@ -170,12 +169,13 @@ def check_assigned(cidrs: Sequence[str], pools: Sequence[AddressPool]) -> None:
 
 
 def parse_pools(texts: Sequence[str], *, field: str = "pools") -> Mapping[str, AddressPool]:
-    """Read the configured pools, each ``name=network/length/block-length``:
-    ``default=10.244.0.0/16/26``, or of several networks: ``default=10.244.0.0/16+10.60.0.0/16/26``.
+    """Parse the configured pools, each in the form ``name=network/length/block-length``.
+
+    Examples are ``default=10.244.0.0/16/26`` and, with several networks,
+    ``default=10.244.0.0/16+10.60.0.0/16/26``.
 
     Raises:
-        BadConfig: A text is no pool, two have one name, or two overlap; names the setting and its
-            value.
+        BadConfig: A pool is malformed, or two pools have the same name or overlap.
     """
     if not texts:
         raise BadConfig(field, "", source="configuration", reason="at least one pool is required")
@@ -192,10 +192,10 @@ def parse_pools(texts: Sequence[str], *, field: str = "pools") -> Mapping[str, A
 def keep_back(
     pools: Mapping[str, AddressPool], *, reserved: Sequence[str], excluded: Sequence[str]
 ) -> Mapping[str, AddressPool]:
-    """Return pools that keep back networks or single addresses (:class:`Pool`).
+    """Return the pools with the given reserved and excluded networks (see :class:`Pool`).
 
     Raises:
-        BadConfig: One lies in no pool; names the setting and its value.
+        BadConfig: A network or address is malformed, or is outside all pools.
     """
     kept = {field: _by_pool(pools, field, texts) for field, texts in (("reserved", reserved), ("excluded", excluded))}
     return {

@@ -1,6 +1,7 @@
-"""Ranges of pod addresses, cut into blocks that are known by their index: pure.
+"""Divides a pod network into equal-sized blocks, which are addressed by index. No I/O.
 
-Nothing here enumerates a range, so a /48 of IPv6 cut into /64 costs no more than a small IPv4 one.
+A large range is never enumerated, so an IPv6 /48 with /64 blocks costs no more than a small IPv4
+network.
 """
 
 from collections.abc import Set
@@ -15,7 +16,7 @@ Network = IPv4Network | IPv6Network
 
 @dataclass(frozen=True)
 class BlockRange:
-    """A network, cut into blocks of ``block_prefix``; nodes get those not ``kept`` back."""
+    """A network divided into blocks. Blocks inside ``kept`` are not allocated automatically."""
 
     network: Network
     block_prefix: int
@@ -23,7 +24,7 @@ class BlockRange:
 
     @cached_property
     def _runs(self) -> tuple[range, ...]:
-        """Positions of the blocks that nodes get: those that aren't kept back as a whole."""
+        """The ranges of block positions that are not entirely reserved or excluded."""
         first, runs, at = int(self.network.network_address), [], 0
         mine = (each for each in map(ip_network, self.kept) if lies_in(each, self.network))
         for kept in collapse_addresses(mine):  # type: ignore[type-var]
@@ -43,7 +44,7 @@ class BlockRange:
 
     @cached_property
     def blocks(self) -> int:
-        """Number of blocks that nodes get without asking for a certain address."""
+        """The number of blocks that are available for automatic allocation."""
         return sum(run.stop - run.start for run in self._runs)
 
     def block(self, index: int) -> str:
@@ -55,7 +56,9 @@ class BlockRange:
         raise IndexError(index)
 
     def is_full(self, taken: Set[str]) -> bool:
-        """Tell whether all blocks are among ``taken``, in time that those cost at most."""
+        """Return True if all blocks are in ``taken``. The cost is bounded by the size of
+        ``taken``.
+        """
         return self.blocks <= len(taken) and self._all <= taken
 
     @cached_property
@@ -63,7 +66,7 @@ class BlockRange:
         return frozenset(map(self.block, range(self.blocks)))
 
     def offers(self, cidr: str) -> bool:
-        """Tell whether a block is one that nodes get without asking for an address."""
+        """Return True if a block is eligible for automatic allocation."""
         address, _, length = cidr.partition("/")  # ip_network is too slow for all blocks of a pool
         if int(length) != self.block_prefix:
             return False
@@ -71,13 +74,13 @@ class BlockRange:
         return any(position in run for run in self._runs)
 
     def block_of(self, address: str) -> str | None:
-        """Return the block that an address is of, if it is this range's."""
+        """Return the block that contains an address, or None if it is outside this range."""
         if ip_address(address) not in self.network:
             return None
         return self._at((int(ip_address(address)) - int(self.network[0])) >> self._bits)
 
     def contains(self, cidr: str) -> bool:
-        """Tell whether ``cidr`` is one of this range's blocks."""
+        """Return True if ``cidr`` is one of this range's blocks."""
         block = ip_network(cidr)
         return block.prefixlen == self.block_prefix and lies_in(block, self.network)
 
@@ -87,5 +90,5 @@ class BlockRange:
 
 
 def lies_in(network: Network, other: Network) -> bool:
-    """Tell whether a network is a part of another, or the same."""
+    """Return True if ``network`` is a subnet of ``other``, or equal to it."""
     return network.version == other.version and network.subnet_of(other)  # type: ignore[arg-type]

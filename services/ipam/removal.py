@@ -22,7 +22,7 @@ ATTEMPTS: Final = 20
 FIRST_PAUSE_SECONDS: Final = 0.002
 MAX_PAUSE_SECONDS: Final = 0.1
 BLOCKS_AT_ONCE: Final = 64
-"""Blocks that one transaction frees; a node that has more loses them piece by piece."""
+"""Maximum number of blocks that one transaction frees. A node with more needs several."""
 
 ANY: Final = Incarnation(0)
 
@@ -39,14 +39,14 @@ class Removal:
     random: Random
 
     async def unregister(self, node: NodeName, incarnation: Incarnation, *, only_stale: bool) -> Revision:
-        """Remove a node and forget what it had; one that is gone, or came anew, is fine.
+        """Remove a node and its last-grant record. A missing or re-registered node is no error.
 
         Args:
-            incarnation: The one that is meant; 0: any.
+            incarnation: The registration to remove; 0 matches any.
 
         Raises:
-            NodeLives: It is not stale, and would have to be.
-            TooContended, Unavailable: Try again.
+            NodeLives: ``only_stale`` is set, and the node is not stale.
+            TooContended, Unavailable: The caller should retry.
         """
         conditions: tuple[Compare, ...] = ()
         if only_stale:
@@ -62,15 +62,15 @@ class Removal:
     async def remove(
         self, node: NodeName, incarnation: Incarnation = ANY, *, conditions: Sequence[Compare] = ()
     ) -> Revision | None:
-        """Remove a node, or what is left of one that there isn't (:mod:`services.ipam.orphans`).
+        """Remove a node, or the orphaned data of a missing node (:mod:`services.ipam.orphans`).
 
-        Its former blocks are still its first choice when it returns.
+        If the node returns, it gets its previous blocks again if they are still free.
 
         Args:
-            conditions: What must hold beside; None is returned if it doesn't.
+            conditions: Additional etcd conditions. The result is None if one of them fails.
 
         Raises:
-            TooContended, Unavailable: Try again.
+            TooContended, Unavailable: The caller should retry.
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
         for _ in range(ATTEMPTS):
@@ -101,7 +101,7 @@ class Removal:
         return Txn((unchanged(key, found.mod_revision), *conditions), ops, (get(key),))
 
     async def _remove_orphans(self, node: NodeName, conditions: Sequence[Compare]) -> Revision | None:
-        """Remove endpoints and then blocks of a name, on condition that there is no such node."""
+        """Delete a node's endpoints and then its blocks, provided that it is not registered."""
         is_no_node, mark = absent(self.keys.node(node)), self.keys.stale_node(node)
         endpoints = delete_prefix(self.keys.endpoints_of(node))
         labels = delete(self.keys.node_labels + node)

@@ -36,7 +36,7 @@ _ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
 
 @dataclass(frozen=True, slots=True)
 class Requests:
-    """Calls that every replica answers; heartbeats are the elected one's."""
+    """The request handlers that every replica serves. Only the leader handles heartbeats."""
 
     grants: Grants
     removal: Removal
@@ -44,7 +44,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
             "register": (RegisterNode, self.register),
             "grow": (GrowBlocks, self.grow),
@@ -57,7 +57,7 @@ class Requests:
         }
 
     async def register(self, request: RegisterNode) -> Registered:
-        """Enter the cluster, or come back to it."""
+        """Register a new or returning node."""
         _check_name("name", request.name)
         _check_address("ipv4", request.ipv4, version=4)
         if request.ipv6:
@@ -85,7 +85,7 @@ class Requests:
         return await self.grants.grow(request)
 
     async def tell_addresses(self, request: TellAddresses) -> Revised:
-        """Enter the addresses of a node's devices."""
+        """Store the addresses of a node's devices."""
         _check_name("node", request.node)
         if len(request.addresses) > MAX_NODE_ADDRESSES:
             raise BadField("addresses", str(len(request.addresses)), f"at most {MAX_NODE_ADDRESSES} are allowed")
@@ -94,19 +94,19 @@ class Requests:
         return Revised(await self.grants.tell_addresses(request.node, request.incarnation, request.addresses))
 
     async def shrink(self, request: ShrinkBlocks) -> Revised:
-        """Take a block back."""
+        """Release one of a node's blocks."""
         _check_name("node", request.node)
         _check_block("cidr", request.cidr)
         return Revised(await self.grants.shrink(request.node, str(ip_network(request.cidr))))
 
     async def unregister(self, request: UnregisterNode) -> Revised:
-        """Leave the cluster, or have a node removed."""
+        """Remove a node from the cluster."""
         _check_name("node", request.node)
         node, incarnation = request.node, request.incarnation
         return Revised(await self.removal.unregister(node, incarnation, only_stale=request.only_stale))
 
     async def drain(self, request: DrainNode) -> Revised:
-        """Have a node take no new pods, or take them again."""
+        """Set or clear a node's drain flag. A draining node accepts no new pods."""
         _check_name("node", request.node)
         return Revised(await self.grants.drain(request.node, draining=request.draining))
 
@@ -118,7 +118,7 @@ class Requests:
         return Revised(await store_labels(self.grants.etcd, self.grants.keys, request))
 
     async def usage(self, _: Empty) -> PoolUsages:
-        """Tell how much of each pool nodes have, and when it will be all."""
+        """Return each pool's usage, and a forecast of when it will be exhausted."""
         return PoolUsages(usages(self.grants.cache, time.time_ns()))
 
 
@@ -153,5 +153,5 @@ def _check_address(field: str, text: str, *, version: int | None = None) -> None
 
 
 def _check_no_zone(field: str, text: str) -> None:
-    if "%" in text:  # ipaddress takes any text behind it; the sockets of other nodes don't
+    if "%" in text:  # the ipaddress module accepts any zone, but sockets on other nodes would fail
         raise BadField(field, text, "must not have an IPv6 zone")

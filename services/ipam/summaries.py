@@ -1,4 +1,7 @@
-"""Keeps the summaries from the agents' latest heartbeats, for one term of the leader. No I/O."""
+"""Caches the status summaries in agents' heartbeats, so that clients need not query every node.
+
+They are kept in the leader's memory, for one term. No I/O.
+"""
 
 from collections.abc import Container, Iterable, Mapping
 from typing import Final

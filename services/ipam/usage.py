@@ -9,7 +9,7 @@ from cilia.contracts.ipam import PoolUsage
 from services.ipam.cache import IpamCache
 
 PACE_SECONDS: Final = 86_400
-"""Time of which the grants say how fast a pool fills."""
+"""The recent period whose grants determine the rate at which a pool fills."""
 
 
 def usages(cache: IpamCache, now_ns: int) -> tuple[PoolUsage, ...]:

@@ -1,4 +1,4 @@
-"""The part of ipam's cache that concerns encryption. No I/O."""
+"""Caches the cluster's WireGuard encryption plan, and indexes the nodes' public keys. No I/O."""
 
 import msgspec
 
@@ -31,7 +31,7 @@ class EncryptionCache:
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state before a full reload from etcd."""
         self.plan: Plan | None = Plan()
         """None if the stored plan is unreadable."""
         self.revision = 0

@@ -1,6 +1,9 @@
-"""The leader's loop, which moves the plan to its target and reports what it waits for.
+"""Enables or disables WireGuard encryption, or rotates its keys, one cluster-wide step at a time.
 
-Acknowledgements are kept in memory, so a new leader asks the agents again. The loop reads the plan
+The *plan* in etcd holds the current step and the target. This loop runs on the ipam leader. It
+advances the plan when the nodes have acknowledged a step, and reports the nodes that it waits for.
+
+Acknowledgements are kept in memory, so a new leader polls the agents again. The loop reads the plan
 and the nodes from the same cache. A node that is missing there registered after the plan was
 written, and received that plan with its registration.
 """
@@ -38,12 +41,12 @@ BATCH_SECONDS: Final = 0.02
 """Pause after a wakeup, so that one pass over the nodes handles many acknowledgements."""
 MAX_STRAGGLERS: Final = 100
 MAX_NAMES: Final = 10
-"""Skipped names that the warning lists."""
+"""Maximum number of skipped nodes and clusters that the warning lists."""
 
 
 @dataclass(slots=True, kw_only=True)
 class EncryptionLeader:
-    """Steps the plan. ``run`` is for the leader; etcd checks ``leader_fence`` with each write."""
+    """Advances the plan. The leader runs it, and etcd checks ``leader_fence`` with each write."""
 
     bus: Bus
     store: PlanStore

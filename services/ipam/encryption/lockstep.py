@@ -1,4 +1,8 @@
-"""Keeps the encryption steps of the clusters of a mesh compatible. No I/O."""
+"""Coordinates changes of encryption between the clusters of a mesh. No I/O.
+
+A cluster takes its next step only if its nodes can then still exchange traffic with the nodes of
+the connected clusters.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import TypeAlias

@@ -1,4 +1,4 @@
-"""Asks agents to apply a version of the plan, until each has acknowledged it."""
+"""Sends agents requests to apply the current encryption plan, until each has acknowledged it."""
 
 import asyncio
 from collections.abc import Set
@@ -13,7 +13,7 @@ from cilia.errors import NoResponders, Refused, Unavailable
 from services.ipam.cache import IpamCache
 
 CONCURRENCY: Final = 256
-"""Requests in flight to responsive agents. The others get as many turns of their own."""
+"""Maximum concurrent requests to responsive agents. Other agents have a separate, equal limit."""
 TIMEOUT_SECONDS: Final = 3.0
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 2.0
@@ -32,8 +32,8 @@ class Poller:
         self._plan = Plan()
         self._skipped: frozenset[str] = frozenset()
         self._tasks: dict[NodeName, asyncio.Task[None]] = {}
-        self._turns = asyncio.Semaphore(CONCURRENCY)
-        self._slow_turns = asyncio.Semaphore(CONCURRENCY)
+        self._semaphore = asyncio.Semaphore(CONCURRENCY)
+        self._slow_semaphore = asyncio.Semaphore(CONCURRENCY)
         self.lagging: dict[NodeName, str] = {}
         """The polled nodes that have not acknowledged, with the reason."""
 
@@ -52,7 +52,7 @@ class Poller:
         max_pause = MAX_SKIPPED_PAUSE_SECONDS if name in self._skipped else MAX_PAUSE_SECONDS
         backoff = Backoff(FIRST_PAUSE_SECONDS, max_pause)
         while True:
-            async with self._slow_turns if is_slow else self._turns:
+            async with self._slow_semaphore if is_slow else self._semaphore:
                 try:
                     reason = await self._ask(name)
                 except Unavailable as error:

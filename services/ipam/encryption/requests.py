@@ -28,7 +28,7 @@ class EncryptionRequests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
             "encryption-keys": (PublishKeys, self.publish_keys),
             "encryption-change": (ChangeEncryption, self.change),

@@ -1,4 +1,4 @@
-"""What ipam's settings demand of the encryption plan."""
+"""Applies ipam's encryption settings (mode and ports) to the cluster's stored encryption plan."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

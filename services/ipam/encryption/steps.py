@@ -1,4 +1,4 @@
-"""The order of a cluster's encryption steps, and the changes of its plan. No I/O."""
+"""Computes the next step in enabling or disabling encryption, or in rotating its keys. No I/O."""
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
