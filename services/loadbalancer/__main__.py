@@ -32,7 +32,7 @@ from services.loadbalancer.waiter import Waiter
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it is stopped."""
     keys = OwnKeys(config.cluster)
     async with open_resources("loadbalancer", config) as resources:
         informer = Informer(resources.bus, resources.etcd, keys, resources.mirror)
@@ -93,7 +93,7 @@ def _measure(cache: Cache) -> Metrics:
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("loadbalancer", Config, run)
 
 

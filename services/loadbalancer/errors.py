@@ -16,7 +16,7 @@ from cilia.errors import Refused
 
 
 class BadObject(Refused):
-    """An object makes no sense in this cluster; ``reason`` goes on from its value."""
+    """An object cannot be applied. ``reason`` completes a sentence that starts with the value."""
 
     code: ClassVar[ProblemCode] = ProblemCode.INVALID
 
@@ -26,13 +26,13 @@ class BadObject(Refused):
 
 
 class Taken(BadObject):
-    """Another object has what is asked for."""
+    """Another object already has the requested value."""
 
     code = ProblemCode.CONFLICT
 
 
 class Missing(BadObject):
-    """Something that is named isn't there."""
+    """The object, or an object that it refers to, does not exist."""
 
     code = ProblemCode.NOT_FOUND
 

@@ -27,15 +27,15 @@ from services.loadbalancer.state.records import OwnKeys
 from services.loadbalancer.tables.cache import Cache
 
 WATCH_SECONDS: Final = 0.01
-"""Time in which a watch usually tells of a write."""
+"""Time within which a watch usually delivers a write."""
 REACH_SECONDS: Final = 30.0
 
 
 class Informer:
-    """Follower of etcd.
+    """Applies etcd's changes to the cache and the tables.
 
     Attributes:
-        turn: Held by whoever needs the cache to be of one revision.
+        turn: The lock that a task holds while it needs the cache to stay at one revision.
     """
 
     def __init__(self, bus: Bus, etcd: Etcd, keys: OwnKeys, mirror: Mirror) -> None:
@@ -52,11 +52,11 @@ class Informer:
 
     @property
     def revision(self) -> Revision:
-        """Revision that the tables are of."""
+        """The etcd revision that the tables have reached."""
         return Revision(self.publishers[0].changelog.sequence)
 
     async def run(self) -> None:
-        """Follow etcd until cancelled."""
+        """Watch etcd until cancelled."""
         async for step in self._mirror.follow(self.cache.prefixes):
             async with self.turn:
                 await self._take(step)
@@ -64,13 +64,14 @@ class Informer:
             self.advanced.notify()
 
     async def catch_up(self) -> Revision:
-        """Wait until the tables have all that etcd has now, and return their revision.
+        """Wait until the tables have reached etcd's current revision, and return their revision.
 
-        A revision outside of the root comes by no watch, neither ours nor, if we began with it, the
-        leader's; a write below the root gets both past it.
+        A write outside the cluster's key prefix triggers no watch. This replica would never reach
+        that revision, and neither would the leader if this replica loaded its state at it. A write
+        inside the prefix advances both.
 
         Raises:
-            Unavailable: etcd doesn't answer, or was restored and isn't read again yet.
+            Unavailable: etcd does not respond, or was restored and has not been reloaded yet.
         """
         now = await self._mirror.confirm()
         if now <= self.publishers[0].changelog.heads.start or not await self._reaches(now, WATCH_SECONDS):

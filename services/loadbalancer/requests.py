@@ -51,12 +51,12 @@ QUARANTINE: Final = encode(Mark(BackendState.QUARANTINED))
 PAGE_BYTES: Final = 500_000
 """Size of a page of objects, well below the bus's limit for a message."""
 SHORT_TEXT: Final = 4096
-"""Characters that are read sooner than a thread is woken."""
+"""Maximum length of an input that is parsed inline, because waking a thread would take longer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Requests:
-    """Calls that every replica answers."""
+    """The request handlers that every replica serves."""
 
     config: Config
     informer: Informer
@@ -64,7 +64,7 @@ class Requests:
 
     @property
     def calls(self) -> Calls:
-        """The calls, for :func:`cilia.rpc.calls.serve`."""
+        """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
             "apply": (ApplyServices, self.apply),
             "delete": (DeleteServices, self.delete),
@@ -74,7 +74,7 @@ class Requests:
         }
 
     async def apply(self, request: ApplyServices) -> ServicesChanged:
-        """Store the objects of a text, all or none."""
+        """Parse the objects in the request, and store them atomically."""
         cause = _cause("apply", request.author, request.message)
         warnings: list[str] = []
         read = partial(_read, request, cause.applied_ns, warnings.append)
@@ -87,7 +87,7 @@ class Requests:
         return replace(changed, warnings=(*warnings[:MAX_WARNINGS], *changed.warnings))
 
     async def delete(self, request: DeleteServices) -> ServicesChanged:
-        """Remove objects, all or none."""
+        """Delete objects atomically."""
         cause = _cause("delete", request.author, request.message)
         planner = partial(plan_objects, self.config, dict.fromkeys(request.keys), author=request.author)
         return await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
@@ -100,8 +100,8 @@ class Requests:
         return await self.store.change(partial(plan_mark, self.informer.keys, request), cause)
 
     async def get(self, request: GetObjects) -> ObjectsGot:
-        """Return a service with its slices, all pools, or a page of objects or of summaries."""
-        with suppress(OutOfSpace):  # nothing changes then
+        """Return a Service with its slices, all pools, or a page of objects or of summaries."""
+        with suppress(OutOfSpace):  # a full etcd accepts no changes, so the cache is current
             await self.informer.catch_up()
         async with self.informer.turn:
             catalog = self.informer.cache.catalog
@@ -119,13 +119,14 @@ class Requests:
         raise Missing("", "service", request.service, "is not a known Service")
 
     async def health(self, report: ReportHealth) -> Empty:
-        """Begin and end quarantines; a checker says it again until the table agrees."""
+        """Start and end quarantines. A checker repeats its report until the table reflects it."""
         informer = self.informer
         async with informer.turn:
             begun, ended = await in_steps(judge_health(informer.keys, report, informer.cache))
         if ended:
             await informer.etcd.delete_many(ended)
-        if begun and is_stand_in(report, informer.cache):  # two at once would each count on the other's backend
+        if begun and is_stand_in(report, informer.cache):
+            # Serialise these, or two reports could each rely on the backend that the other fails.
             planner = partial(plan_quarantines, informer.keys, report, informer.etcd.limits.group.operations - OVERHEAD)
             await self.store.change(planner, _cause("", "", ""))
         elif begun:

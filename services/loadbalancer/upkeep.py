@@ -1,6 +1,7 @@
-"""Leader maintenance: deletes the marks of removed backends, and allocates for pending Services.
+"""Deletes the state overrides of removed backends, and retries Services that lack an address.
 
-Concurrent runs are safe, because each write is conditional on the state that it was planned from.
+The leader runs this in the background. Concurrent runs are safe, because each write is conditional
+on the state that it was planned from.
 """
 
 import logging
@@ -25,19 +26,19 @@ log = logging.getLogger(__name__)
 
 ROUND_SECONDS: Final = 1.0
 RETRY_ROUNDS: Final = 30
-"""Rounds after which pending services are tried though no object changed: a node may have gone."""
+"""Rounds between retries of pending Services if no object changes. Node removals free addresses."""
 
 
 @dataclass(frozen=True, slots=True)
 class Upkeep:
-    """Work that no request waits for."""
+    """The leader's background maintenance."""
 
     config: Config
     informer: Informer
     store: Store
 
     async def run(self) -> None:
-        """Do a round each second, until cancelled."""
+        """Run a round each second, until cancelled."""
         await self.informer.ready.wait()
         cache, tried = self.informer.cache, None
         for number in count():
@@ -52,8 +53,8 @@ class Upkeep:
             await wait_for_beat(ROUND_SECONDS)
 
     async def _collect_marks(self) -> None:
-        informer, most = self.informer, self.informer.etcd.limits.group.operations
+        informer, batch_size = self.informer, self.informer.etcd.limits.group.operations
         async with informer.turn:
             orphans = list((await in_steps(find_orphans(informer.keys, informer.cache))).items())
-        for part in (orphans[at : at + most] for at in range(0, len(orphans), most)):
+        for part in (orphans[at : at + batch_size] for at in range(0, len(orphans), batch_size)):
             await informer.etcd.txn(Txn([unchanged(*each) for each in part], [delete(key) for key, _ in part]))

@@ -30,7 +30,7 @@ PAUSE_SECONDS: Final = 0.25
 
 
 class Waiter:
-    """Answers to ``loadbalancer.wait``; ``run`` goes to the supervisor."""
+    """Handles ``loadbalancer.wait`` requests. The supervisor must run ``run``."""
 
     def __init__(self, bus: Bus, informer: Informer) -> None:
         self._bus, self._informer = bus, informer
@@ -40,7 +40,7 @@ class Waiter:
         self._wakeup, self._answered = Wakeup(), Broadcast()
 
     async def wait(self, request: WaitRealised) -> Realised:
-        """Answer once every node has the revision in force, or in time with the stragglers."""
+        """Reply when all nodes have programmed the revision, or with the stragglers on timeout."""
         revision, asked_ns = request.revision, time.time_ns()
         with ExitStack() as stack:
             try:
@@ -53,7 +53,7 @@ class Waiter:
             return self._progress(revision, asked_ns, is_complete=True)
 
     async def run(self) -> None:
-        """Ask the nodes that somebody waits for, until cancelled."""
+        """Poll the nodes that clients are waiting for, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
                 await self._wakeup.wait(PAUSE_SECONDS if self._wanted else None)
@@ -114,8 +114,8 @@ class Waiter:
                     self._wakeup.set()
 
         services, backends = (_sequences(each.changelog.heads, revision) for each in self._informer.publishers)
-        question = AwaitServices(services, backends, ASK_SECONDS)
-        await Fanout(self._bus, "services-await", question, ServicesInForce).stream(nodes, 2 * ASK_SECONDS, record)
+        request = AwaitServices(services, backends, ASK_SECONDS)
+        await Fanout(self._bus, "services-await", request, ServicesInForce).stream(nodes, 2 * ASK_SECONDS, record)
 
     def _progress(self, revision: Revision, asked_ns: int, *, is_complete: bool) -> Realised:
         since_ns, heard_ns = self._informer.cache.recent.get(revision, (asked_ns, 0))
@@ -129,6 +129,9 @@ class Waiter:
 
 
 def _sequences(heads: Heads, revision: Revision) -> dict[str, Revision]:
-    """Return for each shard a sequence that has all up to a revision, and needs no beacon."""
+    """Return the sequence that each shard must reach to contain all changes up to ``revision``.
+
+    It is no later than the shard's last change, so that an agent need not wait for a beacon.
+    """
     changed = dict(heads.since(heads.start))
     return {shard: Revision(min(changed.get(shard, heads.start), revision)) for shard in map(str, range(SHARDS))}

@@ -1,4 +1,4 @@
-"""ClusterIPs and external addresses of a service."""
+"""Allocates a Service's ClusterIPs, and validates its external addresses and backends."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -11,18 +11,18 @@ from services.loadbalancer.state.catalog import pool_with
 from services.loadbalancer.state.records import Claim
 
 STATIC_BAND: Final = 256
-"""First ClusterIPs, which are allocated last: people ask for them, as for DNS (KEP-3070)."""
+"""Number of low ClusterIPs that are allocated last, because users request them (KEP-3070)."""
 
 
-def families_of(draft: Draft, spec: ServiceSpec, former: Sequence[str]) -> tuple[int, ...]:
-    """Return a service's families, the primary first.
+def families_of(draft: Draft, spec: ServiceSpec, previous: Sequence[str]) -> tuple[int, ...]:
+    """Return a Service's IP families, with the primary family first.
 
     Raises:
-        BadObject: The cluster lacks one, or the service that of one of its addresses.
+        BadObject: The cluster lacks a requested family, or an address is in none of the families.
     """
     if spec.is_headless:
         return ()
-    known = (*map(family_of, former), *draft.networks.cluster)
+    known = (*map(family_of, previous), *draft.networks.cluster)
     asked = (*spec.families, *map(family_of, spec.cluster_ips)) or known[:1] or (4,)
     families = tuple(dict.fromkeys(asked + known * spec.prefers_dual_stack))
     for family in () if spec.is_imported else set(families).difference(known):
@@ -35,16 +35,18 @@ def families_of(draft: Draft, spec: ServiceSpec, former: Sequence[str]) -> tuple
     return families
 
 
-def reserve_cluster_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str]) -> dict[int, str]:
-    """Return for each family the ClusterIP that a service asks for or has; empty: it needs one.
+def reserve_cluster_ips(draft: Draft, spec: ServiceSpec, previous: Sequence[str]) -> dict[int, str]:
+    """Reserve a Service's requested or existing ClusterIPs, and return them by IP family.
+
+    An empty address means that the family still needs a ClusterIP.
 
     Raises:
-        BadObject: It can't have one of them.
+        BadObject: An address is taken, or is outside the ClusterIP range.
     """
-    named = {family_of(address): address for address in (*former, *spec.cluster_ips)}
-    addresses = {family: named.get(family, "") for family in families_of(draft, spec, former)}
+    named = {family_of(address): address for address in (*previous, *spec.cluster_ips)}
+    addresses = {family: named.get(family, "") for family in families_of(draft, spec, previous)}
     for address in filter(None, addresses.values()):
-        if not spec.is_imported and address not in former and not _is_cluster_ip(draft, address):
+        if not spec.is_imported and address not in previous and not _is_cluster_ip(draft, address):
             spans = " and ".join(map(str, draft.networks.cluster.values()))
             raise BadObject(spec.key, "spec.clusterIP", address, f"is outside of {spans}")
         draft.claim(spec, "spec.clusterIP", Claim(address))
@@ -55,7 +57,7 @@ def allocate_cluster_ip(draft: Draft, spec: ServiceSpec, family: int) -> str:
     """Return a free ClusterIP.
 
     Raises:
-        NoRoom: There is none.
+        NoRoom: The ClusterIP range is exhausted.
     """
     span = draft.networks.cluster[family]
     number = draft.next_free(f"IPv{family}", span, draft.is_vacant, start=STATIC_BAND)
@@ -65,25 +67,25 @@ def allocate_cluster_ip(draft: Draft, spec: ServiceSpec, family: int) -> str:
 
 
 def reserve_external_ips(draft: Draft, spec: ServiceSpec) -> None:
-    """Give a service its external addresses.
+    """Reserve a Service's ports on its ``externalIPs``.
 
     Raises:
-        BadObject: It can't have one.
+        BadObject: An address is not allowed, or an address or port is taken.
     """
     field = "spec.externalIPs"
     for address in spec.external_ips:
         check_external(draft, spec, field, address)
-        for other in draft.holders(Claim(address))[:1]:  # all hold it in the same way
+        for other in draft.holders(Claim(address))[:1]:  # all holders use it in the same way
             if not (held := draft.allocation(other)) or address not in held.service.external_ips:
                 raise Taken(spec.key, field, address, f"is allocated to Service {other}")
         claim_frontends(draft, spec, address)
 
 
 def check_external(draft: Draft, spec: ServiceSpec, field: str, address: str) -> None:
-    """Refuse an address that we didn't allocate, if it would get others' traffic (CVE-2020-8554).
+    """Check that an address not allocated by Cilia cannot capture other traffic (CVE-2020-8554).
 
     Raises:
-        BadObject: It would.
+        BadObject: The address has another purpose, or is outside ``external_networks``.
     """
     if owner := draft.networks.owner_of(address):
         raise Taken(spec.key, field, address, f"belongs to {owner}")
@@ -94,22 +96,22 @@ def check_external(draft: Draft, spec: ServiceSpec, field: str, address: str) ->
 
 
 def claim_frontends(draft: Draft, spec: ServiceSpec, address: str) -> None:
-    """Give a service its ports at an address.
+    """Reserve a Service's ports on an address.
 
     Raises:
-        Taken: Another has one of them.
+        Taken: Another Service uses one of the ports.
     """
     for index, port in enumerate(spec.ports):
         draft.claim(spec, f"spec.ports[{index}].port", Claim(address, port.port, port.protocol))
 
 
 def check_backends(draft: Draft, spec: ServiceSpec | SliceSpec) -> None:
-    """Refuse a ClusterIP as a backend: a packet is translated once.
+    """Reject a ClusterIP as a backend, because a packet is translated only once.
 
-    What Kubernetes lists is taken as it is: such a backend fails alone.
+    Objects from Kubernetes are accepted anyway, so that only the affected backend fails.
 
     Raises:
-        BadObject: One is listed.
+        BadObject: A backend is a ClusterIP.
     """
     for each in () if spec.is_imported else spec.backends:
         if _is_cluster_ip(draft, each.address):

@@ -27,14 +27,14 @@ from services.loadbalancer.state.records import IDS, Allocation, Claim
 ID_SPAN: Final = Span(1, RESOLVER_ID - 1)
 
 
-def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) -> Steps[None]:
-    """Make the allocations that go with changed objects; None: it goes.
+def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, max_pending: int) -> Steps[None]:
+    """Update the allocations for the changed objects. None marks a deleted object.
 
     Args:
-        room: Most pending services that are served with it.
+        max_pending: Maximum number of pending Services that may get addresses in the same change.
 
     Raises:
-        BadObject: One can't have what it needs.
+        BadObject: An object's addresses or ports cannot be allocated.
     """
     for key, spec in changed.items():
         _release(draft, key, spec)
@@ -56,7 +56,7 @@ def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) 
         or draft.pools != draft.catalog.pools
         or any(name in draft.catalog.public for name in draft.allocations)
     ):
-        yield from _serve_pending(draft, room)
+        yield from _serve_pending(draft, max_pending)
     for spec, service, cluster_ips in reserved:
         _complete(draft, spec, service, cluster_ips)
         yield
@@ -87,17 +87,17 @@ def _release(draft: Draft, key: str, spec: AnySpec | None) -> None:
 
 def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
     held = draft.catalog.allocations.get(service_of(spec))
-    former = held.service if held else Service(_free_id(draft), 0, spec.type, (), ())
-    cluster_ips = addresses.reserve_cluster_ips(draft, spec, former.cluster_ips)
-    own_ports, health_port = ports.reserve_ports(draft, spec, former)
+    previous = held.service if held else Service(_free_id(draft), 0, spec.type, (), ())
+    cluster_ips = addresses.reserve_cluster_ips(draft, spec, previous.cluster_ips)
+    own_ports, health_port = ports.reserve_ports(draft, spec, previous)
     addresses.reserve_external_ips(draft, spec)
-    had = former.balancer_ips or pools.regained(draft, spec)
+    had = previous.balancer_ips or pools.regained(draft, spec)
     kept = [address for address in had if family_of(address) in cluster_ips]
     service = Service(
-        id=former.id,
+        id=previous.id,
         generation=zlib.crc32(
-            msgspec.json.encode((former.id, spec.ports, list(cluster_ips)))
-        ),  # a restore repeats none
+            msgspec.json.encode((previous.id, spec.ports, list(cluster_ips)))
+        ),  # a hash, because a counter would repeat after an etcd restore
         type=spec.type,
         ports=own_ports,
         cluster_ips=tuple(filter(None, cluster_ips.values())),
@@ -117,14 +117,14 @@ def _complete(draft: Draft, spec: ServiceSpec, service: Service, cluster_ips: Ma
     draft.hold(service_of(spec), Allocation(pools.allocate_balancer_ips(draft, spec, service), sharing_of(spec)))
 
 
-def _serve_pending(draft: Draft, room: int) -> Steps[None]:
-    """Give addresses to those who wait, the oldest service first."""
+def _serve_pending(draft: Draft, max_pending: int) -> Steps[None]:
+    """Allocate LoadBalancer addresses to pending Services, oldest first."""
     for name, held in sorted(draft.catalog.pending.items(), key=lambda each: each[1].service.id):
-        if room > 0 and name not in draft.allocations and (spec := draft.catalog.specs.get(name)):
+        if max_pending > 0 and name not in draft.allocations and (spec := draft.catalog.specs.get(name)):
             service = pools.allocate_balancer_ips(draft, spec, held.service)
             if service != held.service:
                 draft.hold(name, replace(held, service=service))
-                room -= 1
+                max_pending -= 1
             yield
 
 

@@ -1,4 +1,7 @@
-"""The uncommitted claims, pools and cursors of a change, layered over the current state."""
+"""Holds the tentative address and port allocations of one change to Services.
+
+The draft is layered over the stored state, so a rejected change leaves that state untouched.
+"""
 
 from collections.abc import Callable, Mapping
 
@@ -12,10 +15,10 @@ from services.loadbalancer.state.records import Allocation, Claim
 
 
 class Draft:
-    """Allocations of one change; the catalog stays as it is.
+    """The allocations of one change. The catalog is not modified.
 
     Attributes:
-        allocations: Those that the change has touched; None: it goes.
+        allocations: The allocations that the change affects; None marks a released allocation.
     """
 
     def __init__(self, catalog: Catalog, networks: Networks, cursors: Mapping[str, int]) -> None:
@@ -26,37 +29,37 @@ class Draft:
         self._full: set[Span] = set()
 
     def allocation(self, name: str) -> Allocation | None:
-        """Return what a service has."""
+        """Return a Service's allocation, including the changes in this draft."""
         return self.allocations.get(name, self.catalog.allocations.get(name))
 
     def holders(self, claim: Claim) -> tuple[str, ...]:
-        """Return the services that hold something."""
+        """Return the Services that hold a claim."""
         return self._holders.get(claim, self.catalog.holders.get(claim, ()))
 
     def is_vacant(self, number: int) -> bool:
-        """Tell whether an address is neither a service's nor a node's."""
+        """Return True if an address belongs to neither a Service nor a node."""
         address = address_at(number)
         return not self.holders(Claim(address)) and not self.networks.topology.node_at(address)
 
     def release(self, name: str) -> None:
-        """Take all from a service."""
+        """Release a Service's allocation and all its claims."""
         if allocation := self.allocation(name):
             for claim in allocation.claims():
                 self._holders[claim] = tuple(each for each in self.holders(claim) if each != name)
         self.allocations[name] = None
 
     def hold(self, name: str, allocation: Allocation) -> None:
-        """Give a service all that an allocation names."""
+        """Assign an allocation and all its claims to a Service."""
         self.allocations[name] = allocation
         for claim in allocation.claims():
             if name not in (holders := self.holders(claim)):
                 self._holders[claim] = (*holders, name)
 
     def claim(self, spec: ServiceSpec, field: str, claim: Claim) -> None:
-        """Give a service what nobody else may have, nor it twice.
+        """Claim an address or port exclusively for a Service.
 
         Raises:
-            Taken: Somebody has it; says who.
+            Taken: A Service, possibly the same one, already holds the claim.
         """
         if holders := self.holders(claim):
             where = f"({protocol_name(claim.protocol)}) at {claim.place} " if claim.number else ""
@@ -64,11 +67,12 @@ class Draft:
         self._holders[claim] = (service_of(spec),)
 
     def next_free(self, cursor: str, span: Span, is_free: Callable[[int], bool], *, start: int = 0) -> int | None:
-        """Return the next free number after the one given last, so that what is given back rests
-        until the search comes round to it.
+        """Return the next free number after the last allocated one, or None if the span is full.
+
+        A released number is therefore not reused until the search wraps around.
 
         Args:
-            start: Offset of the first search; numbers below are left to those who ask for them.
+            start: The offset of the first search. Lower numbers are left for explicit requests.
         """
         size, offset = span.last - span.first + 1, self.cursors.get(cursor, start)
         for step in range(0 if span in self._full else size):

@@ -9,10 +9,10 @@ from services.loadbalancer.state.topology import Topology
 
 
 class Networks:
-    """Settings as they apply to this cluster now.
+    """The network settings, resolved against the cluster's current pod pools and nodes.
 
     Attributes:
-        cluster: Family -> addresses for ClusterIPs, of the families that pods have.
+        cluster: The ClusterIP range of each IP family that pods use.
     """
 
     def __init__(self, config: Config, pod_pools: Mapping[str, PodPool], topology: Topology) -> None:
@@ -33,7 +33,7 @@ class Networks:
         return (*self.cluster.values(), *self._of_kubernetes)
 
     def user_of(self, span: Span) -> str:
-        """Return in words whom some of these addresses are meant for; empty: nobody."""
+        """Describe the ClusterIP range or pod pool that overlaps ``span``; empty if none does."""
         if any(map(span.overlaps, self.cluster.values())):
             return "the ClusterIP range"
         if any(map(span.overlaps, self._of_kubernetes)):
@@ -41,6 +41,8 @@ class Networks:
         return next((f"pod pool {name}" for name, pool in self._pod_pools.items() if pool.overlaps(span)), "")
 
     def owner_of(self, address: str) -> str:
-        """Return in words whose traffic a frontend at an address would take; empty: nobody's."""
+        """Describe the range, pod pool or node that an address belongs to; empty if there is
+        none.
+        """
         number, node = number_of(address), self.topology.node_at(address)
         return self.user_of(Span(number, number)) or (node and f"node {node}")

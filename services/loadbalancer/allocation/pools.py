@@ -25,10 +25,10 @@ POOL_FIELD: Final = "metadata.annotations[service.cilia.io/pool]"
 
 
 def check_pool(draft: Draft, pool: BalancerPool) -> Steps[None]:
-    """Refuse a pool of addresses that are meant for others.
+    """Check that a LoadBalancer pool overlaps no other pool and no ClusterIP range.
 
     Raises:
-        Taken: Says for whom.
+        Taken: It overlaps a range, which the error names.
     """
     for span in pool.spans:
         others = (each for each in draft.pools.values() if each is not pool and any(map(span.overlaps, each.spans)))
@@ -38,10 +38,10 @@ def check_pool(draft: Draft, pool: BalancerPool) -> Steps[None]:
 
 
 def check_pools_in_use(draft: Draft) -> Steps[None]:
-    """Refuse to leave a service with an address of no pool.
+    """Check that no changed or deleted pool drops an address that a Service uses.
 
     Raises:
-        Taken: Names the pool, the address and the service.
+        Taken: A pool does. The error names the pool, the address and the Service.
     """
     changed = [pool for name, pool in draft.catalog.pools.items() if draft.pools.get(name) is not pool]
     for name in draft.catalog.public if changed else ():
@@ -52,11 +52,11 @@ def check_pools_in_use(draft: Draft) -> Steps[None]:
         yield
 
 
-def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str]) -> tuple[str, ...]:
-    """Return the addresses that a service asks for, and those that it has and may keep.
+def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, previous: Sequence[str]) -> tuple[str, ...]:
+    """Reserve a Service's requested LoadBalancer addresses, and existing ones that it may keep.
 
     Raises:
-        BadObject: It can't have one that it asks for, or names a pool that isn't for it.
+        BadObject: A requested address or pool is not available to the Service.
     """
     if spec.type is not ServiceType.LOAD_BALANCER:
         return ()
@@ -68,9 +68,9 @@ def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str])
     if spec.pool and spec.pool not in draft.pools:
         raise Missing(spec.key, POOL_FIELD, spec.pool, "is not a known pool" + suggest(spec.pool, draft.pools))
     for address in spec.balancer_ips:
-        _check_request(draft, spec, address, is_new=address not in former)
+        _check_request(draft, spec, address, is_new=address not in previous)
     addresses = list(spec.balancer_ips)
-    for address in former:
+    for address in previous:
         fits = pool_with([draft.pools[spec.pool]] if spec.pool else draft.pools.values(), address)
         if fits and family_of(address) not in map(family_of, addresses) and not why_not_shared(draft, spec, address):
             addresses.append(address)
@@ -80,13 +80,15 @@ def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str])
 
 
 def regained(draft: Draft, spec: ServiceSpec) -> tuple[str, ...]:
-    """Return those of the addresses in a service's status that are of a pool which selects it."""
+    """Return the addresses in a Service's status that belong to a pool which selects the
+    Service.
+    """
     selecting = [pool for pool in draft.pools.values() if pool.selects(spec)]
     return tuple(each for each in spec.former_ips if pool_with(selecting, each) and not draft.networks.owner_of(each))
 
 
 def allocate_balancer_ips(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
-    """Return a service with an address of each family, or with the reason why it lacks one."""
+    """Return a Service with an address of each family, or with the reason why it lacks one."""
     if spec.type is not ServiceType.LOAD_BALANCER:
         return service
     if spec.balancer_class:

@@ -16,14 +16,14 @@ SPAN: Final = Span(NODE_PORTS[0], NODE_PORTS[-1])
 HEALTH_FIELD: Final = "spec.healthCheckNodePort"
 
 
-def reserve_ports(draft: Draft, spec: ServiceSpec, former: Service) -> tuple[tuple[ServicePort, ...], int]:
-    """Return a service's ports and that of its health, with the numbers that it asks for or has.
+def reserve_ports(draft: Draft, spec: ServiceSpec, previous: Service) -> tuple[tuple[ServicePort, ...], int]:
+    """Reserve requested and existing node ports; return the Service's ports and health check port.
 
     Raises:
-        Taken: Somebody else has one.
+        Taken: A port is reserved for the nodes, or another Service uses it.
     """
     asked = {spec.health_port, *(number for port in spec.ports for number in (port.node_port, port.host_port))}
-    spare = [port for port in former.ports if port.node_port not in asked] if _has_node_ports(spec) else []
+    spare = [port for port in previous.ports if port.node_port not in asked] if _has_node_ports(spec) else []
     ports = _inherit(list(spec.ports), spare)
     for index, port in enumerate(ports):
         if port.host_port in draft.networks.reserved_ports:
@@ -32,17 +32,17 @@ def reserve_ports(draft: Draft, spec: ServiceSpec, former: Service) -> tuple[tup
         for field, number in (("nodePort", port.node_port), ("hostPort", port.host_port)):
             if number:
                 draft.claim(spec, f"spec.ports[{index}].{field}", Claim(NODES, number, port.protocol))
-    kept = former.health_port if _has_health_port(spec) and former.health_port not in asked else 0
+    kept = previous.health_port if _has_health_port(spec) and previous.health_port not in asked else 0
     if health_port := spec.health_port or kept:
         draft.claim(spec, HEALTH_FIELD, Claim(NODES, health_port, IPPROTO_TCP))
     return ports, health_port
 
 
 def allocate_ports(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
-    """Return a service with the ports that it lacked; TCP and UDP of one port get one number.
+    """Allocate a Service's missing node ports. TCP and UDP of the same port share one node port.
 
     Raises:
-        NoRoom: All are taken.
+        NoRoom: The NodePort range is exhausted.
     """
     ports, given = list(service.ports), dict[int, int]()
     for index, port in enumerate(ports):
@@ -56,11 +56,11 @@ def allocate_ports(draft: Draft, spec: ServiceSpec, service: Service) -> Service
 
 
 def _inherit(ports: list[ServicePort], spare: list[ServicePort]) -> tuple[ServicePort, ...]:
-    """Give ports the node ports of the former ones of their name, or else of their number."""
+    """Copy node ports from the Service's previous ports, matched by name or else by port number."""
     for field in ("name", "port"):
-        former = {(getattr(port, field), port.protocol): port for port in spare}
+        previous = {(getattr(port, field), port.protocol): port for port in spare}
         for index, port in enumerate(ports):
-            if not port.node_port and (found := former.pop((getattr(port, field), port.protocol), None)):
+            if not port.node_port and (found := previous.pop((getattr(port, field), port.protocol), None)):
                 ports[index] = replace(port, node_port=found.node_port)
                 spare.remove(found)
     return tuple(ports)

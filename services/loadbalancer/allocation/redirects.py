@@ -1,4 +1,7 @@
-"""Confines local redirect policies, because each takes traffic from pods of all namespaces."""
+"""Restricts the addresses and ports that a CiliumLocalRedirectPolicy may redirect.
+
+This is necessary because each such policy captures traffic from the pods of all namespaces.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping

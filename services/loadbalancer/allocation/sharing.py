@@ -1,4 +1,4 @@
-"""Sharing of a LoadBalancer address among services, by the rules of Cilium's LB-IPAM."""
+"""Sharing of a LoadBalancer address among Services, by the rules of Cilium's LB-IPAM."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,7 @@ from services.loadbalancer.state.records import Claim, Sharing
 
 
 def sharing_of(spec: ServiceSpec) -> Sharing | None:
-    """Return a service's terms; None: it shares with nobody."""
+    """Return the conditions under which a Service shares addresses; None without a sharing key."""
     if not spec.sharing_key:
         return None
     pods = f"{spec.namespace} {sorted(spec.selector.items()) or spec.name}" if spec.balancing.external_local else ""
@@ -17,7 +17,7 @@ def sharing_of(spec: ServiceSpec) -> Sharing | None:
 
 
 def why_not_shared(draft: Draft, spec: ServiceSpec, address: str) -> str:
-    """Return why those who have an address don't let a service have it, ports aside."""
+    """Return why a Service cannot share an address, or an empty string. Ports are not checked."""
     ours = sharing_of(spec)
     for other in draft.holders(Claim(address)):
         held, taken = draft.allocation(other), f"is taken by Service {other}"
@@ -32,7 +32,7 @@ def why_not_shared(draft: Draft, spec: ServiceSpec, address: str) -> str:
 
 
 def shareable(draft: Draft, spec: ServiceSpec) -> Iterator[str]:
-    """Yield the addresses of others that a service may have too."""
+    """Yield the addresses of other Services that this Service may share."""
     ours = sharing_of(spec)
     others = filter(None, map(draft.allocation, draft.holders(ours.claim) if ours else ()))
     for address in sorted({address for other in others for address in other.service.balancer_ips}):

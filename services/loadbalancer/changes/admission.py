@@ -17,16 +17,17 @@ from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_
 from services.loadbalancer.tables.members import members_of
 
 HEADROOM: Final = 8
-"""One in so many entries stays free, or as many as the largest service has: a node writes a
-service's new entries before the old ones go, and pods come without being admitted.
+"""One in this many map entries stays free, or as many as the largest Service needs if that is more.
+A node writes a Service's new entries before it deletes the old ones, and new pods become backends
+without an admission check.
 """
 
 
 def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> Steps[tuple[MapForecast, ...]]:
-    """Return what the maps will hold. A change that needs no more than now is always admitted.
+    """Forecast the maps' usage. A change that needs no additional entries is always admitted.
 
     Raises:
-        NoRoom: A map would be too full, or a service have too many backends.
+        NoRoom: A map would be too full, or a Service would have too many backends.
     """
     slices, total = _slices_after(cache.catalog, changed), cache.tables.demand
     demands: dict[str, Demand] = {}
@@ -41,29 +42,34 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
                 targets += member.targets
                 yield
             demands[name] = demand_of(held.service, targets)
-            if (most := max(counts.values(), default=0)) > MAX_BACKENDS and demands[name] > before:
-                raise NoRoom(spec.key, "spec", most, f"backends in one IP family exceed the limit of {MAX_BACKENDS:,}")
+            if (largest := max(counts.values(), default=0)) > MAX_BACKENDS and demands[name] > before:
+                raise NoRoom(
+                    spec.key, "spec", largest, f"backends in one IP family exceed the limit of {MAX_BACKENDS:,}"
+                )
         total = exchange(total, before, demands[name])
         yield
     for index in range(len(MAPS)):
         if total[index] > cache.tables.demand[index]:
-            _check_room(index, total[index], demands, cache.tables.demands)
+            _check_capacity(index, total[index], demands, cache.tables.demands)
     return tuple(MapForecast(each.name, entries, each.max_entries) for each, entries in zip(MAPS, total, strict=True))
 
 
-def _check_room(index: int, entries: int, changed: Mapping[str, Demand], known: Mapping[str, Demand]) -> None:
+def _check_capacity(index: int, entries: int, changed: Mapping[str, Demand], known: Mapping[str, Demand]) -> None:
     layout = MAPS[index]
     if entries <= layout.max_entries // 2:
         return
     spare = max(layout.max_entries // HEADROOM, *(each[index] for each in {**known, **changed}.values()))
     if entries + spare > layout.max_entries:
         largest = max(changed, key=lambda name: changed[name][index])
-        reason = f"entries of {layout.name} are needed, plus {spare:,} for updates; it holds {layout.max_entries:,}"
+        reason = (
+            f"entries of {layout.name} are needed, plus {spare:,} for updates; "
+            f"this BPF map holds only {layout.max_entries:,} on each node"
+        )
         raise NoRoom(key_of(largest), "spec", entries, reason)
 
 
 def _slices_after(catalog: Catalog, changed: Mapping[str, AnySpec | None]) -> dict[str, dict[str, SliceSpec]]:
-    """Return all slices of the services that gain, lose or change one."""
+    """Return all EndpointSlices, after the change, of each Service whose slices it affects."""
     after: dict[str, dict[str, SliceSpec]] = {}
     for key, new in changed.items():
         for spec in (catalog.objects[key].spec if key in catalog.objects else None, new):

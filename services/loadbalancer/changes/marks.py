@@ -18,10 +18,10 @@ from services.loadbalancer.tables.roster import UNMARKED
 
 
 def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
-    """Plan a person's mark; that of a selected pod holds for both its addresses.
+    """Plan a user's override of a backend. For a selected pod, it applies to both IP families.
 
     Raises:
-        BadObject: There is no such backend, or no such weight.
+        BadObject: The backend does not exist, or the weight is out of range.
     """
     name, key, wanted = request.service, key_of(request.service), request.backend
     if name not in cache.tables.rosters:
@@ -50,10 +50,10 @@ def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
 
 
 def judge_health(keys: OwnKeys, report: ReportHealth, cache: Cache) -> Steps[tuple[list[str], list[str]]]:
-    """Return the keys of the quarantines that begin, and of those that end.
+    """Return the etcd keys of the quarantines that a health report starts, and of those it ends.
 
-    Only a backend's checker is believed. One that stands in for a stale node may be kept out by
-    policy, so it can't take a service's last active backend.
+    Only reports from a backend's assigned checker count. A checker that substitutes for a stale
+    node may be blocked by policy, so it cannot quarantine a Service's last active backend.
     """
     begun, ended = dict[BackendKey, str](), dict[BackendKey, str]()
     for found, reported in ((begun, report.failing), (ended, report.passing)):
@@ -68,15 +68,15 @@ def judge_health(keys: OwnKeys, report: ReportHealth, cache: Cache) -> Steps[tup
 
 
 def is_stand_in(report: ReportHealth, cache: Cache) -> bool:
-    """Tell whether a report would quarantine a backend of a stale node."""
+    """Return True if a report would quarantine a backend of a stale node."""
     rows = map(cache.tables.backends.get, report.failing)
     return any(row and row.checker == report.node and row.node in cache.topology.stale for row in rows)
 
 
-def plan_quarantines(keys: OwnKeys, report: ReportHealth, most: int, cache: Cache) -> Steps[Plan]:
-    """Plan the first quarantines that a report begins."""
+def plan_quarantines(keys: OwnKeys, report: ReportHealth, limit: int, cache: Cache) -> Steps[Plan]:
+    """Plan up to ``limit`` of the quarantines that a health report starts."""
     begun, _ = yield from judge_health(keys, report, cache)
-    return Plan(dict.fromkeys(begun[:most], Mark(BackendState.QUARANTINED)), cache.head.cursors, ())
+    return Plan(dict.fromkeys(begun[:limit], Mark(BackendState.QUARANTINED)), cache.head.cursors, ())
 
 
 def find_orphans(keys: OwnKeys, cache: Cache) -> Steps[dict[str, int]]:

@@ -1,4 +1,4 @@
-"""Computes the etcd writes for a request from the cached state. No I/O."""
+"""Validates a change to Services or related objects, and computes its etcd writes. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -27,18 +27,18 @@ from services.loadbalancer.tables.cache import Cache
 
 MAX_OBJECTS: Final = 131_072
 MAX_SERVED: Final = 500
-"""Pending services that get their addresses in one transaction."""
+"""Maximum number of pending Services that get their addresses in one transaction."""
 OVERHEAD: Final = 2
-"""Operations of a transaction beside its plan's: the head, and the revision."""
+"""Operations that a transaction needs besides its plan: the head record and the history entry."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A change, ready to be stored.
+    """A change that is ready to be stored.
 
     Attributes:
-        writes: Key of etcd -> value; None: it goes.
-        changes: Effect on each object, with its documents.
+        writes: The new value of each etcd key; None deletes the key.
+        changes: The effect on each object, with its old and new documents.
     """
 
     writes: Mapping[str, Struct | None]
@@ -51,11 +51,11 @@ class Plan:
 def plan_objects(
     config: Config, desired: Mapping[str, ServiceObject | None], cache: Cache, *, author: str = ""
 ) -> Steps[Plan]:
-    """Plan that objects are as desired (None: gone), and that those who wait get what is free.
+    """Plan to store or delete (None) objects, and to give free addresses to pending Services.
 
     Raises:
-        BadObject: It can't be so.
-        OtherOrigin: One of them is not its author's to change.
+        BadObject: An object cannot be applied or deleted in this cluster.
+        OtherOrigin: A user tried to change a Kubernetes object, or the reverse.
     """
     catalog, keys = cache.catalog, OwnKeys(config.cluster)
     changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
@@ -65,7 +65,9 @@ def plan_objects(
     changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
     specs = {key: new.spec if new else None for key, new in changed.items()}
     draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)
-    yield from allocate(draft, specs, room=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED))
+    yield from allocate(
+        draft, specs, max_pending=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED)
+    )
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from admit_pod_pools(cache, draft, specs)
     warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
@@ -83,9 +85,9 @@ def _change_of(catalog: Catalog, key: str, new: ServiceObject | None, author: st
         if not is_there:
             raise Missing("", "keys", key, "is not stored; nothing was deleted")
         return PolicyChange(key, ChangeAction.DELETED, before)
-    is_whole = not isinstance(new.spec, ServiceSpec) or service_of(new.spec) in catalog.allocations
+    is_allocated = not isinstance(new.spec, ServiceSpec) or service_of(new.spec) in catalog.allocations
     if isinstance(new.spec, RedirectSpec) and new.spec.address:
-        is_whole = new.spec.row_name in catalog.allocations
-    if old and is_whole and (old.spec, before) == (new.spec, new.document):
+        is_allocated = new.spec.row_name in catalog.allocations
+    if old and is_allocated and (old.spec, before) == (new.spec, new.document):
         return PolicyChange(key, ChangeAction.UNCHANGED, before, before)
     return PolicyChange(key, ChangeAction.CHANGED if is_there else ChangeAction.CREATED, before, new.document)

@@ -13,24 +13,24 @@ from cilia.kvstore import Txn, absent, delete, put, unchanged
 from services.loadbalancer.informer import Informer
 
 PRECEDENCE_SECONDS: Final = 3.0
-"""Time after which whoever has it is taken to be dead."""
+"""Time after which the replica that holds the key is assumed to be dead."""
 
 
 class Precedence:
-    """Precedence as one change sees it."""
+    """One change's handle on the precedence key."""
 
     def __init__(self, informer: Informer) -> None:
         self._informer, self._key = informer, informer.keys.precedence
         self._own = 0
 
     async def ask(self) -> None:
-        """Take it, unless somebody has it."""
+        """Acquire the key, unless another change holds it."""
         outcome = await self._informer.etcd.txn(Txn([absent(self._key)], [put(self._key, b"")]))
         if outcome.succeeded:
             self._own = outcome.revision
 
     async def give_way(self) -> None:
-        """Wait while another has it."""
+        """Wait while another change holds the key. Delete the key if the wait times out."""
         cache = self._informer.cache
         if (theirs := cache.precedence) not in (0, self._own):
             try:
@@ -40,10 +40,10 @@ class Precedence:
                 await self._end(theirs)
 
     async def aclose(self) -> None:
-        """Give it back."""
+        """Release the key if this change holds it."""
         if self._own:
             await self._end(self._own)
 
     async def _end(self, revision: int) -> None:
-        with suppress(Unavailable):  # the next who waits ends it
+        with suppress(Unavailable):  # the next waiting change deletes the key
             await self._informer.etcd.txn(Txn([unchanged(self._key, revision)], [delete(self._key)]))

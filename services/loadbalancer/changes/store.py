@@ -1,4 +1,4 @@
-"""Writes changes to etcd one at a time, each atomically."""
+"""Writes changes of Services and related objects to etcd, one at a time and each atomically."""
 
 import asyncio
 from collections.abc import Callable
@@ -29,12 +29,12 @@ from services.loadbalancer.state.records import Head
 from services.loadbalancer.tables.cache import Cache
 
 ATTEMPTS: Final = 100
-"""Transactions that are tried; each is lost only to another replica's, which is made."""
+"""Maximum number of attempts. An attempt only fails if another replica's change succeeds."""
 CONTENDED: Final = Problem(ProblemCode.BUSY, "the change kept conflicting with other changes of Services; try again")
 
 
 class Store:
-    """Writer of objects, allocations and people's marks."""
+    """Writes objects, their allocations, and users' overrides of backends."""
 
     def __init__(self, informer: Informer) -> None:
         self._informer = informer
@@ -48,14 +48,14 @@ class Store:
         dry_run: bool = False,
         fence: Fence | None = None,
     ) -> ServicesChanged:
-        """Plan a change on all that etcd has, and store it unless another came between.
+        """Plan a change on etcd's current state and store it. Plan again after a conflict.
 
         Args:
-            cause: Its entry of the history, without steps.
+            cause: The change's history entry, without its steps.
 
         Raises:
             Refused: Nothing was stored.
-            Unavailable: It may have been.
+            Unavailable: The change may or may not have been stored.
         """
         informer = self._informer
         fenced = fence_conditions(informer.keys, Role.LOADBALANCER, cause.author, fence)
@@ -89,7 +89,7 @@ class Store:
         changed = (each for each in plan.changes if each.action is not ChangeAction.UNCHANGED)
         if steps := tuple(PolicyStep(each.key, each.before, each.after) for each in changed):
             writes.append(record_change(keys.service_revisions, replace(cause, steps=steps)))
-        # By its value too: an etcd that was restored gives a revision twice.
+        # Compare the value too, because a restored etcd reuses revisions.
         same = [unchanged(head.key, head.mod_revision), value_is(head.key, head.value)] if head else [absent(keys.head)]
         txn = Txn([*fenced, *same], writes)
         try:

@@ -24,7 +24,7 @@ _FILTER: Final = read_label_filter(())
 
 
 def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) -> Steps[tuple[str, ...]]:
-    """Return the first warnings about objects as they will be."""
+    """Return up to MAX_WARNINGS warnings about the state of the objects after the change."""
     frozen = sorted(cache.tables.frozen.difference(draft.allocations))
     found = [f"{key_of(name)}: {FROZEN.pending}" for name in frozen[:MAX_WARNINGS]]
     for each in objects:
@@ -60,9 +60,9 @@ def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Ite
     choices = service.balancing
     if not choices.is_global and (choices.clusters or choices.cluster_affinity is not Affinity.NONE):
         yield f"it uses no remote-cluster backends: that needs {GLOBAL}: 'true'"
-    if former := cache.tables.services.get(service_of(spec)):
+    if previous := cache.tables.services.get(service_of(spec)):
         for address in sorted(
-            {*former.cluster_ips, *former.balancer_ips} - {*service.cluster_ips, *service.balancer_ips}
+            {*previous.cluster_ips, *previous.balancer_ips} - {*service.cluster_ips, *service.balancer_ips}
         ):
             yield f"it releases the address {address}"
     if spec.selector and not spec.is_imported:

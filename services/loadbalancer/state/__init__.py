@@ -1,1 +1,1 @@
-"""State of etcd, read and indexed: objects, allocations, pods and nodes. Pure."""
+"""The loadbalancer's in-memory indexes of etcd: objects, allocations, pods and nodes. No I/O."""

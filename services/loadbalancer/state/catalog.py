@@ -1,4 +1,6 @@
-"""Indexes the objects that users have applied, and their allocations."""
+"""Indexes the stored Services and related objects, and the addresses and ports allocated to
+them.
+"""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -13,12 +15,12 @@ from services.loadbalancer.state.records import Allocation, Claim, Mark
 
 
 def service_of(spec: ServiceSpec | SliceSpec) -> str:
-    """Return the service that an object is, or is a part of, as ``namespace/name``."""
+    """Return the ``namespace/name`` of a Service, or of the Service that owns an EndpointSlice."""
     return f"{spec.namespace}/{spec.service if isinstance(spec, SliceSpec) else spec.name}"
 
 
 def key_of(service: str) -> str:
-    """Return the key of a service's object."""
+    """Return the key of a Service's object."""
     return f"{ServiceSpec.kind}/{service}"
 
 
@@ -36,31 +38,31 @@ class BalancerPool(NamedTuple):
         return cls(spec, spans, LabelSelector.parse(spec.selector) if spec.selector else LabelSelector())
 
     def has(self, address: str) -> bool:
-        """Tell whether an address is one of its own."""
+        """Return True if the pool contains an address."""
         number = number_of(address)
         return any(span.has(number) for span in self.spans)
 
     def selects(self, spec: ServiceSpec) -> bool:
-        """Tell whether it is meant for a service, whose labels can't pass for its names."""
+        """Return True if the pool selects a Service. Labels cannot fake its name or namespace."""
         names = {"io.kubernetes.service.name": spec.name, "io.kubernetes.service.namespace": spec.namespace}
         return self.selector.selects(f"k8s:{key}={value}" for key, value in (spec.labels | names).items())
 
 
 def pool_with(pools: Iterable[BalancerPool], address: str) -> BalancerPool | None:
-    """Return the pool that an address is of."""
+    """Return the pool that contains an address, if any."""
     return next((pool for pool in pools if pool.has(address)), None)
 
 
 class Catalog:
-    """Objects by key, and the rest by service.
+    """The stored objects by key, and indexes of them by Service.
 
     Attributes:
-        damaged: Keys of objects that can't be read; they can be replaced and deleted.
+        damaged: Keys of objects that cannot be decoded. They can still be replaced or deleted.
         redirects: Local redirect policies, by the name of the row that carries them.
         address_redirects: The policies with an address, by the name of their own row.
-        holders: Services that hold something.
-        public: Allocations with addresses that may be of a pool.
-        marks: Marks by tag, with the revisions that wrote them.
+        holders: The Services that hold each claim.
+        public: Allocations that have LoadBalancer or external addresses.
+        marks: Backend overrides by Service and tag, with the revisions that wrote them.
     """
 
     def __init__(self) -> None:
@@ -79,7 +81,7 @@ class Catalog:
         self.marks = Index[str, str, tuple[Mark, int]]()
 
     def set_object(self, key: str, new: ServiceObject | None) -> list[str]:
-        """Take an object's change; return the services whose backends it concerns."""
+        """Store or delete (None) an object; return the Services whose backends are affected."""
         concerned = [key.removeprefix(key_of(""))] if key.startswith(key_of("")) else []
         for each, is_there in ((self.objects.get(key), False), (new, True)):
             match each and each.spec:
@@ -100,7 +102,7 @@ class Catalog:
         return concerned
 
     def set_allocation(self, name: str, new: Allocation | None) -> None:
-        """Take an allocation's change."""
+        """Store or delete (None) a Service's allocation."""
         if name in self.allocations:
             for claim in self.allocations[name].claims():
                 assign(self.holders, claim, tuple(each for each in self.holders.get(claim, ()) if each != name) or None)

@@ -1,6 +1,6 @@
-"""Pods by identity, and which selectors select which identities.
+"""Finds the pods that a Service selects, by matching its selector against identity labels.
 
-A pod is kept packed, and read again when a service selects it.
+Pods are stored in encoded form to save memory, and are decoded when a Service selects them.
 """
 
 from collections.abc import Iterator, Mapping
@@ -25,7 +25,7 @@ _POD: Final = msgspec.msgpack.Decoder(Pod)
 
 
 def read_terms(value: bytes) -> Terms:
-    """Read the labels of an identity; one that is no pod's has none."""
+    """Parse an identity's labels into terms. An identity without a namespace has no terms."""
     labels = {key: text for source, key, text in from_canonical(value.decode()) if source == DEFAULT_SOURCE}
     return _terms(labels[NAMESPACE], labels) if NAMESPACE in labels else ()
 
@@ -52,7 +52,7 @@ class Pods:
         yield from drain(self._identities.groups)
 
     def set_pod(self, key: str, new: Pod | None) -> Pod | None:
-        """Take a pod's change; return what it was."""
+        """Store or delete (None) a pod, and return its previous value."""
         old = None
         if (identity := self._identity.take(key)) is not None:
             old = _POD.decode(self._pods[identity][key])
@@ -63,7 +63,7 @@ class Pods:
         return old
 
     def set_identity(self, identity: int, terms: Terms | None) -> list[str]:
-        """Take an identity's change; return the services whose backends it concerns."""
+        """Store or delete (None) an identity; return the Services whose backends are affected."""
         before = self.services_of(identity)
         for term in self._terms.get(identity, ()):
             self._identities.set(term, identity, None)
@@ -73,7 +73,7 @@ class Pods:
         return before + self.services_of(identity) if self._pods[identity] else []
 
     def set_selector(self, service: str, spec: ServiceSpec | None) -> None:
-        """File a service under that term of its selector which the fewest others are under."""
+        """Index a Service under the term of its selector that has the fewest Services so far."""
         if service in self._filed:
             self._selectors.set(self._filed.pop(service), service, None)
         if spec is not None and spec.selector and not spec.is_imported:
@@ -82,13 +82,13 @@ class Pods:
             self._selectors.set(self._filed[service], service, terms)
 
     def services_of(self, identity: int) -> list[str]:
-        """Return the services that select an identity."""
+        """Return the Services that select an identity."""
         terms = self._terms.get(identity, ())
         filed = (each for term in terms for each in self._selectors[term].items())
         return [service for service, wanted in filed if all(term in terms for term in wanted)]
 
     def selected_by(self, spec: ServiceSpec) -> Iterator[Pod]:
-        """Yield the pods that a service selects, unless Kubernetes lists them in slices."""
+        """Yield the pods that a Service selects, unless Kubernetes lists them in slices."""
         if not spec.is_imported and (wanted := _terms(spec.namespace, spec.selector)):
             for identity, terms in min((self._identities[term] for term in wanted), key=len).items():
                 if all(term in terms for term in wanted):

@@ -35,7 +35,7 @@ class PodPool(NamedTuple):
         return cls(tuple(map(Span.of, pool.cidrs)), tuple(map(Span.of, pool.excluded)), pool)
 
     def overlaps(self, span: Span) -> bool:
-        """Tell whether a pod may get one of some addresses."""
+        """Return True if a pod could be allocated an address in ``span``."""
         is_excluded = any(each.has(span.first) and each.has(span.last) for each in self.excluded)
         return not is_excluded and any(map(span.overlaps, self.spans))
 
@@ -86,7 +86,7 @@ def balancer_class_of(document: str) -> str:
 def _find_null_label(document: str) -> str:
     """Return a label without a value in a pool's selector; empty if there is none.
 
-    Release 36902125 left such a label out, so the stored selector matches too many services.
+    Release 36902125 left such a label out, so the stored selector matches too many Services.
     """
     labels = lenient_mapping(decode_document(document), "spec", "serviceSelector", "matchLabels")
     return next((label for label, value in labels.items() if value is None), "")
@@ -104,7 +104,7 @@ def read_endpoint(value: bytes) -> Endpoint:
     found = decode(value, type=Endpoint)
     _check(*filter(None, (found.ipv4, found.ipv6)))
     if any(number >> 32 for number in (found.id, found.identity, *(port for _, _, port in found.named_ports))):
-        raise ValueError("its ID, identity or a port exceeds 32 bits")  # JSON's may have any size
+        raise ValueError("its ID, identity or a port exceeds 32 bits")  # JSON numbers are unbounded
     return found
 
 

@@ -1,4 +1,7 @@
-"""Records below ``<root>/loadbalancer/``, in JSON; others read only ``Allocation.service``."""
+"""Defines the JSON records that the loadbalancer stores in etcd, under ``<root>/loadbalancer/``.
+
+Other components read only ``Allocation.service``.
+"""
 
 from collections.abc import Iterator
 from socket import IPPROTO_TCP
@@ -10,12 +13,12 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.services import BackendState, Service
 
 NODES: Final = "the nodes"
-"""Place of node ports, host ports and health ports."""
+"""The ``Claim.place`` of node ports, host ports and health check ports."""
 IDS: Final = "ids"
 
 
 class OwnKeys(Keys):
-    """Keys of a cluster, with those of these records."""
+    """The cluster's etcd keys, extended by the loadbalancer's private keys."""
 
     def __init__(self, cluster: str) -> None:
         super().__init__(cluster)
@@ -29,24 +32,28 @@ class OwnKeys(Keys):
 
 
 class Head(Struct, frozen=True):
-    """Newest change. Each change replaces the head that it was planned on, or isn't made: so
-    nothing is allocated twice, whatever replicas believe.
+    """The record of the latest change.
+
+    A change commits only if it replaces the head on which it was planned. Nothing is therefore
+    allocated twice, even if a replica's cache is stale.
     """
 
     accepted_ns: int = 0
     cursors: dict[str, int] = {}
-    """Name of a range -> offset at which the search for a free number goes on."""
+    """For each range, the offset at which the search for a free number continues."""
 
 
 class Mark(Struct, frozen=True, omit_defaults=True):
-    """Word of a person or a checker about a backend."""
+    """An override of a backend's state or weight, set by a user or by a health check."""
 
     state: BackendState = BackendState.ACTIVE
     weight: int | None = None
 
 
 class Claim(NamedTuple):
-    """Something that a service holds: an address as a whole, or a number at a place."""
+    """A resource that a Service holds: an address, a port on an address or on the nodes, or an
+    ID.
+    """
 
     place: str
     number: int = 0
@@ -54,27 +61,27 @@ class Claim(NamedTuple):
 
 
 class Sharing(Struct, frozen=True):
-    """Terms on which a service shares its LoadBalancer addresses."""
+    """Terms on which a Service shares its LoadBalancer addresses."""
 
     key: str
     namespaces: tuple[str, ...]
     local_pods: str
-    """Pods whose nodes alone serve it; empty: all nodes do."""
+    """Identifies the selected pods if externalTrafficPolicy is Local; otherwise empty."""
 
     @property
     def claim(self) -> Claim:
-        """Claim by which the services of one key find each other."""
+        """The claim that indexes all Services with this sharing key."""
         return Claim(f"key {self.key}")
 
 
 class Allocation(Struct, frozen=True, omit_defaults=True):
-    """A service's row, but for what follows from backends and pools."""
+    """A Service's row, without the fields that are derived from backends and pools."""
 
     service: Service
     sharing: Sharing | None = None
 
     def claims(self) -> Iterator[Claim]:
-        """Yield all that it holds."""
+        """Yield the claims for the Service's ID, addresses, ports and sharing key."""
         service = self.service
         public = (*service.balancer_ips, *service.external_ips)
         yield Claim(IDS, service.id)

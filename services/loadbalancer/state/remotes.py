@@ -16,10 +16,10 @@ MAX_NAME_LENGTH: Final = 253
 
 
 def read_shared(key: str, value: bytes) -> SharedBackend:
-    """Read the backend under ``<cluster>/<namespace>/<name>/<address>``.
+    """Decode the backend under ``<cluster>/<namespace>/<name>/<address>``.
 
     Raises:
-        ValueError: It is another than its key names, or agents would fail at it.
+        ValueError: The backend does not match its key, or agents could not program it.
     """
     found, (cluster, _, rest) = decode(value, type=SharedBackend), key.partition("/")
     if not is_label(cluster) or rest != f"{found.service}/{found.address}":
@@ -36,15 +36,15 @@ def read_shared(key: str, value: bytes) -> SharedBackend:
 
 
 def read_draining(value: bytes) -> bool:
-    """Read whether a cluster drains."""
+    """Return True if a remote cluster's status record marks it as draining."""
     return decode(value, type=Standing).is_draining
 
 
 class Remotes:
-    """Backends of all remote clusters, whether or not a service here has a use for them.
+    """The backends of all remote clusters, including those that no local Service uses.
 
     Attributes:
-        backends: By service, and by cluster and address.
+        backends: Indexed by Service, and then by cluster and address.
     """
 
     def __init__(self) -> None:

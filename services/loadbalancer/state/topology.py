@@ -18,13 +18,13 @@ from services.loadbalancer.state.index import Index, assign
 
 HASHES: Final = 1 << 56
 RING: Final = Span(HASHES, 2 * HASHES - 1)
-"""Ring of consistent hashing, between the two families' addresses; nodes' names follow it."""
+"""The consistent-hash ring. It lies between IPv4 and IPv6 addresses, followed by node names."""
 TOKENS: Final = 16
-"""Places that a node has on the ring."""
+"""Number of positions that each node has on the ring."""
 
 
 def ring_point(text: str) -> int:
-    """Return a place on the ring."""
+    """Hash a string to a position on the ring."""
     return RING.first + int.from_bytes(blake2b(text.encode(), digest_size=7).digest())
 
 
@@ -38,7 +38,7 @@ class Site(NamedTuple):
 
     zone: str
     spans: dict[Span, bool]
-    """Span -> the node only says that it has it; one that is registered with it goes before."""
+    """True for a self-reported device address. Registered addresses and blocks take precedence."""
 
     @classmethod
     def read(cls, value: bytes) -> "Site":
@@ -46,7 +46,9 @@ class Site(NamedTuple):
         node = msgspec.json.decode(value, type=Node)
         labels = dict(label.partition("=")[::2] for label in node.labels)
         networks = dict.fromkeys(node.addresses, True) | dict.fromkeys((node.ipv4, node.ipv6, *node.pod_cidrs), False)
-        return cls(labels.get(ZONE_LABEL, ""), {Span.of(each): is_said for each, is_said in networks.items() if each})
+        return cls(
+            labels.get(ZONE_LABEL, ""), {Span.of(each): is_reported for each, is_reported in networks.items() if each}
+        )
 
 
 class Topology:
@@ -60,21 +62,21 @@ class Topology:
         self._ring: list[tuple[int, str]] = []
 
     def update(self, node: str, site: Site | None, *, is_stale: bool) -> list[Span]:
-        """Take a node's change; return the spans whose backends it concerns."""
+        """Store or delete (None) a node; return the spans whose backends are affected."""
         before, was_live = self._facts(node), self.is_live(node)
         for span in self.sites[node].spans if node in self.sites else ():
             self._owners.set(span, node, None)
-        for span, is_said in site.spans.items() if site else ():
-            self._owners.set(span, node, is_said)
+        for span, is_reported in site.spans.items() if site else ():
+            self._owners.set(span, node, is_reported)
             if span.last - span.first not in self._masks:
                 insort(self._masks, span.last - span.first)
         assign(self.sites, node, site)
         (self.stale.add if is_stale else self.stale.discard)(node)
-        arcs = self._turn(node) if was_live != self.is_live(node) else []
+        arcs = self._update_ring(node) if was_live != self.is_live(node) else []
         return [*{span for span, *_ in before ^ self._facts(node)}, *arcs]
 
     def is_live(self, node: str) -> bool:
-        """Tell whether a node is there, and its agent is heard."""
+        """Return True if a node is registered and not stale."""
         return node in self.sites and node not in self.stale
 
     def zone_of(self, node: str) -> str:
@@ -82,11 +84,11 @@ class Topology:
         return self.sites[node].zone if node in self.sites else ""
 
     def node_at(self, address: str) -> str:
-        """Return the node that has an address or its block; empty: none has."""
+        """Return the node that owns an address or its block, or an empty string."""
         number = number_of(address)
         for mask in self._masks:
             if owners := self._owners[number & ~mask, number | mask]:
-                return min((is_said, node) for node, is_said in owners.items())[1]
+                return min((is_reported, node) for node, is_reported in owners.items())[1]
         return ""
 
     def checker_of(self, node: str, address: str) -> str:
@@ -100,8 +102,8 @@ class Topology:
         spans = {Span(point, point): False, **site.spans} if site else {}
         return {(*each, self.zone_of(node), self.is_live(node)) for each in spans.items()}
 
-    def _turn(self, node: str) -> list[Span]:
-        """Put a node on the ring or take it off; return the arcs that change hands."""
+    def _update_ring(self, node: str) -> list[Span]:
+        """Add a node to the ring or remove it; return the arcs whose checker changes."""
         ring, arcs = self._ring, []
         for point in (ring_point(f"{node}/{token}") for token in range(TOKENS)):
             at = bisect_left(ring, (point, node))

@@ -48,12 +48,12 @@ _NODE_LABELS: Final = Decoder(NodeLabels)
 
 
 class Cache:
-    """State and tables as of one revision.
+    """The loadbalancer's state and tables at one etcd revision.
 
     Attributes:
-        recent: Revision of a change -> Unix times in ns at which it was accepted, and heard of.
-        heard_ns: Time at which the events came that are folded; 0: not known.
-        precedence: Revision at which a change asked the others to wait; 0: none does.
+        recent: By revision, the Unix times in ns at which a change was accepted and received here.
+        heard_ns: The time at which the events being applied arrived; 0 if unknown.
+        precedence: The revision of the key that makes other changes wait; 0 if it does not exist.
     """
 
     def __init__(self, keys: OwnKeys) -> None:
@@ -81,7 +81,7 @@ class Cache:
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state before a full reload from etcd."""
         self.unreadable.clear()
         self.catalog, self.pods, self.topology, self.remotes = Catalog(), Pods(), Topology(), Remotes()
         self.tables = Derivation(self.catalog, self.pods, self.topology, self.remotes)
@@ -94,7 +94,7 @@ class Cache:
         self.heard_ns = 0
 
     def fold(self, events: Iterable[Event]) -> Steps[Difference]:
-        """Fold events in; return what they change of the tables, all together."""
+        """Apply etcd events, and return their combined effect on the tables."""
         moves_addresses = moves_pod_pools = False
         for event in events:
             moves_addresses |= event.key.startswith(self._of_addresses)

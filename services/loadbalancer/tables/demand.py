@@ -23,10 +23,12 @@ PLACES_IN_PAGE: Final = maps.MAGLEV.value.size // 2
 
 
 def demand_of(service: Service, targets: int) -> Demand:
-    """Return what a service takes; addresses and Maglev's tables count before it has them.
+    """Return the number of entries that a Service needs in each map.
+
+    Addresses and Maglev tables are counted even before the Service has them.
 
     Args:
-        targets: Number of all its backends' ports.
+        targets: The total number of ports of all its backends.
     """
     balancing, families, ports = service.balancing, len(service.cluster_ips), service.ports
     targets *= bool(families)
@@ -48,5 +50,5 @@ def demand_of(service: Service, targets: int) -> Demand:
 
 
 def exchange(total: Demand, before: Demand, after: Demand) -> Demand:
-    """Return a total in which one demand has taken another's place."""
+    """Return ``total`` with the demand ``before`` replaced by ``after``."""
     return tuple(map(add, total, map(sub, after, before)))

@@ -36,28 +36,31 @@ FROZEN: Final = Service(
     ports=(),
     cluster_ips=(),
     has_backends=True,
-    pending="it can't be read; until it is applied again or deleted, nodes keep its last state and waits time out",
+    pending=(
+        "it can't be read from etcd; until it is applied again or deleted, nodes keep its last state, "
+        "and commands that wait for the nodes time out"
+    ),
 )
-"""Row of a service that can't be read: no backends go with it, so no node takes it."""
+"""The row of an unreadable Service. No backends match it, so nodes keep their previous state."""
 
 
 class Difference(NamedTuple):
-    """Rows that changed; None: it went."""
+    """Rows that changed; None marks a removed row."""
 
     services: dict[str, Service | None]
     backends: dict[BackendKey, Backend | None]
 
 
 class Derivation:
-    """Both tables, and what they ask of the nodes' maps.
+    """The services and backends tables, and the map entries that they need on each node.
 
     Attributes:
-        outdated: Services whose rosters are to be made anew.
-        suspects: Services that may have marks of former backends.
+        outdated: Services whose member lists must be rebuilt.
+        suspects: Services that may have marks of backends that no longer exist.
         frozen: Services whose row is FROZEN.
-        demand: Entries that this cluster's own services and backends take; ``quota`` has the rest.
-        left_out: Service -> number of its remote backends that find no room.
-        suspended: Row of a redirect policy -> the owner that its address has gained.
+        demand: Entries for local Services and backends. ``quota`` counts remote backends.
+        left_out: For each Service, the number of remote backends that do not fit into the maps.
+        suspended: For each suspended redirect policy's row, the new owner of its address.
     """
 
     def __init__(self, catalog: Catalog, pods: Pods, topology: Topology, remotes: Remotes) -> None:
@@ -86,18 +89,18 @@ class Derivation:
             yield from drain(index)
 
     def touch(self, service: str, addresses: Iterable[str] = ()) -> None:
-        """Have a service's row derived anew, and those of some of its addresses."""
+        """Mark a Service's row, and its backends at ``addresses``, for recomputation."""
         self._touched.setdefault(service, set()).update(addresses)
 
     def touch_spans(self, spans: Iterable[Span]) -> None:
-        """Have the rows derived anew that depend on some spans of the topology."""
+        """Mark the rows that depend on the given spans of the topology for recomputation."""
         for span in spans if self._dependents else ():
             start, end = (bisect_left(self._dependents, (point, "", "")) for point in (span.first, span.last + 1))
             for _, service, address in self._dependents[start:end]:
                 self.touch(service, (address,))
 
     def move_pod(self, old: Pod | None, new: Pod | None) -> None:
-        """Take a pod's change into the rosters that select it."""
+        """Apply a changed pod to the member lists of the Services that select it."""
         for pod, move in ((old, Roster.remove), (new, Roster.add)):
             if pod is None or not self.rosters:
                 continue
@@ -107,14 +110,14 @@ class Derivation:
                         self.touch(name, move(self.rosters[name], member))
 
     def move_shared(self, name: str, cluster: str, old: SharedBackend | None, new: SharedBackend | None) -> None:
-        """Take the change of a backend that a remote cluster shares into its service's roster."""
+        """Apply a changed remote-cluster backend to its Service's member list."""
         if name in self.rosters and name not in self.outdated:
             for shared, move in ((old, Roster.remove), (new, Roster.add)):
                 for member in remote_members(self.rosters[name].service, cluster, shared) if shared else ():
                     self.touch(name, move(self.rosters[name], member))
 
     def touch_cluster(self, cluster: str) -> None:
-        """Have the rows of a remote cluster's backends derived anew."""
+        """Mark the rows of a remote cluster's backends for recomputation."""
         for name in self.quota.ceilings:
             if (queues := self.rosters[name].queues) and (addresses := list(queues.addresses_of(cluster))):
                 self.touch(name, addresses)
@@ -123,8 +126,8 @@ class Derivation:
         """Bring the tables up to date."""
         difference = Difference({}, {})
         for name in sorted(self.outdated):
-            yield from self._enrol(name)
-        yield from self._ration()
+            yield from self._rebuild_members(name)
+        yield from self._update_quota()
         for name, addresses in self._touched.items():
             for address in sorted(addresses):
                 self._derive_backends(name, address, difference.backends)
@@ -134,7 +137,7 @@ class Derivation:
         self.outdated, self._touched = set(), {}
         return difference
 
-    def _enrol(self, name: str) -> Steps[None]:
+    def _rebuild_members(self, name: str) -> Steps[None]:
         spec, allocation = self._catalog.specs.get(name), self._catalog.allocations.get(name)
         self._pods.set_selector(name, spec if allocation else None)
         self.rosters.pop(name, None)
@@ -154,8 +157,8 @@ class Derivation:
             self.touch(name, roster.members)
         yield
 
-    def _ration(self) -> Steps[None]:
-        """Count what the changed services take of the maps; remote backends get what is left."""
+    def _update_quota(self) -> Steps[None]:
+        """Update the map usage of changed Services, and give spare capacity to remote backends."""
         for name in self._touched:
             roster = self.rosters.get(name)
             demand = demand_of(roster.service, roster.targets) if roster else None

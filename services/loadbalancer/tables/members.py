@@ -27,22 +27,22 @@ BY_MESH, BY_SELECTOR, BY_SLICE, BY_HAND = range(4)
 
 
 class Member(Struct, frozen=True, gc=False):
-    """One mention of a backend."""
+    """A candidate backend from one source. Several sources may list the same address."""
 
     listed: ListedBackend
     ports: tuple[int, ...]
     tag: str
-    """Name for its marks, which neither the next pod of its address nor the next service has."""
+    """The name under which its marks are stored. A later pod or Service does not inherit it."""
     rank: tuple[int, int, str]
-    """Rank among those with one address and the same ports: by hand before a slice before the
-    selector, the fitter of two in slices, the later of two pods.
+    """Priority among members with the same address and ports. The Service's own list wins over
+    slices, and slices win over the selector. Then the healthier slice entry or the newer pod wins.
     """
     cluster: str = ""
-    """Remote cluster that shares it; empty: it is ours."""
+    """The remote cluster that shares this backend; empty for the local cluster."""
 
     @property
     def pod_name(self) -> str:
-        """Name by which people mean its pod: a remote one's begins with ``<cluster>/``."""
+        """The pod's name as users write it. A remote pod's name starts with ``<cluster>/``."""
         return f"{self.cluster}/{self.listed.pod}" if self.cluster and self.listed.pod else self.listed.pod
 
     @property
@@ -52,17 +52,17 @@ class Member(Struct, frozen=True, gc=False):
 
     @property
     def health_tag(self) -> str:
-        """Name for its checker's mark: a pod may fail at one address and not at the other."""
+        """The name of its health check's mark. Each address of a pod can fail independently."""
         return f"{self.listed.address}@{'-'.join(map(str, self.ports))},{self.tag}"
 
 
 def checked_address(tag: str) -> str:
-    """Return the address that a checker's mark is about; empty: it is a person's mark."""
+    """Return the address in a health check's tag, or an empty string for a user's mark."""
     return tag.partition(",")[0].rpartition("@")[0]
 
 
 def members_of(spec: ServiceSpec, service: Service, slices: Iterable[SliceSpec], pods: Pods) -> Iterator[Member]:
-    """Yield all members of a service; a slice of the other origin has none."""
+    """Yield a Service's local members. Kubernetes and user-applied objects are never combined."""
     for pod in pods.selected_by(spec):
         yield from pod_members(service, pod)
     targets = tuple(0 if isinstance(port.target, str) else port.target or port.port for port in service.ports)
@@ -88,7 +88,7 @@ def pod_members(service: Service, pod: Pod) -> Iterator[Member]:
 
 
 def remote_members(service: Service, cluster: str, shared: SharedBackend) -> Iterator[Member]:
-    """Yield a remote backend, if a service wants that cluster's and has one of its ports."""
+    """Yield a remote backend if the Service accepts its cluster and has a matching port."""
     choices, offered = service.balancing, {(name, protocol): port for name, protocol, port in shared.ports}
     ports = tuple(offered.get((port.name, port.protocol), 0) for port in service.ports)
     if choices.is_global and cluster in (choices.clusters or (cluster,)) and _serves(service, shared.address, ports):
@@ -98,12 +98,12 @@ def remote_members(service: Service, cluster: str, shared: SharedBackend) -> Ite
 
 
 def _serves(service: Service, address: str, ports: tuple[int, ...]) -> bool:
-    """Tell whether an address is of use; a headless service lists all."""
+    """Return True if the Service can use a backend. A headless Service lists every backend."""
     return not service.cluster_ips or (any(ports) and family_of(address) in map(family_of, service.cluster_ips))
 
 
 def target_of(port: ServicePort, pod: Endpoint) -> int:
-    """Return a pod's port for one of a service; 0: it has none of that name."""
+    """Return the pod's target port for a Service port; 0 if the pod lacks the named port."""
     if isinstance(port.target, int):
         return port.target or port.port
     wanted = port.target, protocol_name(port.protocol).upper()

@@ -23,11 +23,11 @@ NO_DEMANDS: Final[Demands] = (NO_DEMAND,) * len(LIMITS)
 
 
 class Queues:
-    """Remote members of one service: a queue for each cluster and family, the fittest in front.
+    """A Service's remote members, in one queue per cluster and IP family, healthiest first.
 
     Attributes:
-        limit: Number of each queue's members that get rows.
-        counts: Number of all members that would, under each of LIMITS.
+        limit: The number of members of each queue that become backends.
+        counts: The total number of backends that each of LIMITS would allow.
     """
 
     def __init__(self) -> None:
@@ -41,14 +41,14 @@ class Queues:
         return self._length - self.counts[LIMITS.index(self.limit)]
 
     def add(self, member: Member) -> list[str]:
-        """Take a member in; return the address of the one that it may have displaced."""
+        """Add a member; return the address that it may have pushed beyond the limit."""
         queue = self._queues.setdefault(_queue_of(member), [])
         insort(queue, _place_of(member))
         self._count(len(queue), 1)
         return [address for _, address in queue[self.limit : self.limit + 1]]
 
     def remove(self, member: Member) -> list[str]:
-        """Let a member go; return the address of the one that may have moved up."""
+        """Remove a member; return the address that may have moved within the limit."""
         queue = self._queues[_queue_of(member)]
         self._count(len(queue), -1)
         moved = [address for _, address in queue[self.limit : self.limit + 1]]
@@ -57,13 +57,13 @@ class Queues:
         return moved
 
     def set_limit(self, limit: int) -> list[str]:
-        """Take another limit; return the addresses that it concerns."""
+        """Change the limit; return the addresses that it admits or excludes as a result."""
         low, high = sorted((self.limit, limit))
         self.limit = limit
         return [address for queue in self._queues.values() for _, address in queue[low:high]] if low < high else []
 
     def admits(self, member: Member) -> bool:
-        """Tell whether a member is within the limit."""
+        """Return True if a member is within the limit."""
         return bisect_left(self._queues[_queue_of(member)], _place_of(member)) < self.limit
 
     def addresses_of(self, cluster: str) -> Iterator[str]:
@@ -86,11 +86,11 @@ def _place_of(member: Member) -> tuple[int, str]:
 
 
 class Quota:
-    """Demands of all services' remote members.
+    """Tracks the map entries that the remote members of all Services need.
 
     Attributes:
-        level: Index of the limit that is in force.
-        ceilings: Service -> index of the greatest limit with which it has MAX_BACKENDS at most.
+        level: The index of the current limit in LIMITS.
+        ceilings: For each Service, the index of the largest limit that respects MAX_BACKENDS.
     """
 
     def __init__(self) -> None:
@@ -101,15 +101,15 @@ class Quota:
 
     @property
     def demand(self) -> Demand:
-        """Entries that remote backends take, at most."""
+        """An upper bound on the map entries that remote backends use."""
         return self._total[self.level]
 
     def limit_of(self, name: str) -> int:
-        """Return the limit of a service's queues."""
+        """Return the limit of a Service's queues."""
         return LIMITS[min(self.level, self.ceilings[name])]
 
     def claim(self, name: str, service: Service, queues: Queues, own: int) -> None:
-        """Take the demands of a service that has ``own`` members of this cluster."""
+        """Record the demands of a Service that has ``own`` members in the local cluster."""
         ceiling = max(level for level, count in enumerate(queues.counts) if count <= max(MAX_BACKENDS - own, 0))
         counts, bare = [min(count, queues.counts[ceiling]) for count in queues.counts], demand_of(service, 0)
         demands = {
@@ -120,14 +120,16 @@ class Quota:
         self._total = tuple(map(exchange, self._total, NO_DEMANDS, self._demands[name]))
 
     def release(self, name: str) -> None:
-        """Forget a service's demands."""
+        """Forget a Service's demands."""
         if self.ceilings.pop(name, None) is not None:
             self._total = tuple(map(exchange, self._total, self._demands.pop(name), NO_DEMANDS))
 
     def fit(self, own: Demand) -> bool:
-        """Choose the limit beside this cluster's own demand; tell whether it is another now."""
-        room = [max(layout.max_entries // 2 - entries, 0) for layout, entries in zip(MAPS, own, strict=True)]
+        """Choose the largest limit that fits next to the local demand; return True if it
+        changed.
+        """
+        spare = [max(layout.max_entries // 2 - entries, 0) for layout, entries in zip(MAPS, own, strict=True)]
         before, self.level = self.level, len(LIMITS) - 1
-        while any(entries > free for entries, free in zip(self.demand, room, strict=True)):
+        while any(entries > free for entries, free in zip(self.demand, spare, strict=True)):
             self.level -= 1
         return self.level != before

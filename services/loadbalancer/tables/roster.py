@@ -17,7 +17,7 @@ UNMARKED: Final = Mark()
 
 
 class Roster:
-    """Members by address."""
+    """One Service's candidate backends (*members*), by address."""
 
     __slots__ = ("members", "name", "own", "queues", "service", "targets")
 
@@ -25,14 +25,14 @@ class Roster:
         self.name, self.service = name, service
         self.members: dict[str, tuple[Member, ...]] = {}
         self.own = self.targets = 0
-        """Numbers of this cluster's members, and of their ports."""
+        """The number of local-cluster members, and their total number of ports."""
         self.queues = Queues() if service.balancing.is_global else None
 
     def __iter__(self) -> Iterator[Member]:
         return (member for members in self.members.values() for member in members)
 
     def add(self, member: Member) -> list[str]:
-        """Take a member in; return the addresses whose rows that may change."""
+        """Add a member; return the addresses whose rows may change."""
         self.members[member.listed.address] = (*self.members.get(member.listed.address, ()), member)
         if self.queues and member.cluster:
             return [member.listed.address, *self.queues.add(member)]
@@ -40,7 +40,7 @@ class Roster:
         return [member.listed.address]
 
     def remove(self, member: Member) -> list[str]:
-        """Let a member go; return the addresses whose rows that may change."""
+        """Remove a member; return the addresses whose rows may change."""
         others = list(self.members[member.listed.address])
         others.remove(member)
         assign(self.members, member.listed.address, tuple(others) or None)
@@ -50,7 +50,7 @@ class Roster:
         return [member.listed.address]
 
     def at(self, address: str) -> dict[BackendKey, Member]:
-        """Return the members that count at an address: ours, or else the first remote cluster's."""
+        """Return an address's effective members: local ones, or else the first remote cluster's."""
         ranked = sorted(self.members.get(address, ()), key=attrgetter("rank"))
         if self.queues:
             remote = (each for each in ranked if each.cluster and self.queues.admits(each))
@@ -64,12 +64,12 @@ class Roster:
         return (*points, ring_point(address)) if points and self.service.balancing.check else points
 
     def tags(self) -> set[str]:
-        """Return the tags whose marks have a meaning."""
+        """Return the tags of all marks that can apply to the current members."""
         checked = self if self.service.balancing.check else ()
         return {member.tag for member in self} | {member.health_tag for member in checked if not member.cluster}
 
     def row(self, member: Member, marks: Mapping[str, tuple[Mark, int]], topology: Topology) -> Backend:
-        """Return a member's row; of all that is said of its state, the worst holds."""
+        """Return a member's row. If its source and its marks disagree, the worst state applies."""
         listed, (mark, _) = member.listed, marks.get(member.tag, (UNMARKED, 0))
         node, state = listed.node or topology.node_at(listed.address), max(listed.state, mark.state, key=SEVERITY)
         is_checked = self.service.balancing.check is not None and state in CHECKED
@@ -86,7 +86,7 @@ class Roster:
         )
 
     def remote_row(self, member: Member, marks: Mapping[str, tuple[Mark, int]], draining: Container[str]) -> Backend:
-        """Return a remote member's row; its home checks it, and may drain."""
+        """Return a remote member's row. Its own cluster checks its health, and may be draining."""
         listed, (mark, _) = member.listed, marks.get(member.tag, (UNMARKED, 0))
         of_cluster = BackendState.TERMINATING if member.cluster in draining else BackendState.ACTIVE
         return Backend(
