@@ -28,7 +28,7 @@ from services.mesh.reporter import Reporter
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it is stopped."""
     keys, metrics = Keys(config.cluster), Metrics()
     cache = MeshCache(keys, config)
     shares = Shares(cache.choice)
@@ -54,7 +54,7 @@ async def run(config: Config) -> None:
         reporter.measure(metrics)
         measure_unreadable(metrics, informer.unreadable)
 
-        def while_elected(loop: Loop) -> Loop:  # nobody is elected before the cache is whole
+        def while_elected(loop: Loop) -> Loop:  # a replica only leads once its cache is loaded
             return lambda: run_while_elected(resources.election, loop)
 
         owner = Owner(
@@ -77,7 +77,7 @@ async def run(config: Config) -> None:
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("mesh", Config, run)
 
 

@@ -26,14 +26,14 @@ T = TypeVar("T")
 
 
 class Connection(NamedTuple):
-    """A stored connection, and the revision that wrote it; new credentials write it anew."""
+    """A stored connection, and the revision that wrote it. New credentials also rewrite it."""
 
     remote: Remote
     revision: Revision
 
 
 class MeshCache:
-    """Rows of our own etcd; one loop writes it."""
+    """The mesh component's view of the local etcd. Only the informer writes it."""
 
     def __init__(self, keys: Keys, config: Config) -> None:
         self._keys = keys
@@ -53,36 +53,40 @@ class MeshCache:
         self._imported = (*imported_prefixes(keys), keys.standings)
         self._revision = Revision(0)
         self.prefixes: Sequence[str] = tuple(dict.fromkeys((*self._folds, *self._imported)))
-        """Prefixes of the keys that it folds."""
+        """The etcd key prefixes that this cache needs."""
         self.choice = Choice(keys.export, config)
         self.remotes: dict[str, Connection] = {}
         self.imported = SplitDict[str, bytes]()
-        """Key -> value of the rows and standings of all remote clusters."""
+        """The imported rows and status records of all remote clusters, by etcd key."""
         self.survivors = Survivors(self._imported, lambda: self.imported)
-        """The same: a restore doesn't undo what other clusters have."""
+        """Imported rows survive a local etcd restore, because the remote clusters are
+        unaffected.
+        """
         self.membership = self._own.claims()
-        """Our own claims."""
+        """The name, ID, networks and routing mode that the local cluster announces."""
         self.claimed_at = Revision(0)
-        """Newest revision of the pools and the numbering that these are of."""
+        """The latest revision of the pools and the numbering from which ``membership`` is
+        derived.
+        """
         self.changed = Broadcast()
-        """News of ``remotes``, ``membership`` or ``nodes``."""
+        """Notified when ``remotes``, ``membership`` or ``nodes`` changes."""
 
     @property
     def nodes(self) -> Mapping[str, Node]:
-        """Our own nodes."""
+        """The nodes of the local cluster."""
         return self._own.nodes
 
     def unfit(self) -> str:
-        """Return why our cluster can't join a mesh, and what helps; empty: it can."""
+        """Return why the local cluster cannot join a mesh, with advice; empty if it can."""
         return self._own.unfit(self.choice.identities)
 
     def trouble(self) -> str:
-        """Return that, or else a conflict with a remote that our own changes have brought up."""
+        """Return :meth:`unfit`, or else a conflict with a remote cluster after a local change."""
         clashes = (clash(each.remote.membership, self.membership) for each in self.remotes.values())
         return self.unfit() or next((each.text for each in clashes if each), "")
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state before a full reload from etcd."""
         for part in (self._own, self.choice, self.remotes, self.imported):
             part.clear()
         self._tables = ClusterRows()
@@ -103,14 +107,14 @@ class MeshCache:
         return chain(self.choice.adopt(loaded.choice, self.membership), freeing)
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
-        """Fold a written key in; return the changes of tables that it means."""
+        """Apply a write of an etcd key, and return the resulting row changes."""
         self._revision = revision
         if key.startswith(self._imported):
             self.imported[key] = value
         return self._fold(key, value)
 
     def delete(self, key: str) -> Iterable[Change]:
-        """Fold a deleted key in; return the changes of tables that it means."""
+        """Apply the deletion of an etcd key, and return the resulting row changes."""
         self.imported.pop(key, None)
         return self._fold(key, None)
 

@@ -16,7 +16,7 @@ Change = RowChange[Any, Any]
 
 
 class ClusterRows:
-    """Both tables, as they were last told."""
+    """The most recently published state of the tables ``clusters`` and ``remote-nodes``."""
 
     def __init__(self) -> None:
         self._rows: dict[str, Cluster] = {}
@@ -25,7 +25,7 @@ class ClusterRows:
         """Remote cluster -> number of its nodes."""
 
     def set_node(self, name: NodeName, node: Node | None) -> Change:
-        """Take a remote node; None: it went."""
+        """Store or delete (None) a remote node, and return the row change."""
         self.sizes[cluster_of(name)] += (node is not None) - (name in self._nodes)
         if node is None:
             self._nodes.discard(name)
@@ -34,7 +34,7 @@ class ClusterRows:
         return RowChange(REMOTE_NODES, name, node)
 
     def set_cluster(self, name: str, claims: Membership | None, nodes: int, *, is_local: bool) -> Iterator[Change]:
-        """Take a cluster, and yield its row if that is news; None: it has none."""
+        """Store or delete (None) a cluster, and yield a row change if its row differs."""
         row = None if claims is None else _row(name, claims, nodes, is_local=is_local)
         if self._rows.pop(name, None) != row:
             yield RowChange(CLUSTERS, name, row)

@@ -30,16 +30,16 @@ from services.mesh.validation import check_connect, check_seconds
 log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 20
-"""Each is lost only to another change at the same time."""
+"""Maximum number of attempts. An attempt only fails because of a concurrent change."""
 PAUSE_SECONDS: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
 class Connections:
-    """Answers to ``connect`` and ``disconnect``.
+    """The handlers of ``connect`` and ``disconnect``.
 
     Attributes:
-        cluster_ips: Returns those of our services, as far as they are known.
+        cluster_ips: Returns the known ClusterIPs of the local Services.
     """
 
     etcd: Etcd
@@ -53,10 +53,10 @@ class Connections:
         return {"connect": (Connect, self.connect), "disconnect": (Disconnect, self.disconnect)}
 
     async def connect(self, request: Connect) -> Empty:
-        """Store a connection; one that was leaving stays. The same again writes nothing.
+        """Store a connection, and cancel a pending disconnection. A repeat writes nothing.
 
         Raises:
-            Refused: Names the field, and the cluster that is in the way.
+            Refused: A field is invalid, or conflicts with a cluster that the error names.
         """
         check_connect(request)
         keys, remote = self.keys, replace(request.remote, leave_seconds=0.0)
@@ -65,13 +65,13 @@ class Connections:
         for _ in range(ATTEMPTS):
             records, revision = await self.etcd.range(keys.remotes)
             remotes = {each.membership.name: each for each in map(_read, records) if each is not None}
-            former, claimed_at = remotes.get(name), self.cache.claimed_at
+            previous, claimed_at = remotes.get(name), self.cache.claimed_at
             conditions = [unchanged_prefix(keys.remotes, revision)]
-            if former is None or former.membership != remote.membership:  # a rotation must always pass
-                self._judge(remote.membership, [each.membership for each in remotes.values()])
+            if previous is None or previous.membership != remote.membership:  # always allow new credentials
+                self._check_conflicts(remote.membership, [each.membership for each in remotes.values()])
                 conditions += [unchanged_prefix(prefix, claimed_at) for prefix in (keys.pools, keys.numbering)]
             stored = await self.etcd.get(keys.secrets + name)
-            if request.dry_run or (former == remote and (stored and stored.value) == secret):
+            if request.dry_run or (previous == remote and (stored and stored.value) == secret):
                 return Empty()
             conditions += [
                 unchanged(each.key, each.mod_revision) for each in records if each.key == keys.remotes + name
@@ -85,10 +85,12 @@ class Connections:
         raise Unavailable(Role.MESH, f"failed to connect cluster {name} because of repeated write conflicts")
 
     async def disconnect(self, request: Disconnect) -> Empty:
-        """Remove a connection with all its rows, or have it leave; no grace time gets longer.
+        """Remove a connection and its rows, immediately or after a grace period.
+
+        A repeated request can shorten the grace period, but not extend it.
 
         Raises:
-            Refused: There is none of that name.
+            Refused: No cluster of that name is connected.
         """
         check_seconds("grace_seconds", request.grace_seconds)
         name, key = request.name, self.keys.remotes + request.name
@@ -107,7 +109,7 @@ class Connections:
                 return Empty()
         raise Unavailable(Role.MESH, f"failed to disconnect cluster {name} because of repeated write conflicts")
 
-    def _judge(self, claims: Membership, others: Iterable[Membership]) -> None:
+    def _check_conflicts(self, claims: Membership, others: Iterable[Membership]) -> None:
         ours = self.cache.membership
         if unfit := self.cache.unfit():
             raise Refused(Problem(ProblemCode.CONFLICT, unfit))
@@ -120,7 +122,7 @@ class Connections:
 
 
 def _read(record: Record) -> Remote | None:
-    """Return a stored connection; None: it is damaged, as the informer says, and not followed."""
+    """Decode a stored connection; None if it is corrupt. The informer logs and ignores that too."""
     try:
         return msgspec.json.decode(record.value, type=Remote)
     except msgspec.DecodeError:

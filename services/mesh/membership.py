@@ -1,4 +1,4 @@
-"""Derives the local cluster's mesh membership from its numbering, pools and nodes. No I/O."""
+"""Derives the ID, networks and routing mode that this cluster announces to a mesh. No I/O."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
@@ -12,14 +12,14 @@ from cilia.contracts.tables import Node, Pool
 from cilia.mesh.claims import flaw, network_flaw
 
 AROUND: Final = {4: 16, 6: 48}
-"""Family -> prefix length of the network that a node's address is taken to be in."""
+"""For each IP family, the assumed prefix length of the network around a node's address."""
 
 
 class OwnMembership:
-    """Sources of our claims.
+    """The numbering, pools and nodes from which the local membership is derived.
 
     Args:
-        node_networks: Those that are configured; none: they follow from the nodes.
+        node_networks: The configured node networks. If empty, they are derived from the nodes.
     """
 
     def __init__(self, name: str, node_networks: Sequence[str]) -> None:
@@ -36,18 +36,20 @@ class OwnMembership:
         self._routings: Counter[str] = Counter()
 
     def set_node(self, name: str, node: Node | None) -> None:
-        """Take a node; None: it went."""
+        """Store or delete (None) a node."""
         networks = _around(node) if node is not None else Counter()
-        if (former := self.nodes.pop(name, None)) is not None:
-            self._networks -= _around(former)
-            self._routings -= Counter((former.routing,))
+        if (previous := self.nodes.pop(name, None)) is not None:
+            self._networks -= _around(previous)
+            self._routings -= Counter((previous.routing,))
         if node is not None:
             self.nodes[name] = node
             self._networks += networks
             self._routings.update(filter(None, (node.routing,)))
 
     def claims(self) -> Membership:
-        """Return the claims; the routing is that of most nodes, which a stray one leaves alone."""
+        """Return the membership. It has the majority's routing mode, so an outlier has no
+        effect.
+        """
         return Membership(
             name=self._name,
             numbering=self.numbering,
@@ -57,26 +59,26 @@ class OwnMembership:
         )
 
     def unfit(self, identities: Iterable[Identity]) -> str:
-        """Return why the cluster can't join a mesh, and what helps; empty: it can.
+        """Return why the cluster cannot join a mesh, with advice; empty if it can.
 
         Args:
-            identities: All that it has.
+            identities: All identities of the local cluster.
         """
         claims = self.claims()
         if found := flaw(claims):
             return found.text
         numbers = self.numbering.numbers
         if outside := [each for each in identities if FIRST_ALLOCATED <= each < PREFIX_SCOPE and each not in numbers]:
-            return _say_outside(claims, outside)
+            return _describe_outside(claims, outside)
         if stray := next((node for node in self.nodes.values() if node.routing not in ("", claims.routing)), None):
-            said = (
+            problem = (
                 f"node {stray.name} of cluster {claims.name} uses routing {stray.routing}, others use {claims.routing}"
             )
-            return f"{said}; set the same routing mode on all agents"
+            return f"{problem}; set the same routing mode on all agents"
         return ""
 
 
-def _say_outside(claims: Membership, outside: Collection[Identity]) -> str:
+def _describe_outside(claims: Membership, outside: Collection[Identity]) -> str:
     numbers = claims.numbering.numbers
     return (
         f"cluster {claims.name} has identities outside of {numbers[0]} to {numbers[-1]}, the range of its ID "

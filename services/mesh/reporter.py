@@ -16,7 +16,7 @@ from services.mesh.gateway.subsystem import advertised
 
 @dataclass(frozen=True, slots=True)
 class Reporter:
-    """Answer to ``survey``."""
+    """Handles ``survey``, the request for the mesh status."""
 
     bus: Bus
     config: Config
@@ -24,7 +24,7 @@ class Reporter:
     remotes: Callable[[], tuple[RemoteReport, ...]]
 
     def measure(self, metrics: Metrics) -> None:
-        """Show whether somebody is needed."""
+        """Register the metric that signals an incompatible mesh configuration."""
         metrics.gauge(
             "mesh_unfit",
             "1 while this cluster's configuration is incompatible with its remote clusters; see 'cilia mesh status'",
@@ -32,7 +32,7 @@ class Reporter:
         )
 
     async def run(self) -> None:
-        """Answer until cancelled."""
+        """Serve requests until cancelled."""
         await serve_alone(self.bus, Role.MESH, {"survey": (Empty, self.report)})
 
     async def report(self, _: Empty) -> MeshReport:

@@ -18,26 +18,26 @@ _ENDPOINT: Final = re.compile(r"(?!unix:)([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{
 
 
 def is_endpoint(text: str) -> bool:
-    """Tell whether a text is ``host:port``, and none of gRPC's other targets."""
+    """Return True for ``host:port``. Other gRPC targets, such as Unix sockets, are rejected."""
     found = _ENDPOINT.fullmatch(text)
     return found is not None and 0 < int(found["port"]) < 1 << 16
 
 
 def check_seconds(field: str, seconds: float) -> None:
-    """Refuse what is no length of time.
+    """Validate a duration.
 
     Raises:
-        Refused: Names the field.
+        Refused: It is negative, or longer than a year. The error names the field.
     """
     if not 0 <= seconds <= MAX_SECONDS:
         raise _invalid(field, f"{seconds:g}", "must be between 0 and a year")
 
 
 def check_connect(request: Connect) -> None:
-    """Refuse endpoints, timers and credentials that can't work; claims are judged elsewhere.
+    """Validate a request's endpoints, timers and credentials, but not its membership.
 
     Raises:
-        Refused: Names the field.
+        Refused: A field is invalid. The error names it.
     """
     remote = request.remote
     if not 0 < len(remote.endpoints) <= MAX_ENDPOINTS:

@@ -1,4 +1,7 @@
-"""Computes the writes that bring the export in etcd to its desired state. No I/O."""
+"""Queues the etcd writes that update the *export*, the state that remote clusters read. No I/O.
+
+The writes are ordered so that a reader sees a row before the rows that depend on it.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -10,23 +13,23 @@ from cilia.contracts.keys import ExportKeys
 from cilia.contracts.mesh_service import Counts
 
 Write = tuple[str, bytes | None]
-"""A key and its value; None: it is removed."""
+"""A key and its value; None deletes the key."""
 
 
 class Backlog:
-    """Wanted rows, and once etcd's are known, the writes that lead from those to these.
+    """The desired rows of the export and, after :meth:`begin`, the writes that etcd still needs.
 
     Attributes:
-        on_change: Is called when there is something to write.
-        is_held: The wanted rows are a mix of two revisions, so none may be written.
+        on_change: Called when a write is queued.
+        is_held: The desired rows are a mix of two revisions, so none may be written.
     """
 
     def __init__(self, keys: ExportKeys) -> None:
         self._keys = keys
         self._kinds = (keys.endpoints, keys.backends, keys.identities, keys.nodes, keys.membership, keys.encryption)
         order = (
-            (keys.membership, True),  # readers judge all rows by it
-            (keys.backends, False),  # addresses and blocks are free before others have them
+            (keys.membership, True),  # readers validate all rows against it
+            (keys.backends, False),  # free addresses and blocks before they are reused
             (keys.endpoints, False),
             (keys.nodes, False),
             (keys.nodes, True),
@@ -38,7 +41,7 @@ class Backlog:
             (keys.identities, False),  # no endpoint has it any more
         )
         self._queues: dict[tuple[str, bool], dict[str, None]] = {each: {} for each in order}
-        """Prefix, and whether the row is wanted -> keys to write."""
+        """The pending keys, by prefix and by whether they are written (True) or deleted."""
         self._stored: SplitDict[str, bytes] | None = None
         self._sizes: Counter[str] = Counter()
         self.wanted = SplitDict[str, bytes]()
@@ -50,12 +53,12 @@ class Backlog:
 
     @property
     def counts(self) -> Counts:
-        """Numbers of the wanted rows."""
+        """The number of desired rows of each kind."""
         keys = self._keys
         return Counts(*(self._sizes[kind] for kind in (keys.nodes, keys.identities, keys.endpoints, keys.backends)))
 
     def want(self, key: str, value: bytes | None) -> None:
-        """Have a row exported; None: not any more."""
+        """Set the desired value of a row; None removes it from the export."""
         if self.wanted.get(key) == value:
             return
         self._sizes[self._kind(key)] += (value is not None) - (self.wanted.take(key) is not None)
@@ -64,7 +67,7 @@ class Backlog:
         self._compare(key)
 
     def begin(self, stored: Iterable[tuple[str, bytes]]) -> Steps[None]:
-        """Take what etcd has; keys of kinds that this version doesn't write are left alone."""
+        """Load the stored rows, and queue the differences. Keys of unknown kinds are left alone."""
         self.end()
         rows = SplitDict[str, bytes]()
         for key, value in stored:
@@ -78,22 +81,23 @@ class Backlog:
             yield
 
     def end(self) -> None:
-        """Forget what etcd has: another may write there now."""
+        """Forget the stored rows, because another replica may change them from now on."""
         self._stored = None
         for queue in self._queues.values():
             queue.clear()
 
-    def take(self, most: int, most_bytes: int) -> list[Write]:
-        """Return the next writes, one at least if there is any, and count them as done. If they
-        fail, :meth:`begin` anew.
+    def take(self, max_writes: int, max_bytes: int) -> list[Write]:
+        """Dequeue the next writes, at least one if any is pending, and treat them as stored.
+
+        If they fail, the caller must call :meth:`begin` again.
         """
         if self.is_held:
             return []
         writes: list[Write] = []
         for key in chain.from_iterable(self._queues.values()):
             value = self.wanted.get(key)
-            most_bytes -= len(key) + len(value or b"")
-            if writes and (len(writes) == most or most_bytes < 0):
+            max_bytes -= len(key) + len(value or b"")
+            if writes and (len(writes) == max_writes or max_bytes < 0):
                 break
             writes.append((key, value))
         for key, value in writes:

@@ -1,4 +1,4 @@
-"""Selects the nodes, identities, endpoints and backends to export. No I/O.
+"""Selects the local nodes, identities, endpoints and backends that remote clusters see. No I/O.
 
 Pods are selected by their identity's labels, so an endpoint is never exported without its identity.
 The cost of a change is proportional to the number of affected rows.
@@ -34,7 +34,7 @@ class _Pod(msgspec.Struct, frozen=True, gc=False):
 
 
 class Choice:
-    """Our cluster's rows, of which the chosen ones are wanted in ``backlog``."""
+    """Tracks the local cluster's rows, and passes those selected for export to ``backlog``."""
 
     def __init__(self, keys: ExportKeys, config: Config) -> None:
         self._keys = keys
@@ -49,11 +49,11 @@ class Choice:
         self._addresses: Counter[str] = Counter()
         """Addresses of the chosen pods; counted only if there is a selector."""
         self._backends: dict[str, dict[str, bytes]] = {}
-        """Address -> service -> value."""
+        """Address -> Service -> value."""
         self._shared: dict[str, Collection[str]] = {}
         """Service -> addresses."""
         self.identities: dict[Identity, bytes] = {}
-        """All of the cluster's, with their canonical labels."""
+        """The canonical labels of all local identities, including those that are not exported."""
         self.backlog = Backlog(keys)
 
     @property
@@ -62,7 +62,7 @@ class Choice:
         return self._shared.keys()
 
     def clear(self) -> None:
-        """Forget what comes from etcd; backends don't."""
+        """Discard the rows that came from etcd. Backends stay, because they come from the bus."""
         for name in list(self._pods):
             self.set_endpoint(name, None)
         for identity in list(self.identities):
@@ -104,7 +104,7 @@ class Choice:
         self.backlog.want(self._keys.encryption, None if progress == Progress() else msgspec.json.encode(progress))
 
     def set_membership(self, claims: Membership) -> None:
-        """Take our claims; only identities of their range are those of our pods."""
+        """Export the local membership. Only identities in its ID range are exported."""
         self.backlog.want(self._keys.membership, msgspec.json.encode(claims))
         if self._numbers != claims.numbering.numbers:
             self._numbers = claims.numbering.numbers
@@ -112,7 +112,9 @@ class Choice:
                 self.set_identity(identity, labels)
 
     def set_node(self, name: str, node: Node | None) -> None:
-        """Take a node, of which others learn only the way to its pods; None: it went."""
+        """Export or withdraw (None) a node. Only the fields needed to reach its pods are
+        exported.
+        """
         value = None
         self._nodes.discard(name)
         if node is not None:
@@ -122,7 +124,7 @@ class Choice:
         self.backlog.want(self._keys.nodes + name, value)
 
     def set_identity(self, identity: Identity, labels: bytes | None) -> None:
-        """Take an identity's canonical labels; None: it went."""
+        """Store or delete (None) an identity's canonical labels, and update its pods' export."""
         is_chosen = labels is not None and self._selects(labels.decode()) and identity in self._numbers
         self.identities.pop(identity, None)
         if labels is not None:
@@ -134,15 +136,15 @@ class Choice:
                 self._show(name, is_shown=is_chosen)
 
     def set_endpoint(self, name: str, value: bytes | None) -> None:
-        """Take the endpoint ``<node>/<id>`` as etcd has it; None: it went."""
+        """Store or delete (None) the endpoint ``<node>/<id>``, given its value in etcd."""
         row = None if value is None else _ENDPOINT.decode(value)
-        if (former := self._pods.get(name)) is not None:
-            if former.identity in self._chosen:
+        if (previous := self._pods.get(name)) is not None:
+            if previous.identity in self._chosen:
                 self._show(name, is_shown=False)
             del self._pods[name]
-            self._bearers[former.identity].remove(name)
-            if not self._bearers[former.identity]:
-                del self._bearers[former.identity]
+            self._bearers[previous.identity].remove(name)
+            if not self._bearers[previous.identity]:
+                del self._bearers[previous.identity]
         if row is not None and value is not None:
             addresses = tuple(filter(None, (row.ipv4, row.ipv6))) if self._selector.terms else ()
             self._pods[name] = _Pod(row.identity, addresses, value)
@@ -151,7 +153,7 @@ class Choice:
                 self._show(name, is_shown=True)
 
     def set_backends(self, service: str, backends: Mapping[str, bytes]) -> None:
-        """Take all that a service shares, by address."""
+        """Replace all backends that a Service shares. They are given by address."""
         if self._namespaces and service.partition("/")[0] not in self._namespaces:
             return
         for address in self._shared.pop(service, ()):
@@ -185,7 +187,7 @@ class Choice:
             self._share(address)
 
     def _share(self, address: str) -> None:
-        """Have the backends at an address exported, unless a selector keeps it from others."""
+        """Export the backends at an address, unless ``export_selector`` excludes the address."""
         is_chosen = not self._selector.terms or address in self._addresses
         for service, value in self._backends.get(address, {}).items():
             self.backlog.want(f"{self._keys.backends}{service}/{address}", value if is_chosen else None)

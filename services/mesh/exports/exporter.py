@@ -42,29 +42,29 @@ log = logging.getLogger(__name__)
 
 POLL_SECONDS: Final = 0.02
 FIRST_PULSES: Final = 3
-"""Pulses that a process leaves out at its start. If etcd was restored while all services were down,
-nobody knows before the agents have told what they know.
+"""Number of pulse intervals that a process skips at startup. If etcd was restored while all
+components were down, that is only detected once agents report the revisions that they have seen.
 """
 LEVEL_PULSES: Final = 10
-"""Pulses from one write below the root to the next, while nothing else changes."""
+"""Number of pulses between two writes under the cluster's root prefix, while the export is idle."""
 
 
 @dataclass(slots=True)
 class ExportCounters:
     """Counts of the exporter's work."""
 
-    writes: int = counter("rows written to the export, or removed from it")
+    writes: int = counter("records written to or removed from the state exported to other clusters")
     pulses: int = counter("heartbeats written to mark the export as complete")
 
 
 @dataclass(kw_only=True, slots=True)
 class Exporter:
-    """Writer of the export.
+    """Writes the export.
 
     Attributes:
-        revision: Returns the revision that the cache is of.
-        is_numbered: Tells whether the cluster has an id; without, nobody could use its rows.
-        is_current: Tells whether the replica hears etcd.
+        revision: Returns the etcd revision that the cache has reached.
+        is_numbered: Returns True if the cluster has an ID. Without one, its rows are unusable.
+        is_current: Returns True if the replica's connections to etcd and the bus are healthy.
     """
 
     etcd: Etcd
@@ -81,20 +81,22 @@ class Exporter:
     _fences: dict[str, Compare] = field(default_factory=dict)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show its work."""
+        """Register the exporter's metrics."""
         metrics.count("mesh_export", self.counters)
-        metrics.gauge("mesh_export_backlog", "export rows waiting to be written", lambda: len(self.backlog))
+        metrics.gauge(
+            "mesh_export_backlog", "changes waiting to be exported to other clusters", lambda: len(self.backlog)
+        )
         metrics.gauges(
             "cilia_mesh_export_rows",
-            "rows that this cluster exports",
+            "nodes, identities, endpoints and backends that this cluster exports, by kind",
             lambda: [({"kind": kind}, count) for kind, count in asdict(self.backlog.counts).items()],
         )
 
     async def run(self) -> None:
-        """Export until cancelled, or until etcd has begun another history.
+        """Export until cancelled, or until etcd is restored from a backup.
 
         Raises:
-            Unavailable: etcd doesn't answer, or isn't as it was left; begin again.
+            Unavailable: etcd does not respond, or a fence failed. The caller should restart it.
         """
         wakeup, history, clock = Wakeup(), self.etcd.history, asyncio.get_running_loop().time
         self.backlog.on_change = wakeup.set
@@ -121,12 +123,12 @@ class Exporter:
             self.backlog.end()
 
     async def _begin(self) -> Pulse:
-        """Take the export over as it is; return its last pulse."""
+        """Adopt the export that is stored in etcd, and return its last pulse."""
         export = self.keys.export
-        while not self.is_numbered():  # noqa: ASYNC110 - it may never be
+        while not self.is_numbered():  # noqa: ASYNC110 - the cluster may never get an ID
             await asyncio.sleep(min(self.config.pulse_seconds, 10 * POLL_SECONDS))
         now = await self.etcd.put(self.keys.progress(Role.MESH), b"")
-        while self.revision() < now:  # noqa: ASYNC110 - or we undid what the former leader wrote last
+        while self.revision() < now:  # noqa: ASYNC110 - a stale cache would undo the previous leader's writes
             await asyncio.sleep(POLL_SECONDS)
         self._fences.clear()
         await self._write([(export.membership, self.backlog.wanted[export.membership])])
@@ -143,7 +145,7 @@ class Exporter:
             return Pulse(1, 0)
 
     def _take(self) -> list[Write]:
-        """Return the writes of one transaction, with room for the pulse and for their framing."""
+        """Return the writes of one transaction, leaving space for the pulse and for framing."""
         limits = self.etcd.limits.group
         return self.backlog.take(limits.operations - 1, limits.size_bytes // 2)
 

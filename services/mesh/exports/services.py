@@ -1,4 +1,7 @@
-"""Subscribes to the loadbalancer's tables on every replica, so a new leader needs no snapshot."""
+"""Receives Services and backends from the loadbalancer, so that global Services can be exported.
+
+Every replica subscribes to these tables, so that a new leader needs no snapshot.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
@@ -15,7 +18,7 @@ V = TypeVar("V")
 
 
 class ServiceTables:
-    """Subscriptions to services and backends, which feed ``shares``."""
+    """Subscriptions to Services and backends, which feed ``shares``."""
 
     def __init__(self, bus: Bus, shares: Shares) -> None:
         self._services = TableSubscriber(bus, SERVICES, ALL)
@@ -29,7 +32,7 @@ class ServiceTables:
     async def _feed(self) -> None:
         await self._services.wait_complete()
         await self._backends.wait_complete()
-        for change in self._backends.take_changes():  # nothing is decided before all shards are fed
+        for change in self._backends.take_changes():  # apply all shards before updating the export
             self._shares.feed_backends(change.upserts, change.removes)
             await asyncio.sleep(0)
         self._take()
@@ -44,7 +47,7 @@ class ServiceTables:
             self._take()
 
     def _take(self) -> None:
-        """Feed what both tables have pending, and decide."""
+        """Apply the pending changes of both tables, and update the exported backends."""
         for services in self._services.take_changes():
             self._shares.feed_services(services.upserts, services.removes)
         for backends in self._backends.take_changes():

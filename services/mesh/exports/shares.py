@@ -17,22 +17,22 @@ _FITNESS: Final = {state: rank for rank, state in enumerate(BackendState)}
 
 
 class Shares:
-    """Both tables, joined; what is decided goes to ``choice``."""
+    """Joins the services and backends tables, and passes the shared backends to ``choice``."""
 
     def __init__(self, choice: Choice) -> None:
         self._choice = choice
         self._backends: dict[str, dict[BackendKey, Backend]] = {}
         self._open: set[str] = set()
-        """Services that have changed since they were decided."""
+        """Services that have changed since their export was last updated."""
         self._is_complete = False
         self._services: dict[str, Service] = {}
 
     def cluster_ips(self) -> list[str]:
-        """Return the ClusterIPs of all services."""
+        """Return the ClusterIPs of all Services."""
         return [address for service in self._services.values() for address in service.cluster_ips]
 
     def feed_services(self, upserts: Mapping[str, Service], removes: Iterable[str]) -> None:
-        """Take changes of the table of services."""
+        """Apply changes of the services table."""
         for name in removes:
             self._services.pop(name, None)
             self._open.add(name)
@@ -40,7 +40,7 @@ class Shares:
         self._open.update(upserts)
 
     def feed_backends(self, upserts: Mapping[BackendKey, Backend], removes: Iterable[BackendKey]) -> None:
-        """Take changes of the table of backends; those of remote clusters change no share."""
+        """Apply changes of the backends table. Remote-cluster backends do not affect the export."""
         for key, backend in (*((key, None) for key in removes), *upserts.items()):
             backends = self._backends.setdefault(key.service, {})
             if any(each is not None and not each.cluster for each in (backends.pop(key, None), backend)):
@@ -51,7 +51,7 @@ class Shares:
                 del self._backends[key.service]
 
     def decide(self) -> None:
-        """Decide the services on which the tables agree; both are complete."""
+        """Update the export of each Service on which the tables agree. Both must be loaded."""
         if not self._is_complete:
             self._is_complete = True
             self._open.update(self._choice.shared)
@@ -66,10 +66,10 @@ class Shares:
             self._open.remove(name)
 
     def inherit(self, stored: Mapping[str, bytes]) -> None:
-        """Go on with what a former exporter shared of the services that aren't decided.
+        """Keep the previous leader's exported backends for Services that are not processed yet.
 
         Args:
-            stored: ``<namespace>/<name>/<address>`` -> value.
+            stored: The exported values, by ``<namespace>/<name>/<address>``.
         """
         inherited: dict[str, dict[str, bytes]] = {}
         for key, value in stored.items():
@@ -89,7 +89,7 @@ def _share(name: str, service: Service, backends: Mapping[BackendKey, Backend]) 
 
 
 def _merge(name: str, service: Service, address: str, rows: Mapping[tuple[int, ...], Backend]) -> SharedBackend:
-    """Return the rows of one address as one; where their states differ, the fittest alone."""
+    """Merge the rows of one address. If their states differ, only the healthiest rows are used."""
     _, best = min(rows.items(), key=lambda each: (_FITNESS[each[1].state], each[0]))
     ports = {
         (port.name, port.protocol, number)

@@ -14,11 +14,11 @@ _read_time = lru_cache(maxsize=1024)(ssl.cert_time_to_seconds)
 
 
 class Peers:
-    """Judge of certificates that the handshake has verified.
+    """Authorises client certificates that the TLS handshake has already verified.
 
     Args:
-        is_remote: Tells whether ours is connected with a cluster now.
-        revoked: Serial numbers that are revoked now.
+        is_remote: Returns True if the named cluster is currently connected.
+        revoked: The currently revoked serial numbers.
     """
 
     def __init__(self, is_remote: Callable[[str], bool], revoked: Container[int]) -> None:
@@ -26,10 +26,10 @@ class Peers:
         self._revoked = revoked
 
     def admit(self, certificate: Mapping[str, Any] | None) -> str:
-        """Return the cluster that shows a certificate.
+        """Return the name of the remote cluster that presents a certificate.
 
         Raises:
-            Denied: It may not read, or no longer.
+            Denied: The certificate does not permit reading the export, or no longer does.
         """
         role, _, name = common_name(certificate).partition(".")
         if not certificate or role != Role.PEER:
@@ -43,7 +43,7 @@ class Peers:
         return name
 
     def holder(self, certificate: Mapping[str, Any] | None) -> str:
-        """Return whose share a connection counts against; all who are refused have one together."""
+        """Return the cluster whose quota a connection uses. All denied clients share one quota."""
         try:
             return self.admit(certificate)
         except Denied:

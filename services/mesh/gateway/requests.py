@@ -14,35 +14,35 @@ from cilia.kvstore.schema import message
 
 
 class Denied(GRPCError):
-    """Refusal in the words by which etcd's clients know one."""
+    """A permission error, with the status and text that etcd clients recognise."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(Status.PERMISSION_DENIED, f"permission denied: {reason}")
 
 
-def confine_range(asked: Any, export: str) -> Any:
-    """Return a read of a page at most.
+def confine_range(request: Any, export: str) -> Any:
+    """Rebuild a range request, limited to one page.
 
     Raises:
-        Denied: It leaves the export.
+        Denied: The range extends outside the export.
     """
-    limit = asked.limit if 0 < asked.limit < PAGE else PAGE
+    limit = request.limit if 0 < request.limit < PAGE else PAGE
     return message("RangeRequest")(
-        **_keys(asked, export), limit=limit, revision=asked.revision, keys_only=asked.keys_only
+        **_keys(request, export), limit=limit, revision=request.revision, keys_only=request.keys_only
     )
 
 
-def confine_watch(asked: Any, export: str, *, is_first: bool) -> Any:
-    """Return a message of a stream that has one watch, and then questions for its progress.
+def confine_watch(request: Any, export: str, *, is_first: bool) -> Any:
+    """Rebuild a watch request. A stream may create one watch, and then only request progress.
 
     Raises:
-        Denied: It is another, or leaves the export.
+        Denied: The request is of another type, or its range extends outside the export.
     """
-    if asked.WhichOneof("request_union") != ("create_request" if is_first else "progress_request"):
+    if request.WhichOneof("request_union") != ("create_request" if is_first else "progress_request"):
         raise Denied("only one watch per stream is allowed")
     if not is_first:
         return message("WatchRequest")(progress_request=message("WatchProgressRequest")())
-    wanted = asked.create_request
+    wanted = request.create_request
     create = message("WatchCreateRequest")(
         **_keys(wanted, export),
         start_revision=wanted.start_revision,
@@ -52,9 +52,9 @@ def confine_watch(asked: Any, export: str, *, is_first: bool) -> Any:
     return message("WatchRequest")(create_request=create)
 
 
-def _keys(asked: Any, export: str) -> dict[str, bytes]:
-    key, end = asked.key, asked.range_end
-    # an end of one zero byte, which means all keys from there on, is before every key
+def _keys(request: Any, export: str) -> dict[str, bytes]:
+    key, end = request.key, request.range_end
+    # An end of one zero byte means "all following keys". It sorts before the key, so it is denied.
     if not key.startswith(export.encode()) or (end and not key <= end <= prefix_end(export)):
         raise Denied(f"only {export} may be read")
     return {"key": key, "range_end": end}

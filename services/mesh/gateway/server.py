@@ -23,10 +23,10 @@ from services.mesh.gateway.peers import Peers
 from services.mesh.gateway.requests import confine_range, confine_watch
 
 MAX_CALLS: Final = 16
-"""Calls of one peer that are under way."""
+"""Maximum number of concurrent calls per remote cluster."""
 KEEPALIVE_SECONDS: Final = 10.0
 QUESTION_SECONDS: Final = 0.1
-"""Pause after each message of a watcher that is passed on."""
+"""Delay after each forwarded progress request, which limits their rate."""
 
 
 class Gateway:
@@ -40,7 +40,7 @@ class Gateway:
 
     async def serve(self, listening: socket.socket, tls: ssl.SSLContext) -> None:
         """Serve until cancelled."""
-        logging.getLogger("grpclib").setLevel(logging.WARNING)  # it tells of every client that leaves
+        logging.getLogger("grpclib").setLevel(logging.WARNING)  # it logs every disconnection
         methods = {
             f"/etcdserverpb.{service}/{name}": Handler(
                 partial(self._guard, answer), cardinality, message(f"{name}Request"), message(f"{name}Response")
@@ -63,7 +63,7 @@ class Gateway:
             with bounded_requests(stream):
                 if (request := await stream.recv_message()) is None:
                     raise GRPCError(Status.INVALID_ARGUMENT, "the request is missing")
-                self._peers.admit(certificate)  # it may have held the request back
+                self._peers.admit(certificate)  # access may have been revoked while the client delayed
                 await answer(stream, request, certificate)
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, "failed to decode the request") from error
@@ -80,7 +80,7 @@ class Gateway:
         await stream.send_message(await self._read(confine_range(asked, self._export)))
 
     async def _read(self, request: Any) -> Any:
-        self._channel.begin_history()  # a restore is for the follower to find out
+        self._channel.begin_history()  # the remote cluster must detect a restore itself
         return await self._channel.call("KV/Range", request, "RangeResponse", idempotent=True)
 
     async def _status(self, stream: Any, *_: Any) -> None:
@@ -100,8 +100,8 @@ class Gateway:
 
         async def ask() -> None:
             await watch.write(request)
-            async for question in stream:
-                await watch.write(confine_watch(question, self._export, is_first=False))
+            async for progress in stream:
+                await watch.write(confine_watch(progress, self._export, is_first=False))
                 await asyncio.sleep(QUESTION_SECONDS)
 
         async def tell() -> None:

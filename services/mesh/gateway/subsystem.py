@@ -16,7 +16,7 @@ from services.mesh.gateway.server import Gateway
 
 
 def advertised(config: Config) -> tuple[str, ...]:
-    """Return ``host:port`` of each place at which others may find our export."""
+    """Return each ``host:port`` at which remote clusters can read the local export."""
     if config.advertise or config.etcd.tls is None:
         return config.advertise or config.etcd.endpoints
     hosts = dict.fromkeys(urlsplit(url).hostname or "" for url in config.nats.urls)
@@ -25,10 +25,12 @@ def advertised(config: Config) -> tuple[str, ...]:
 
 
 async def run_gateway(config: Config, is_remote: Callable[[str], bool], ready: asyncio.Event) -> None:
-    """Serve remotes once they are known, until cancelled. Without TLS they read etcd itself.
+    """Serve the gateway once the connections are loaded, until cancelled.
+
+    Without TLS there is no gateway, and remote clusters read etcd directly.
 
     Raises:
-        BadConfig: Nobody can listen there.
+        BadConfig: The address in the setting ``listen`` cannot be bound.
     """
     if (credentials := config.etcd.tls) is None:
         await asyncio.Event().wait()

@@ -1,9 +1,12 @@
-"""Imports remote clusters: the leader watches each export and stores the valid rows.
+"""Imports the nodes, identities, endpoints and backends of remote clusters into the local etcd.
 
-::
+On the leader, each remote cluster's export passes through these modules::
 
-    remote's export -> follower -> proof -> inbox -> admission -> store -> our etcd
-                          '-> timers -> standing -----------------^
+    follower   lists and watches the export
+    proof      holds rows back until the export is marked as complete
+    inbox      queues the updates
+    admission  validates the rows, and enforces quotas
+    store      writes the accepted rows, and the cluster status that ``timers`` computes
 
 A remote cluster is not trusted (docs/mesh/imports.md). A row is identified by its key relative to
 the export, such as ``endpoints/node1/7``.

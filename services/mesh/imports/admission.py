@@ -19,7 +19,7 @@ from services.mesh.imports.quota import COUNTED, Quota, weight
 from services.mesh.imports.rows import Candidate, Kind, Refusal, kind_of, read_row, without_addresses
 
 Rows: TypeAlias = dict[str, bytes | None]
-"""Key -> value; None: the row is gone."""
+"""Values by key; None marks a removed row."""
 
 
 class Admission:
@@ -34,50 +34,52 @@ class Admission:
         self._candidates: dict[str, Candidate] = {}
         self._dependents: dict[Hashable, set[str]] = {}
         self._suspects: dict[Kind, set[str]] = {kind: set() for kind in Kind}
-        self._crowded_out: dict[Kind, OrderedDict[str, Candidate]] = {kind: OrderedDict() for kind in Kind}
+        self._over_quota: dict[Kind, OrderedDict[str, Candidate]] = {kind: OrderedDict() for kind in Kind}
         self._blocks: dict[Span, str] = {}
         self._addresses: Counter[int] = Counter()
         self.admitted: dict[str, Candidate] = {}
         self.refused: dict[str, str] = {}
-        """Key -> reason."""
+        """The reason why each refused row was refused, by key."""
         self.held_bytes = 0
-        """Weight of all rows that are offered."""
+        """The estimated memory of all received rows, including refused rows."""
         self.judged = 0
-        """Times that a row was judged."""
+        """The total number of row evaluations."""
 
     @property
     def offered(self) -> Iterable[str]:
-        """Keys of all rows."""
+        """The keys of all received rows, including refused rows."""
         return self._weights
 
     @property
     def counts(self) -> Counts:
-        """Numbers of the admitted rows."""
+        """The number of admitted rows of each kind."""
         return Counts(*(self._quota.used[kind] for kind in COUNTED))
 
-    def refusals(self, most: int) -> tuple[str, ...]:
-        """Return some refused rows in words."""
-        return tuple(f"{shown(key)}: {reason}" for key, reason in islice(self.refused.items(), most))
+    def refusals(self, limit: int) -> tuple[str, ...]:
+        """Describe up to ``limit`` refused rows, with their reasons."""
+        return tuple(f"{shown(key)}: {reason}" for key, reason in islice(self.refused.items(), limit))
 
     def suspect(self, address: int) -> bool:
-        """Note that a node's address has another owner; tell whether any row depends on that."""
+        """Mark the rows that depend on a node address for re-evaluation; return True if any
+        does.
+        """
         self._suspect_dependents([address])
         return address in self._dependents
 
     def close(self) -> None:
-        """Give the addresses of its nodes back."""
+        """Release the addresses of this cluster's nodes."""
         self._all_addresses.release(self._addresses.elements())
         self._addresses.clear()
 
     def take(self, rows: Mapping[str, bytes | None]) -> Steps[Rows]:
-        """Take changes of an export, all as of one revision; return those of the admitted rows."""
+        """Apply an export's changes up to one revision; return the changes of the admitted rows."""
         for key, value in rows.items():
             if (kind := kind_of(key)) is not None:
                 self._offer(kind, key, value)
             yield
         before: Rows = {}
         while (kind := self._next_kind()) is not None:
-            yield from self._judge_suspects(kind, before)
+            yield from self._evaluate_suspects(kind, before)
         after = {key: row.value if (row := self.admitted.get(key)) else None for key in before}
         return {key: value for key, value in after.items() if value != before[key]}
 
@@ -88,11 +90,11 @@ class Admission:
             self._weights[key] = weight(key, value)
             self.held_bytes += self._weights[key]
             row = read_row(self._bounds, key, value)
-        former = self._candidates.get(key)
-        if former is not None and row == former:
+        previous = self._candidates.get(key)
+        if previous is not None and row == previous:
             return
         self.refused.pop(key, None)
-        for need in _needs(kind, self._candidates.pop(key)) if former is not None else ():
+        for need in _needs(kind, self._candidates.pop(key)) if previous is not None else ():
             self._dependents[need].remove(key)
             if not self._dependents[need]:
                 del self._dependents[need]
@@ -105,40 +107,41 @@ class Admission:
         self._suspects[kind].add(key)
 
     def _next_kind(self) -> Kind | None:
-        """Return the first kind with rows to judge; else with one that waits, and has room now."""
+        """Return the first kind with rows to evaluate, or else with a waiting row that now fits."""
         if (suspected := next((kind for kind in Kind if self._suspects[kind]), None)) is not None:
             return suspected
-        for kind, waiting in self._crowded_out.items():
+        for kind, waiting in self._over_quota.items():
             for key, row in islice(waiting.items(), 1):
                 if not self._quota.lack(kind, key, row):
                     self._suspects[kind].add(key)
                     return kind
         return None
 
-    def _judge_suspects(self, kind: Kind, before: Rows) -> Steps[None]:
-        """Take all suspects of a kind out, and admit them anew: two may have swapped something.
+    def _evaluate_suspects(self, kind: Kind, before: Rows) -> Steps[None]:
+        """Withdraw all marked rows of a kind, and then evaluate them again.
 
-        Those that were in and haven't changed come first, so that no newcomer displaces them.
+        They are withdrawn together because two rows may have swapped an address or a block.
+        Unchanged rows that were admitted go first, so that a new row cannot displace them.
         """
         keys, self._suspects[kind] = self._suspects[kind], set()
-        former: dict[str, Candidate] = {}
+        previous: dict[str, Candidate] = {}
         offered = {key: self._candidates[key] for key in keys if key in self._candidates}
         try:
             for key in keys:
-                self._crowded_out[kind].pop(key, None)
+                self._over_quota[kind].pop(key, None)
                 if key in self.admitted:
-                    former[key] = self._withdraw(kind, key)
-                before.setdefault(key, former[key].value if key in former else None)
+                    previous[key] = self._withdraw(kind, key)
+                before.setdefault(key, previous[key].value if key in previous else None)
                 yield
-            for key in sorted(offered, key=lambda key: (key not in former, former.get(key) != offered[key], key)):
-                self._judge(kind, key, offered[key])
+            for key in sorted(offered, key=lambda key: (key not in previous, previous.get(key) != offered[key], key)):
+                self._evaluate(kind, key, offered[key])
                 yield
-        finally:  # only now, or another cluster could take in between what a node keeps
+        finally:  # release last, or another cluster could take an address that a node keeps
             if kind is Kind.NODES:
-                self._all_addresses.release(each for row in former.values() for each in row.addresses)
+                self._all_addresses.release(each for row in previous.values() for each in row.addresses)
         if kind in (Kind.NODES, Kind.IDENTITIES):
-            changed = [key for key in keys if former.get(key) != self.admitted.get(key)]
-            rows = (row for key in changed for row in (former.get(key), self.admitted.get(key)) if row is not None)
+            changed = [key for key in keys if previous.get(key) != self.admitted.get(key)]
+            rows = (row for key in changed for row in (previous.get(key), self.admitted.get(key)) if row is not None)
             self._suspect_dependents({*changed, *(need for row in rows for need in _needs(kind, row))})
 
     def _suspect_dependents(self, needs: Iterable[Hashable]) -> None:
@@ -146,14 +149,14 @@ class Admission:
             for key in self._dependents.get(need, ()):
                 self._suspects[Kind(key.partition("/")[0])].add(key)
 
-    def _judge(self, kind: Kind, key: str, offered: Candidate) -> None:
+    def _evaluate(self, kind: Kind, key: str, offered: Candidate) -> None:
         self.judged += 1
         row = self._verdict(kind, offered)
         if isinstance(row, Refusal):
             self.refused[key] = row.reason
         elif lack := self._quota.lack(kind, key, row):
             self.refused[key] = lack
-            self._crowded_out[kind][key] = row
+            self._over_quota[kind][key] = row
         else:
             self.refused.pop(key, None)
             self._admit(kind, key, row)
@@ -199,5 +202,5 @@ class Admission:
 
 
 def _needs(kind: Kind, row: Candidate) -> tuple[Hashable, ...]:
-    """Return all that the verdict on a row depends on, but for room."""
+    """Return everything that a row's admission depends on, except for the quota."""
     return row.needs if kind is Kind.ENDPOINTS else (*row.addresses, *row.blocks)

@@ -1,4 +1,7 @@
-"""The ranges that a remote cluster may use: its claims at connection time, minus local ranges."""
+"""Defines the networks and identities that a remote cluster may use in the rows that it exports.
+
+These are the ranges that it declared when it was connected, minus the blocks of local nodes.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -13,11 +16,11 @@ from services.mesh.imports.networks import Networks
 
 ADVICE: Final = "if this is intended, reconnect the cluster"
 MAX_SHOWN: Final = 120
-"""Characters of a stranger's words that are repeated."""
+"""Maximum number of characters of a remote cluster's text that a message quotes."""
 
 
 def shown(words: object) -> str:
-    """Return a stranger's words as they may be shown: short, on one line, without escapes."""
+    """Sanitise untrusted text for display: truncate it, and replace unprintable characters."""
     text = str(words)
     printable = "".join(each if each.isprintable() else "?" for each in text[:MAX_SHOWN])
     return printable + "..." * (len(text) > MAX_SHOWN)
@@ -25,13 +28,13 @@ def shown(words: object) -> str:
 
 @dataclass(frozen=True)
 class Bounds:
-    """All that a row is held against by itself; if they change, all rows are looked at again."""
+    """The limits against which each row is validated. If they change, all rows are revalidated."""
 
     membership: Membership
     routing: str
-    """Routing that its nodes must have; empty: any."""
+    """The routing mode that the remote nodes must use; empty allows any."""
     taken: frozenset[Span] = frozenset()
-    """Blocks of our own nodes within its networks: there are none unless somebody erred."""
+    """Blocks of local nodes inside the remote networks. Only a misconfiguration causes any."""
 
     @classmethod
     def of(cls, pinned: Membership, ours: Membership, our_blocks: Iterable[str]) -> "Bounds":
@@ -57,9 +60,10 @@ class Bounds:
         return Networks(self.taken)
 
     def contradiction(self, exported: bytes) -> str:
-        """Return how an exported membership contradicts the pinned one; empty: it doesn't.
+        """Describe how an exported membership differs from the one stored at connection time.
 
-        Further networks are no contradiction: the rows in them are refused, one by one.
+        The result is empty if they agree. Additional networks do not count as a difference, because
+        the rows in them are refused individually.
         """
         try:
             found = msgspec.json.decode(exported, type=Membership)

@@ -15,25 +15,25 @@ from cilia.net.tls import Pair
 from cilia.pki.authority import expiry
 
 MAX_MESSAGE_BYTES: Final = 32 << 20
-"""Size of one answer of a remote cluster, and of the changes of one revision."""
+"""Maximum size of one response from a remote cluster, and of the changes of one revision."""
 
 
 @dataclass(frozen=True, slots=True)
 class Dialler:
-    """Way to a remote cluster.
+    """Opens connections to a remote cluster.
 
     Attributes:
-        secret: Its stored :class:`PeerCredentials`; None: it has no TLS.
+        secret: The stored :class:`PeerCredentials`, or None for a connection without TLS.
     """
 
     remote: Remote
     secret: bytes | None
 
     def __call__(self, attempt: int) -> AbstractAsyncContextManager[Etcd]:
-        """Connect, with each attempt to another endpoint first.
+        """Connect. Successive attempts start with different endpoints.
 
         Raises:
-            BadInput: The credentials are damaged; it is never tried without them.
+            BadInput: The credentials are corrupt. There is no fallback to plain text.
         """
         pair, endpoints = self._pair(), self.remote.endpoints
         first = attempt % len(endpoints)
@@ -41,7 +41,7 @@ class Dialler:
         return connect_kvstore(config, stranger=Stranger(pair, MAX_MESSAGE_BYTES))
 
     def expires_ns(self) -> int:
-        """Return the Unix time in ns at which our certificate ends; 0: there is no good one."""
+        """Return the client certificate's expiry as Unix time in ns; 0 if none can be read."""
         try:
             pair = self._pair()
             return int(expiry(pair.certificate).timestamp()) * 10**9 if pair else 0

@@ -29,11 +29,11 @@ log = logging.getLogger(__name__)
 FIRST_PAUSE_SECONDS: Final = 0.1
 MAX_PAUSE_SECONDS: Final = 10.0
 STEADY_SECONDS: Final = 30.0
-"""Time that a connection must have lasted for the pauses to begin anew."""
+"""Time that a connection must last before the reconnection backoff is reset."""
 FIRST_PAGE: Final = 5000
 MIN_PAGE: Final = 100
 QUICK_SECONDS: Final = 1.0
-"""Time of a page beyond which a cluster takes its turns among the slow ones, for good."""
+"""A cluster that takes longer than this for one page permanently moves to ``slow_lists``."""
 MAX_TIMEOUT_FACTOR: Final = 16
 NO_PULSE: Final = "it is reachable, but its mesh component has not marked its export as complete"
 Page: TypeAlias = tuple[list[Record], int]
@@ -43,19 +43,19 @@ Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
 
 @dataclass(slots=True)
 class News:
-    """Findings of a follower, for the timers."""
+    """The follower's observations, from which the timers derive the cluster's status."""
 
     has_pulsed: bool = False
     contradiction: str = ""
     trouble: str = ""
-    """Reason to give if there are no pulses."""
+    """The reason to report if no pulses arrive."""
     wholes: int = 0
-    """Whole steps that were put into the inbox."""
+    """The number of full snapshots that were put into the inbox."""
 
 
 @dataclass(slots=True)
 class _Cursor:
-    """Place in the history of an etcd, and what it must know there if it is still the same."""
+    """A position in the remote etcd, with the recent events that show whether it was restored."""
 
     cluster_id: int
     revision: int
@@ -66,13 +66,13 @@ class _Cursor:
 
 @dataclass(slots=True, kw_only=True)
 class Follower:
-    """Reader of one export.
+    """Reads one remote cluster's export.
 
     Attributes:
-        lists: Turns of all followers at reading a page of a list.
-        slow_lists: The same for those that have once been slow, so that they hold up no others.
-        most_bytes: Weight of the largest export that is read.
-        allowance: Weight that may be read, also of rows that change nothing.
+        lists: Limits the concurrent page reads of all followers.
+        slow_lists: Replaces ``lists`` after a slow read, so that slow clusters delay no others.
+        max_bytes: Maximum estimated memory of the export.
+        allowance: Limits the rate of reads, including rows that change nothing.
     """
 
     bounds: Bounds
@@ -83,30 +83,30 @@ class Follower:
     slow_lists: asyncio.Semaphore
     turns: Turns
     counters: Counters
-    most_bytes: int
+    max_bytes: int
     allowance: Allowance
     _cursor: _Cursor | None = None
     _page: int = FIRST_PAGE
-    _patience: int = 1
+    _timeout_factor: int = 1
     _keys: ExportKeys = field(init=False)
 
     def __post_init__(self) -> None:
         self._keys = ExportKeys(self.bounds.membership.name)
 
     def start_over(self) -> None:
-        """Have the next step be a whole one: what came before is lost."""
+        """Discard the position and the queued updates, so that the export is listed again."""
         self._cursor = None
         self.inbox.clear()
 
     async def run(self) -> None:
-        """Follow until cancelled, whatever the remote cluster does."""
+        """Watch the export until cancelled, and reconnect after any error."""
         backoff, clock = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), asyncio.get_running_loop().time
         for attempt in count():
             began = clock()
             try:
                 async with self.dial(attempt) as etcd:
                     await self._follow(etcd)
-            except Exception as error:  # a stranger's answers may be anything, and must not end the service
+            except Exception as error:  # untrusted responses must not crash the component
                 self._fail(error)
             if clock() - began > STEADY_SECONDS:
                 backoff.reset()
@@ -115,7 +115,7 @@ class Follower:
     def _fail(self, error: Exception) -> None:
         self.counters.failures += 1
         if isinstance(error, Restored) or not isinstance(error, Unavailable | NotAuthorised):
-            self._cursor = None  # to go on there would end likewise
+            self._cursor = None  # resuming at this position would fail again
         if isinstance(error, Overflow):
             trouble = str(error)
         elif isinstance(error, NotAuthorised):
@@ -132,47 +132,49 @@ class Follower:
         if self._cursor is not None and not await self._is_known(etcd, self._cursor, cluster_id):
             self._cursor = None
         cursor = self._cursor = self._cursor or await self._list(etcd, cluster_id)
-        patience = self._patience
-        async with aclosing(etcd.watch_once(self._keys.root, cursor.revision + 1, patience)) as batches:
+        timeout_factor = self._timeout_factor
+        async with aclosing(etcd.watch_once(self._keys.root, cursor.revision + 1, timeout_factor)) as batches:
             await anext(batches)
-            self._patience = min(2 * patience, MAX_TIMEOUT_FACTOR)  # if it brings nothing, the link may be slow
-            if not await self._is_known(etcd, cursor, cluster_id):  # another may answer since we looked
+            # If this watch delivers nothing, the link may be slow, so the next one waits longer.
+            self._timeout_factor = min(2 * timeout_factor, MAX_TIMEOUT_FACTOR)
+            if not await self._is_known(etcd, cursor, cluster_id):  # the server may have changed meanwhile
                 raise Restored(cursor.revision, "a different etcd cluster responded")
             self.news.trouble = NO_PULSE
             async for batch in batches:
-                self._patience = 1 if batch.events else self._patience
+                self._timeout_factor = 1 if batch.events else self._timeout_factor
                 await self.turns.do(self._take_batch(cursor, batch))
-                await self._pay(event.record for event in batch.events)
+                await self._throttle(event.record for event in batch.events)
                 if self._cursor is not cursor:
                     return
 
     async def _is_known(self, etcd: Etcd, cursor: _Cursor, cluster_id: int) -> bool:
-        """Tell whether an etcd has the history that led to the cursor.
+        """Return True if the remote etcd still has the history that led to the cursor.
 
-        Its keys as they are now would not show it: the pulse is written again in any history.
+        The keys are read at the cursor's revision. Their current values would not reveal a restore,
+        because the pulse is constantly rewritten.
         """
-        witnesses = {self._keys.pulse: cursor.pulse}
+        checkpoints = {self._keys.pulse: cursor.pulse}
         if cursor.newest is not None:
-            witnesses[cursor.newest.key] = None if cursor.newest.removed else cursor.newest.record
+            checkpoints[cursor.newest.key] = None if cursor.newest.removed else cursor.newest.record
         try:
-            found = {key: await etcd.get(key, revision=cursor.revision) for key in witnesses}
-        except (Compacted, KvstoreRefused):  # the revision is no more, or not yet
+            found = {key: await etcd.get(key, revision=cursor.revision) for key in checkpoints}
+        except (Compacted, KvstoreRefused):  # the revision was compacted, or is in the future
             return False
-        return cluster_id == cursor.cluster_id and found == witnesses
+        return cluster_id == cursor.cluster_id and found == checkpoints
 
     async def _list(self, etcd: Etcd, cluster_id: int) -> _Cursor:
         self.counters.lists += 1
-        cursor = _Cursor(cluster_id, 0, Proof(self.bounds, self.most_bytes))
+        cursor = _Cursor(cluster_id, 0, Proof(self.bounds, self.max_bytes))
         page, self._page = self._page, max(MIN_PAGE, self._page // 2)  # if it fails, the link may be slow
         async with aclosing(etcd.pages(self._keys.root, page=page)) as pages:
-            while (found := await self._in_turn(pages)) is not None:
+            while (found := await self._read_page(pages)) is not None:
                 records, cursor.revision = found
                 await self.turns.do(self._take_page(cursor, records))
-                await self._pay(records)
+                await self._throttle(records)
         self._page, self.news.contradiction = page, cursor.proof.contradiction
         return cursor
 
-    async def _in_turn(self, pages: AsyncIterator[Page]) -> Page | None:
+    async def _read_page(self, pages: AsyncIterator[Page]) -> Page | None:
         clock = asyncio.get_running_loop().time
         async with self.lists:
             began = clock()
@@ -194,15 +196,15 @@ class Follower:
                 yield
             if self._cursor is not cursor:
                 return
-            self._hand_over(*cursor.proof.end_revision())
+            self._enqueue(*cursor.proof.end_revision())
         cursor.revision = batch.revision
         self.news.contradiction = cursor.proof.contradiction
 
-    async def _pay(self, records: Iterable[Record]) -> None:
+    async def _throttle(self, records: Iterable[Record]) -> None:
         waited = await self.allowance.spend(ROW_BYTES + sum(weight(each.key, each.value) for each in records))
         self.counters.throttled_seconds += waited
 
-    def _hand_over(self, step: Step | None, has_pulsed: bool) -> None:
+    def _enqueue(self, step: Step | None, has_pulsed: bool) -> None:
         if step is not None:
             self.inbox.put(step)
             self.news.wholes += step.is_whole

@@ -24,7 +24,7 @@ from services.mesh.imports.inbox import Inbox
 from services.mesh.imports.metrics import Counters
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.proof import Step
-from services.mesh.imports.quota import READ, Allowance, Quota, most_held_bytes
+from services.mesh.imports.quota import READ, Allowance, Quota, max_held_bytes
 from services.mesh.imports.rows import Kind, as_exported, kind_of, unknown_pod
 from services.mesh.imports.store import Store
 from services.mesh.imports.timers import TICK_SECONDS, Timers
@@ -35,22 +35,22 @@ log = logging.getLogger(__name__)
 MAX_CONCURRENT_LISTS: Final = 8
 MAX_RECALLS: Final = 2
 MAX_REFUSALS: Final = 10
-"""Refused rows that a report names."""
+"""Maximum number of refused rows that a report lists."""
 JUDGEMENT_BYTES: Final = 20
-"""Bytes of the allowance that it costs to judge a row: one change may put many in question."""
+"""Rate-limit cost of evaluating one row, in bytes. One change can trigger many evaluations."""
 UNREAD: Final = "its export has not been read yet"
 _FORGOTTEN: Final = (Kind.ENDPOINTS, Kind.BACKENDS)
 
 
 @dataclass(frozen=True, slots=True)
 class Commons:
-    """Things that all importers share.
+    """The resources that all importers share.
 
     Attributes:
-        dial: Returns how to connect, given the way that the connection describes.
-        lists: Turns at reading a page of an export.
-        slow_lists: The same for the clusters that have been slow at it.
-        recalls: Turns at reading what our own etcd has.
+        dial: Returns the function that connects, given a connection's default dialler.
+        lists: Limits concurrent page reads from remote clusters.
+        slow_lists: A separate limit for clusters that have responded slowly.
+        recalls: Limits concurrent reads of stored rows from the local etcd.
     """
 
     config: Config
@@ -74,7 +74,7 @@ class Importer:
         self._counters = counters
         self._admission = Admission(bounds, Quota(config), commons.addresses)
         self._allowance = Allowance(config.most_bytes_per_second, 2 * config.most_bytes)
-        self._inbox = Inbox(most_held_bytes(config))
+        self._inbox = Inbox(max_held_bytes(config))
         self._timers = Timers(remote, Standing(), config.silent_seconds)
         self._news = News()
         self._dialler = Dialler(remote, None)
@@ -83,7 +83,7 @@ class Importer:
         self._wholes_written = 0
 
     def report(self) -> RemoteReport:
-        """Tell how the remote cluster is."""
+        """Return the remote cluster's status."""
         timers, admission = self._timers, self._admission
         refusals = admission.refusals(MAX_REFUSALS)
         counts, refused = admission.counts, len(admission.refused)
@@ -92,19 +92,19 @@ class Importer:
         )
 
     def suspect(self, address: int) -> None:
-        """Have the rows judged again that depend on a node's address."""
+        """Schedule the re-evaluation of the rows that depend on a node address."""
         if self._admission.suspect(address):
             self._inbox.wakeup.set()
 
     def close(self) -> None:
-        """Give the addresses of its nodes back."""
+        """Release the addresses of the remote cluster's nodes."""
         self._admission.close()
 
     async def open(self) -> None:
-        """Read the standing, and claim the addresses of the stored nodes before any other runs.
+        """Load the stored status, and claim the stored nodes' addresses before importers start.
 
         Raises:
-            Unavailable: Our etcd doesn't answer.
+            Unavailable: The local etcd does not respond.
         """
         standing, secret = await self._store.open()
         self._timers = Timers(self._remote, standing, self._commons.config.silent_seconds)
@@ -119,7 +119,7 @@ class Importer:
         """Import until cancelled.
 
         Raises:
-            Unavailable: Our etcd doesn't answer the first reads.
+            Unavailable: The local etcd does not respond to the initial reads.
         """
         async with self._commons.recalls:
             await self._recall([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS, Kind.ENCRYPTION])
@@ -133,14 +133,14 @@ class Importer:
             slow_lists=self._commons.slow_lists,
             turns=self._commons.turns,
             counters=self._counters,
-            most_bytes=most_held_bytes(config),
-            allowance=Allowance(READ * config.most_bytes_per_second, 2 * most_held_bytes(config)),
+            max_bytes=max_held_bytes(config),
+            allowance=Allowance(READ * config.most_bytes_per_second, 2 * max_held_bytes(config)),
         )
         loops = {"rows": lambda: self._keep_rows(follower), "timers": self._keep_time, "follower": follower.run}
         await supervise(loops, stop=asyncio.Event())
 
     async def _recall(self, kinds: Iterable[Kind]) -> None:
-        """Offer stored rows to the admission, and note how they differ from what it admits."""
+        """Revalidate the stored rows, and queue writes for those that must change or be deleted."""
         stored, cluster = await self._store.read(kinds), self.bounds.membership.name
         unknown, labels = unknown_pod(self.bounds)
         if Kind.IDENTITIES in kinds and stored.pop(unknown, None) != labels:
@@ -151,9 +151,9 @@ class Importer:
         self._unwritten |= {key: value for key, value in wanted.items() if value != stored.get(key, b"")}
 
     async def _keep_rows(self, follower: Follower) -> None:
-        """Write each step at once, and all that have piled up meanwhile together."""
+        """Write each update immediately. Updates that arrive during a write are batched."""
         await self._store.write(self._unwritten)
-        self._unwritten, room, was_forgotten = {}, self._store.room, False
+        self._unwritten, capacity, was_forgotten = {}, self._store.capacity, False
         while True:
             if not self._inbox:
                 await self._inbox.wakeup.wait()
@@ -162,11 +162,11 @@ class Importer:
                 follower.start_over()
                 step = Step(rows={key: None for key in self._admission.offered if kind_of(key) in _FORGOTTEN})
             else:
-                step = self._inbox.take(room.operations, room.size_bytes)
+                step = self._inbox.take(capacity.operations, capacity.size_bytes)
             was_forgotten = is_forgotten
             await self._apply(step)
-            if step.rows and self._admission.held_bytes > follower.most_bytes:
-                follower.start_over()  # the list says whether it is still too large
+            if step.rows and self._admission.held_bytes > follower.max_bytes:
+                follower.start_over()  # a new list shows whether it is still too large
 
     async def _apply(self, step: Step) -> None:
         admission, wholes, judged = self._admission, self._news.wholes, self._admission.judged
@@ -184,9 +184,10 @@ class Importer:
         clock, timers, news = asyncio.get_running_loop().time, self._timers, self._news
         then = clock()
         while True:
-            former, was_forgotten, now = timers.standing, timers.is_forgotten, clock()
-            # Only a cluster whose rows are stored becomes ready, so that people may wait for that.
-            has_pulsed = news.has_pulsed and (former.reach is Reach.READY or self._wholes_written == news.wholes)
+            previous, was_forgotten, now = timers.standing, timers.is_forgotten, clock()
+            # A cluster becomes ready only once its rows are stored, so that users can wait for
+            # that.
+            has_pulsed = news.has_pulsed and (previous.reach is Reach.READY or self._wholes_written == news.wholes)
             news.has_pulsed &= not has_pulsed
             timers.tick(
                 now - then,
@@ -196,7 +197,7 @@ class Importer:
                 now_ns=time.time_ns(),
             )
             then = now
-            if timers.standing.reach is not former.reach:
+            if timers.standing.reach is not previous.reach:
                 log.info("cluster %s is now %s", self.bounds.membership.name, timers.standing.reach)
             if timers.is_forgotten or was_forgotten:
                 self._inbox.wakeup.set()

@@ -7,10 +7,10 @@ from services.mesh.imports.proof import Overflow, Step
 
 
 class Inbox:
-    """Steps in their order; bounded."""
+    """A FIFO queue of updates, limited by their estimated memory."""
 
-    def __init__(self, most_bytes: int) -> None:
-        self._most_bytes = most_bytes
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
         self._steps: deque[Step] = deque()
         self._held_bytes = 0
         self.wakeup = Wakeup()
@@ -19,30 +19,32 @@ class Inbox:
         return bool(self._steps)
 
     def put(self, step: Step) -> None:
-        """Add a step; a whole one replaces all before it.
+        """Queue an update. A full snapshot replaces all earlier updates.
 
         Raises:
-            Overflow: Too much waits; the step is lost, so the next must be a whole one.
+            Overflow: The queue is full. The update is lost, so the next must be a full snapshot.
         """
         if step.is_whole:
             self.clear()
-        if self._held_bytes + step.held_bytes > self._most_bytes:
-            raise Overflow(self._most_bytes)
+        if self._held_bytes + step.held_bytes > self._max_bytes:
+            raise Overflow(self._max_bytes)
         self._steps.append(step)
         self._held_bytes += step.held_bytes
         self.wakeup.set()
 
     def clear(self) -> None:
-        """Drop all that waits."""
+        """Discard all queued updates."""
         self._steps.clear()
         self._held_bytes = 0
 
-    def take(self, most_rows: int, most_bytes: int) -> Step:
-        """Return as many steps as fit into one transaction, as one; none is ever divided."""
+    def take(self, max_rows: int, max_bytes: int) -> Step:
+        """Dequeue and merge as many updates as fit into one transaction. An update is never
+        split.
+        """
         taken = Step()
         while self._steps and not taken.is_whole:
             step = self._steps[0]
-            fits = len(taken.rows) + len(step.rows) <= most_rows and taken.held_bytes + step.held_bytes <= most_bytes
+            fits = len(taken.rows) + len(step.rows) <= max_rows and taken.held_bytes + step.held_bytes <= max_bytes
             if taken.rows and not fits:
                 break
             self._held_bytes -= self._steps.popleft().held_bytes

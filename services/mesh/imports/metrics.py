@@ -1,4 +1,4 @@
-"""Metrics of the imports, by remote cluster; only the elected replica has any."""
+"""Defines the import metrics of each remote cluster. Only the leader reports values."""
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from services.mesh.imports.quota import COUNTED
 
 @dataclass(slots=True)
 class Counters:
-    """Events of one remote cluster."""
+    """The event counters of one remote cluster's import."""
 
     failures: int = 0
     lists: int = 0
@@ -22,7 +22,7 @@ class Counters:
 def measure_imports(
     metrics: Metrics, reports: Callable[[], Iterable[RemoteReport]], counters: Mapping[str, Counters]
 ) -> None:
-    """Show how each remote cluster is."""
+    """Register the metrics of all remote clusters."""
 
     def reported(read: Callable[[RemoteReport], float | None]) -> Callable[[], Series]:
         return lambda: [(_labels(each), value) for each in reports() if (value := read(each)) is not None]
@@ -44,11 +44,17 @@ def measure_imports(
     metrics.gauges("cilia_mesh_remote_rows", "rows accepted from a remote cluster", rows)
     refused = reported(lambda each: each.refused)
     metrics.gauges("cilia_mesh_remote_refused_rows", "rows rejected from a remote cluster", refused)
-    metrics.counters("cilia_mesh_remote_failures_total", "failed or interrupted connections", counted("failures"))
+    metrics.counters(
+        "cilia_mesh_remote_failures_total", "failed or interrupted connections to a remote cluster", counted("failures")
+    )
     metrics.counters("cilia_mesh_remote_lists_total", "full reads of a remote cluster's export", counted("lists"))
     metrics.counters("cilia_mesh_remote_changes_total", "imported rows written or removed", counted("changes"))
     waited = counted("throttled_seconds")
-    metrics.counters("cilia_mesh_remote_throttled_seconds_total", "time that changes were rate-limited", waited)
+    metrics.counters(
+        "cilia_mesh_remote_throttled_seconds_total",
+        "time that a remote cluster's changes waited for the rate limit",
+        waited,
+    )
 
 
 def _labels(report: RemoteReport) -> dict[str, str]:

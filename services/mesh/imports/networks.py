@@ -8,14 +8,14 @@ from typing import Final
 from cilia.net.spans import IPV6, Span
 
 _MAPPED: Final = Span.of("::ffff:0:0/96")
-"""IPv4 addresses in the guise of IPv6."""
+"""The range of IPv4-mapped IPv6 addresses."""
 
 
 def canonical_number_of(address: str) -> int:
-    """Return the number of a remote cluster's address, which it may spell in one way only.
+    """Convert a remote cluster's address to an integer. Only its canonical spelling is accepted.
 
     Raises:
-        ValueError: It is no address, or not in the one form that each has.
+        ValueError: The text is not an IP address, or is not in canonical form.
     """
     family, base = (AF_INET6, IPV6) if ":" in address else (AF_INET, 0)
     try:
@@ -47,11 +47,11 @@ class Networks:
         return cls(map(Span.of, networks))
 
     def holds(self, first: int, last: int) -> bool:
-        """Tell whether all of these addresses are in one of the networks."""
+        """Return True if all of these addresses are in one of the networks."""
         at = bisect_right(self._firsts, first)
         return at > 0 and last <= self._lasts[at - 1]
 
     def overlaps(self, first: int, last: int) -> bool:
-        """Tell whether any of these addresses is in one of the networks."""
+        """Return True if any of these addresses is in one of the networks."""
         at = bisect_right(self._firsts, last)
         return at > 0 and first <= self._lasts[at - 1]

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Set
 
 
 class NodeAddresses:
-    """Owners of nodes' addresses.
+    """Tracks the cluster that owns each node address.
 
     Args:
-        on_change: Told of each address that has become ours, or free.
+        on_change: Called with each address that the local cluster has gained, or that was released.
     """
 
     def __init__(self, on_change: Callable[[int], None]) -> None:
@@ -21,13 +21,13 @@ class NodeAddresses:
         self._claims: Counter[int] = Counter()
 
     def set_ours(self, addresses: Set[int]) -> None:
-        """Take the addresses of our own nodes."""
+        """Replace the addresses of the local nodes."""
         changed, self._ours = self._ours ^ addresses, addresses
         for address in changed:
             self._on_change(address)
 
     def is_contested(self, cluster: str, address: int) -> bool:
-        """Tell whether an address is of another than this remote cluster."""
+        """Return True if an address belongs to a cluster other than ``cluster``."""
         return address in self._ours or self._owners.get(address, cluster) != cluster
 
     def claim(self, cluster: str, addresses: Iterable[int]) -> None:

@@ -23,10 +23,10 @@ PULSE: Final = "pulse"
 
 
 class Overflow(Failure):
-    """An export takes more memory than one may."""
+    """A remote cluster's export exceeds the memory limit."""
 
-    def __init__(self, most_bytes: int) -> None:
-        super().__init__(f"its export needs more than {most_bytes:,} bytes of memory; raise mesh's setting most_bytes")
+    def __init__(self, max_bytes: int) -> None:
+        super().__init__(f"its export needs more than {max_bytes:,} bytes of memory; raise mesh's setting most_bytes")
 
 
 @dataclass(slots=True)
@@ -34,7 +34,7 @@ class Step:
     """Changes that lead from one revision of an export to another."""
 
     is_whole: bool = False
-    """All rows that aren't among them are gone."""
+    """The step is a full snapshot, so rows that it does not contain are removed."""
     rows: Rows = field(default_factory=dict)
     held_bytes: int = 0
 
@@ -48,21 +48,23 @@ class Step:
 
 
 class Proof:
-    """Reader of an export, from its list on."""
+    """Buffers an export's rows, from the initial list on, until a pulse confirms them."""
 
-    def __init__(self, bounds: Bounds, most_bytes: int) -> None:
+    def __init__(self, bounds: Bounds, max_bytes: int) -> None:
         self._bounds = bounds
-        self._most_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._step = Step(is_whole=True)
         self._has_membership = self._has_pulsed = self._is_proven = False
         self.contradiction = ""
-        """Claim of its membership that it wasn't connected with."""
+        """How the exported membership differs from the one at connection time; empty if it
+        agrees.
+        """
 
     def add(self, key: str, value: bytes | None, *, is_listed: bool = False) -> None:
-        """Take a row of the list, or a change since.
+        """Add a listed row, or a later change.
 
         Raises:
-            Overflow: Too much is held back.
+            Overflow: The buffered rows exceed the memory limit.
         """
         if value is not None and len(value) > MAX_VALUE_BYTES:
             value = OVERSIZED
@@ -73,11 +75,11 @@ class Proof:
             self._has_pulsed = self._is_proven = not is_listed and _is_pulse(value)
         else:
             self._step.add(key, value)
-            if self._step.held_bytes > self._most_bytes:
-                raise Overflow(self._most_bytes)
+            if self._step.held_bytes > self._max_bytes:
+                raise Overflow(self._max_bytes)
 
     def end_revision(self) -> tuple[Step | None, bool]:
-        """Return what counts now, if anything does, and whether a pulse has proven it current."""
+        """Return the confirmed changes, if any, and whether this revision had a valid pulse."""
         self._is_proven &= self._has_membership and not self.contradiction
         has_pulsed, self._has_pulsed = self._has_pulsed and self._is_proven, False
         if not self._is_proven or not (self._step.rows or self._step.is_whole):

@@ -9,11 +9,11 @@ from services.mesh.config import Config
 from services.mesh.imports.rows import Candidate, Kind
 
 ROW_BYTES: Final = 400
-"""Memory of a row beside its key and value, about."""
+"""Approximate memory overhead of a row, in addition to its key and value."""
 HELD: Final = 4
-"""Memory for a cluster's rows, refused ones too, as a multiple of the bytes that may be stored."""
+"""Memory limit for a cluster's rows, including refused rows, as a multiple of ``most_bytes``."""
 READ: Final = 32
-"""Weight that is read in a second, as a multiple of the bytes that may be written in one."""
+"""The read rate limit, as a multiple of the write rate limit ``most_bytes_per_second``."""
 COUNTED: Final = (Kind.NODES, Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS)
 """Kinds with a quota. The encryption progress is one small row, which must always fit."""
 
@@ -23,28 +23,28 @@ def weight(key: str, value: bytes | None) -> int:
     return ROW_BYTES + len(key) + len(value or b"")
 
 
-def most_held_bytes(config: Config) -> int:
-    """Return the weight of the largest export that is read."""
+def max_held_bytes(config: Config) -> int:
+    """Return the maximum estimated memory of one remote cluster's export."""
     return HELD * config.most_bytes
 
 
 class Quota:
-    """Use of one cluster's room."""
+    """Tracks one remote cluster's usage against its limits."""
 
     def __init__(self, config: Config) -> None:
-        self._most = {name: getattr(config, f"most_{name}") for name in (*COUNTED, "blocks", "bytes")}
+        self._limits = {name: getattr(config, f"most_{name}") for name in (*COUNTED, "blocks", "bytes")}
         self.used: Counter[str] = Counter()
-        """Rows by kind, blocks and bytes."""
+        """The number of rows of each kind, and the totals of blocks and bytes."""
 
     def lack(self, kind: Kind, key: str, row: Candidate) -> str:
-        """Return which limit a further row would exceed; empty: none."""
+        """Describe the limit that an additional row would exceed; empty if the row fits."""
         for name, cost in _costs(kind, key, row):
-            if self.used[name] + cost > self._most[name]:
-                return f"its cluster exceeds the limit of {self._most[name]:,} {name} (mesh's setting most_{name})"
+            if self.used[name] + cost > self._limits[name]:
+                return f"its cluster exceeds the limit of {self._limits[name]:,} {name} (mesh's setting most_{name})"
         return ""
 
     def add(self, kind: Kind, key: str, row: Candidate, times: int) -> None:
-        """Count a row (1), or count it no more (-1)."""
+        """Add a row to the usage (``times`` is 1), or subtract it (-1)."""
         for name, cost in _costs(kind, key, row):
             self.used[name] += cost * times
 
@@ -57,7 +57,7 @@ def _costs(kind: Kind, key: str, row: Candidate) -> tuple[tuple[str, int], ...]:
 
 @dataclass(slots=True)
 class Allowance:
-    """Token bucket of one cluster's changes: each costs time, and room in etcd's history."""
+    """A token bucket for one cluster's changes, which cost CPU time and space in etcd's history."""
 
     per_second: float
     burst: float
@@ -65,7 +65,7 @@ class Allowance:
     _then: float = 0.0
 
     async def spend(self, amount: float) -> float:
-        """Wait for as long as so much was too much; return the seconds."""
+        """Consume tokens, sleep until any deficit is repaid, and return the seconds slept."""
         now = asyncio.get_running_loop().time()
         self._debt = max(0.0, self._debt - (now - self._then) * self.per_second) + amount
         self._then = now

@@ -26,9 +26,9 @@ from services.mesh.imports.networks import canonical_number_of
 
 MAX_VALUE_BYTES: Final = 32_768
 MAX_ADDRESSES: Final = 16
-"""Further addresses of a node that are imported."""
+"""Maximum number of a node's additional addresses that are imported."""
 MIN_BLOCK: Final = 4
-"""Addresses of the smallest block: its network's, the gateway's, and some pods'."""
+"""Minimum block size: the network address, the gateway, and some addresses for pods."""
 MAX_KEY_STEP: Final = 1 << 48
 OVERSIZED: Final = b"\0"
 """Value that is kept in place of one that is too large."""
@@ -44,7 +44,7 @@ _BACKEND: Final = msgspec.json.Decoder(SharedBackend)
 
 
 class Kind(StrEnum):
-    """Kind of a row, and the first part of its key; rows depend on those of former kinds."""
+    """The kind of a row, which is the first part of its key. Rows depend only on earlier kinds."""
 
     NODES = "nodes"
     IDENTITIES = "identities"
@@ -57,19 +57,21 @@ KINDS: Final[Mapping[str, Kind]] = {kind.value: kind for kind in Kind}
 
 
 def kind_of(key: str) -> Kind | None:
-    """Return the kind of a row; None: this version knows none such."""
+    """Return the kind of a row, or None if this version does not know the kind."""
     return KINDS.get(key.partition("/")[0])
 
 
 class Candidate(msgspec.Struct, frozen=True, gc=False):
-    """Row that is within its cluster's bounds; whether it is admitted depends on others."""
+    """A row that is valid on its own. Its admission still depends on other rows."""
 
     value: bytes
     """Value to store."""
     needs: tuple[str, ...] = ()
-    """Keys of the rows that it refers to: of an endpoint, its node and its identity."""
+    """Keys of the rows that this row refers to. An endpoint refers to its node and its identity."""
     addresses: tuple[int, ...] = ()
-    """Addresses of a node or an endpoint; of a backend, that which one of its nodes must have."""
+    """A node's or endpoint's addresses. For a non-pod backend, the node address that it
+    requires.
+    """
     blocks: tuple[Span, ...] = ()
 
 
@@ -106,14 +108,16 @@ def unknown_pod(bounds: Bounds) -> tuple[str, bytes]:
 
 
 def as_exported(cluster: str, key: str, stored: bytes) -> bytes:
-    """Return a value that :func:`read_row` turns into a stored one."""
+    """Convert a stored value back to a form that :func:`read_row` accepts."""
     ours = f'["{cluster}/'.encode()  # nodes and endpoints are arrays that begin with the node's name
     return b'["' + stored[len(ours) :] if kind_of(key) is not Kind.IDENTITIES and stored.startswith(ours) else stored
 
 
 def without_addresses(node: Candidate, contested: Callable[[int], bool]) -> Candidate | Refusal:
-    """Return a node without those further addresses that are others', such as that of a bridge
-    which all machines have; refuse it if one of its two own is.
+    """Return a node without the additional addresses that belong to other clusters.
+
+    An example is a bridge address that all machines have. The node is refused if its primary IPv4
+    or IPv6 address belongs to another cluster.
     """
     row = _NODE.decode(node.value)
     for field, address in (("ipv4", row.ipv4), ("ipv6", row.ipv6)):
@@ -141,7 +145,7 @@ def _node(bounds: Bounds, name: str, value: bytes) -> Candidate:
     _require(len(set(blocks)) == len(blocks), "pod_cidrs", row.pod_cidrs, "contain a duplicate block")
     if problem := key_problem(row.wireguard):
         raise _Bad(*problem)
-    ours = Node(_our_name(bounds, name), row.ipv4, row.ipv6, (), row.pod_cidrs, tuple(kept), routing=row.routing)
+    ours = Node(_local_name(bounds, name), row.ipv4, row.ipv6, (), row.pod_cidrs, tuple(kept), routing=row.routing)
     ours = replace(ours, wireguard=row.wireguard)
     addresses = {*(number for _, _, number in own), *(further[each] for each in kept)}
     return Candidate(msgspec.json.encode(ours), (), tuple(sorted(addresses)), blocks)
@@ -171,7 +175,7 @@ def _identity(bounds: Bounds, name: str, value: bytes) -> Candidate:
         if label.source == NAMED_PORT:
             port = _PORT_LABEL.fullmatch(label.key)
             _require(port and _is_port(int(port[1])) and not label.value, "label", label, "is not a valid named port")
-    stored = canonical(parse_labels(map(str, (*labels, cluster)))).encode()  # the limits hold with our label
+    stored = canonical(parse_labels(map(str, (*labels, cluster)))).encode()  # recheck limits with the new label
     _require(len(stored) <= MAX_VALUE_BYTES, "labels", value, f"are larger than {MAX_VALUE_BYTES:,} bytes")
     return Candidate(stored)
 
@@ -196,7 +200,7 @@ def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
         _require(bounds.pods.holds(number, number), field, address, f"is outside of its pod networks; {ADVICE}")
     needs = sys.intern(f"{Kind.NODES}/{row.node}"), sys.intern(f"{Kind.IDENTITIES}/{row.identity}")
     # The identity's labels have the named ports, and DNS names are local to a cluster.
-    ours = replace(row, node=_our_name(bounds, row.node), named_ports=(), dns_names=())
+    ours = replace(row, node=_local_name(bounds, row.node), named_ports=(), dns_names=())
     return Candidate(msgspec.json.encode(ours), needs, tuple(number for _, _, number in own))
 
 
@@ -220,7 +224,7 @@ def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
     is_pod = bounds.pods.holds(number, number)
     _require(is_pod or _is_for_nodes(bounds, number), "address", row.address, f"is outside of its networks; {ADVICE}")
     _require(not bounds.ours.holds(number, number), "address", row.address, "is in a block of a local node")
-    ours = replace(row, node=node and _our_name(bounds, node))
+    ours = replace(row, node=node and _local_name(bounds, node))
     return Candidate(msgspec.json.encode(ours), (), () if is_pod else (number,))
 
 
@@ -254,7 +258,7 @@ def _number(field: str, address: str) -> int:
 
 
 def _pair(ipv4: str, ipv6: str) -> list[tuple[str, str, int]]:
-    """Return field, text and number of those of a row's two addresses that it has."""
+    """Return the field name, text and integer value of each address that is not empty."""
     given = [(field, address) for field, address in (("ipv4", ipv4), ("ipv6", ipv6)) if address]
     for field, address in given:
         _require((":" in address) == (field == "ipv6"), field, address, "has the wrong address family")
@@ -269,7 +273,7 @@ def _is_port(number: int) -> bool:
     return 1 <= number <= 0xFFFF
 
 
-def _our_name(bounds: Bounds, node: str) -> NodeName:
+def _local_name(bounds: Bounds, node: str) -> NodeName:
     return remote_node(bounds.membership.name, node)
 
 

@@ -25,15 +25,16 @@ log = logging.getLogger(__name__)
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 1.0
 OPERATION_BYTES: Final = 256
-"""Bytes of an operation beside its row: our prefix, and protobuf's framing."""
+"""Overhead of one operation in addition to its row: the local key prefix and protobuf framing."""
 RESERVED_BYTES: Final = 4096
-"""Bytes of a transaction for its conditions and the standing."""
+"""Bytes of a transaction that are reserved for its conditions and the status record."""
 _ORDER: Final = (Kind.IDENTITIES, Kind.NODES, Kind.ENCRYPTION, Kind.ENDPOINTS, Kind.BACKENDS)
 
 
 def in_order(rows: Rows) -> list[tuple[str, bytes | None]]:
-    """Return changes so that no row refers to one that isn't there: what is needed is written
-    first, and removed last.
+    """Order changes so that no row refers to a missing row.
+
+    Dependencies are written first, and deleted last.
     """
     of_kind: dict[tuple[Kind, bool], list[tuple[str, bytes | None]]] = {}
     for key, value in rows.items():
@@ -42,16 +43,16 @@ def in_order(rows: Rows) -> list[tuple[str, bytes | None]]:
     return [change for each in order for change in of_kind.get(each, ())]
 
 
-def transaction_room(limits: Limits) -> Limits:
-    """Return the room that one transaction has for rows."""
+def transaction_capacity(limits: Limits) -> Limits:
+    """Return the capacity of one transaction that is available for rows."""
     return Limits(limits.operations - 1, limits.size_bytes - RESERVED_BYTES)
 
 
 class Store:
-    """Rows and standing of one connection.
+    """Reads and writes one remote cluster's rows and status.
 
     Args:
-        conditions: This replica leads, and the connection is unchanged.
+        conditions: The etcd conditions that this replica leads and the connection is unchanged.
     """
 
     def __init__(self, etcd: Etcd, keys: Keys, name: str, conditions: Sequence[Compare]) -> None:
@@ -65,16 +66,16 @@ class Store:
         self._standing_key = keys.standings + name
         self._fence = 0
         self._standing = Standing()
-        self.room = transaction_room(etcd.limits)
+        self.capacity = transaction_capacity(etcd.limits)
 
     async def open(self) -> tuple[Standing, bytes | None]:
-        """Return the standing and the secret, once all that this process has sent is written.
+        """Return the stored status and credentials, after this process's pending writes finish.
 
         Raises:
-            Unavailable: etcd doesn't answer.
+            Unavailable: etcd does not respond.
         """
         secret = self._keys.secrets + self._name
-        barrier = get_prefix(self._prefixes[Kind.NODES], limit=1)  # a range overtakes no transaction
+        barrier = get_prefix(self._prefixes[Kind.NODES], limit=1)  # waits for all earlier transactions
         found = await self._etcd.txn(Txn((), (get(self._standing_key), get(secret), barrier)))
         for record in found.records:
             if record.key == self._standing_key:
@@ -89,7 +90,7 @@ class Store:
         """Return the stored rows of some kinds.
 
         Raises:
-            Unavailable: etcd doesn't answer.
+            Unavailable: etcd does not respond.
         """
         rows: dict[str, bytes] = {}
         for kind in kinds:
@@ -98,18 +99,18 @@ class Store:
         return rows
 
     async def write(self, rows: Rows) -> None:
-        """Store changes in order, in one transaction if they fit; as often as it takes."""
+        """Store changes in dependency order, in one transaction if they fit. Retry until stored."""
         for operations in self._divide(in_order(rows)):
             await self._commit(operations)
 
     async def write_standing(self, standing: Standing) -> None:
-        """Store the standing, if it has changed."""
+        """Store the cluster's status, if it has changed."""
         if standing != self._standing:
             self._standing = standing
             await self._commit((), with_standing=True)
 
     async def remove(self) -> None:
-        """Try to remove the connection and all that is kept of it."""
+        """Try to remove the connection and all its stored data."""
         try:
             await self._etcd.txn(Txn(self._conditions, remove_remote(self._keys, self._name)))
         except Unavailable as error:
@@ -119,7 +120,7 @@ class Store:
         operations, size = list[Op](), 0
         for key, value in changes:
             cost = OPERATION_BYTES + len(key) + len(value or b"")
-            if operations and (len(operations) == self.room.operations or size + cost > self.room.size_bytes):
+            if operations and (len(operations) == self.capacity.operations or size + cost > self.capacity.size_bytes):
                 yield operations
                 operations, size = [], 0
             kind, _, name = key.partition("/")

@@ -40,11 +40,11 @@ class _Import:
 
 
 class Imports:
-    """Importers of all connections.
+    """Manages the importers of all connected clusters.
 
     Args:
-        leader_fence: Condition that this replica leads.
-        dial: Returns how to connect, given the way that a connection describes.
+        leader_fence: The etcd condition that this replica is the leader.
+        dial: Returns the function that connects, given a connection's default dialler.
     """
 
     def __init__(
@@ -66,18 +66,18 @@ class Imports:
         self._counters: dict[str, Counters] = {}
 
     def reports(self) -> tuple[RemoteReport, ...]:
-        """Tell how each remote cluster is; of none, unless this replica leads."""
+        """Return the status of each remote cluster. Only the leader has any."""
         return tuple(each.importer.report() for _, each in sorted(self._imports.items()))
 
     def measure(self, metrics: Metrics) -> None:
-        """Show how each remote cluster is."""
+        """Register the metrics of all remote clusters."""
         measure_imports(metrics, self.reports, self._counters)
 
     async def run(self) -> None:
         """Import until cancelled.
 
         Raises:
-            Unavailable: Our etcd doesn't answer a read.
+            Unavailable: The local etcd does not respond to a read.
         """
         cache, seen = self._cache, None
         pruned_for: set[object] | None = None
@@ -108,15 +108,15 @@ class Imports:
                     each.importer.close()
 
     async def _arrange(self, connections: dict[str, Connection]) -> None:
-        """Have an importer run for each connection; none until all have claimed their nodes."""
+        """Run one importer per connection. New ones start after all have claimed their nodes."""
         nodes, ours = tuple(self._cache.nodes.values()), self._cache.membership
         self._commons.addresses.set_ours(frozenset(_addresses(nodes)))
         for name in sorted(self._imports.keys() - connections.keys()):
             await self._replace(name, None)
         for name, connection in sorted(connections.items()):
             blocks = (block for node in nodes for block in node.pod_cidrs)
-            bounds, former = Bounds.of(connection.remote.membership, ours, blocks), self._imports.get(name)
-            if former is None or (former.connection, former.importer.bounds) != (connection, bounds):
+            bounds, previous = Bounds.of(connection.remote.membership, ours, blocks), self._imports.get(name)
+            if previous is None or (previous.connection, previous.importer.bounds) != (connection, bounds):
                 await self._replace(name, _Import(connection, self._importer(name, connection, bounds)))
         for name, each in self._imports.items():
             each.task = each.task or asyncio.create_task(each.importer.run(), name=f"import of {name}")
@@ -127,10 +127,10 @@ class Imports:
         return Importer(connection.remote, bounds, store=store, commons=self._commons, counters=counters)
 
     async def _replace(self, name: str, successor: _Import | None) -> None:
-        """End an import; its successor has the addresses of its nodes before anybody else could."""
-        former = self._imports.get(name)
-        if former is not None and former.task is not None:
-            await end(former.task)
+        """Stop an importer. Its successor claims the node addresses before they are released."""
+        previous = self._imports.get(name)
+        if previous is not None and previous.task is not None:
+            await end(previous.task)
         if successor is None:
             del self._imports[name], self._counters[name]
         else:
@@ -139,11 +139,13 @@ class Imports:
             if successor is not None:
                 await successor.importer.open()
         finally:
-            if former is not None:
-                former.importer.close()
+            if previous is not None:
+                previous.importer.close()
 
     async def _prune(self) -> None:
-        """Remove what is stored of clusters without a connection: a restore may leave that."""
+        """Delete the data of clusters that are not connected. An etcd restore can leave such
+        data.
+        """
         keys, names = self._keys, set[str]()
         for prefix in imported_prefixes(keys):
             names.update(await self._etcd.children(prefix, set(self._imports)))
@@ -161,5 +163,5 @@ class Imports:
 def _addresses(nodes: Iterable[Node]) -> Iterator[int]:
     for node in nodes:
         for address in filter(None, (node.ipv4, node.ipv6, *node.addresses)):
-            with suppress(ValueError):  # no remote cluster's row has one such
+            with suppress(ValueError):  # no accepted remote row can have such an address
                 yield canonical_number_of(str(ip_address(address)) if ":" in address else address)

@@ -12,17 +12,17 @@ from cilia.contracts.mesh import Reach, Remote, Standing
 
 TICK_SECONDS: Final = 0.25
 MAX_TICK_SECONDS: Final = 1.0
-"""Time of one tick that counts: beyond it we were paused, and have not listened."""
+"""Maximum time that one tick counts. A longer tick means that this process was stalled."""
 MIN_NOTE_SECONDS: Final = 2.0
 NOTE_PART: Final = 0.1
-"""Growth of a count after which it is stored again: both so many seconds, and this part of it."""
+"""A timer is stored again when it has grown by both MIN_NOTE_SECONDS and this fraction."""
 
 
 class Timers:
-    """Silence of a remote cluster, and the time since its disconnection.
+    """Tracks the time since a remote cluster's last pulse, and since its disconnection began.
 
     Args:
-        silent_seconds: Silence after which a cluster is called silent.
+        silent_seconds: Time without a pulse after which the cluster's state becomes ``silent``.
     """
 
     def __init__(self, remote: Remote, standing: Standing, silent_seconds: float) -> None:
@@ -31,49 +31,51 @@ class Timers:
         self._silence = standing.silent_seconds
         self._left = standing.left_seconds if remote.leave_seconds else 0.0
         self.standing = standing
-        """Standing to store."""
+        """The status to store in etcd."""
 
     @property
     def age_seconds(self) -> float | None:
-        """Time since the last pulse; None: there never was one."""
+        """Seconds since the last pulse, or None if there has never been one."""
         return self._silence if self.standing.has_been_ready else None
 
     @property
     def is_forgotten(self) -> bool:
-        """True while its pods and backends are to be forgotten."""
+        """Whether ``forget_seconds`` has expired, so that its pods and backends must be removed."""
         return self._is_over(self._remote.forget_seconds, self.standing.reach)
 
     @property
     def has_left(self) -> bool:
-        """True once all of it is to be removed."""
+        """Whether the disconnection's grace period has expired, so that all data must be
+        removed.
+        """
         return 0 < self._remote.leave_seconds <= self._left
 
     def tick(self, seconds: float, *, has_pulsed: bool, contradiction: str, trouble: str, now_ns: int) -> None:
-        """Let time pass.
+        """Advance the timers, and update the status.
 
         Args:
-            has_pulsed: A pulse has come meanwhile.
-            contradiction: Claim of its membership that it wasn't connected with.
-            trouble: Reason to give if there are no pulses.
+            has_pulsed: A pulse has arrived since the previous tick.
+            contradiction: How the exported membership differs from the one at connection time.
+            trouble: The reason to report if no pulses arrive.
         """
-        seconds, former = min(seconds, MAX_TICK_SECONDS), self.standing
+        seconds, previous = min(seconds, MAX_TICK_SECONDS), self.standing
         self._silence = 0.0 if has_pulsed else self._silence + seconds
         self._left += seconds if self._remote.leave_seconds else 0.0
         reach = Reach.REFUSED if contradiction else self._reach(has_pulsed)
         since_ns = now_ns - int(self._silence * 1e9) if reach is Reach.SILENT else now_ns
         standing = replace(
-            former,
+            previous,
             reach=reach,
             reason="" if reach is Reach.READY else contradiction or trouble,
-            since_ns=former.since_ns if reach is former.reach and former.since_ns else since_ns,
+            since_ns=previous.since_ns if reach is previous.reach and previous.since_ns else since_ns,
             is_draining=bool(self._remote.leave_seconds) or self._is_over(self._remote.drain_seconds, reach),
-            has_been_ready=former.has_been_ready or has_pulsed,
+            has_been_ready=previous.has_been_ready or has_pulsed,
         )
         silence = self._silence if reach is not Reach.READY else 0.0
         if (
-            standing != former
-            or _is_stale(former.silent_seconds, silence)
-            or _is_stale(former.left_seconds, self._left)
+            standing != previous
+            or _is_stale(previous.silent_seconds, silence)
+            or _is_stale(previous.left_seconds, self._left)
         ):
             self.standing = replace(standing, silent_seconds=silence, left_seconds=self._left)
 

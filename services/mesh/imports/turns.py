@@ -14,19 +14,19 @@ from cilia.concurrency.pace import Steps
 T = TypeVar("T")
 
 FREE_SECONDS: Final = 0.0005
-"""Work that needs no turn: that of a few changes."""
+"""CPU time that a job may use without queueing. It is enough for a few changes."""
 TURN_SECONDS: Final = 0.005
 
 
 class Turns:
-    """Turns of long pieces of work, one in each round of the loop, in the order of their asking."""
+    """Runs one time slice of a long job per iteration of the event loop, in FIFO order."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._queue = asyncio.Lock()
 
     async def do(self, work: Steps[T]) -> T:
-        """Do work that may pause."""
+        """Run a job in time slices, and return its result."""
         try:
             self._work(work, FREE_SECONDS)
             while True:
