@@ -26,7 +26,7 @@ from services.operator.rounds import Rounds
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it is stopped."""
     keys, metrics = Keys(config.cluster), Metrics()
     cache = OperatorCache(keys)
     async with open_resources("operator", config) as resources:
@@ -66,7 +66,7 @@ async def run(config: Config) -> None:
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("operator", Config, run)
 
 

@@ -1,4 +1,7 @@
-"""Cache of the rows that the operator checks, and of its findings. One writer, no I/O."""
+"""Caches the nodes, pools and policies that the operator checks, and its stored warnings.
+
+It has one writer and does no I/O.
+"""
 
 from collections.abc import Iterable
 from typing import Any, Final
@@ -14,7 +17,7 @@ _DECODERS: Final = {kind: msgspec.json.Decoder(kind) for kind in (Finding, Node,
 
 
 class OperatorCache:
-    """Rows of other services that the operator compares, and its own, by the rest of their keys."""
+    """The rows that the operator checks, and its own findings, by etcd key without the prefix."""
 
     def __init__(self, keys: Keys) -> None:
         self.findings: dict[str, Finding] = {}
@@ -28,19 +31,19 @@ class OperatorCache:
             keys.policies: (PolicyObject, self.policies),
         }
         self.prefixes = tuple(self._rows)
-        """Prefixes of the keys that it folds."""
+        """The etcd key prefixes that this cache needs."""
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state before a full reload from etcd."""
         for _, rows in self._rows.values():
             rows.clear()
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[RowChange[Any, Any]]:
-        """Fold a written key in; return the changes of tables that it means."""
+        """Apply a write of an etcd key, and return the resulting row changes."""
         return self._fold(key, value)
 
     def delete(self, key: str) -> Iterable[RowChange[Any, Any]]:
-        """Fold a deleted key in; return the changes of tables that it means."""
+        """Apply the deletion of an etcd key, and return the resulting row changes."""
         return self._fold(key, None)
 
     def _fold(self, key: str, value: bytes | None) -> Iterable[RowChange[Any, Any]]:

@@ -25,58 +25,58 @@ from cilia.rpc.fanout import Fanout
 log = logging.getLogger(__name__)
 
 ASK_SECONDS: Final = 600.0
-"""Time for which what was heard counts."""
+"""Interval at which each certificate is fetched again."""
 ANSWER_SECONDS: Final = 3.0
 AGENTS_PER_ROUND: Final = 1000
-"""Agents that one round asks, at once. Those that have been due for longest go first."""
+"""Maximum number of agents that one round polls concurrently. The most overdue go first."""
 
-Way = Callable[[], Awaitable[str]]
-"""Gives the PEM of a certificate; empty: there is none."""
+Fetcher = Callable[[], Awaitable[str]]
+"""Fetches a certificate in PEM format; empty if there is none."""
 
 
 @dataclass(slots=True)
-class _Question:
-    """Time at which a principal is asked next: soon if it didn't answer, for it may be starting."""
+class _Poll:
+    """When to poll a principal next. A failure is retried soon, because it may be starting up."""
 
     due: float
     backoff: Backoff = field(default_factory=lambda: Backoff(1.0, ASK_SECONDS))
 
 
 class Certificates:
-    """Ends of certificates, by principal; of who doesn't answer, as it was heard last."""
+    """The certificate expiry of each principal. An unresponsive principal keeps its last value."""
 
     def __init__(self, bus: Bus, config: OwnerConfig, clock: Callable[[], float]) -> None:
         self._bus = bus
         self._config = config
         self._clock = clock
-        self._questions: dict[str, _Question] = {}
+        self._polls: dict[str, _Poll] = {}
         self._ends: dict[str, datetime] = {}
         self._absent: set[str] = set()
         """Optional components whose absence has been logged."""
 
     @property
     def seconds_left(self) -> float:
-        """Time until the first ends; infinite where none is known."""
+        """Seconds until the earliest expiry; infinite if none is known."""
         return min(((end - datetime.now(UTC)).total_seconds() for end in self._ends.values()), default=float("inf"))
 
     async def ends(self, nodes: Iterable[str]) -> Mapping[str, datetime]:
-        """Return the end of each; without TLS there are none."""
+        """Poll the principals that are due, and return all expiry times. Empty without TLS."""
         if self._config.nats.credentials is None:
             return {}
-        ways, agents = self._ways(), {str(Principal(Role.AGENT, node)): NodeName(node) for node in nodes}
+        fetchers, agents = self._fetchers(), {str(Principal(Role.AGENT, node)): NodeName(node) for node in nodes}
         now = self._clock()
-        self._questions = {name: self._questions.get(name) or _Question(now) for name in (*ways, *agents)}
-        self._ends = {name: end for name, end in self._ends.items() if name in self._questions}
-        due = {name: question.due for name, question in self._questions.items() if question.due <= now}
+        self._polls = {name: self._polls.get(name) or _Poll(now) for name in (*fetchers, *agents)}
+        self._ends = {name: end for name, end in self._ends.items() if name in self._polls}
+        due = {name: poll.due for name, poll in self._polls.items() if poll.due <= now}
         first = sorted(due.keys() & agents.keys(), key=due.__getitem__)[:AGENTS_PER_ROUND]
         await asyncio.gather(
             self._ask_agents({agents[name]: name for name in first}),
-            *(self._learn(name, way) for name, way in ways.items() if name in due),
+            *(self._learn(name, fetcher) for name, fetcher in fetchers.items() if name in due),
         )
         return self._ends
 
-    def _ways(self) -> Mapping[str, Way]:
-        """Return how to learn the certificate of each component and server."""
+    def _fetchers(self) -> Mapping[str, Fetcher]:
+        """Return the function that fetches the certificate of each component and server."""
         request = self._bus.subjects.request
         return {
             **{str(role): partial(self._ask, request(role, "certificate")) for role in (*SERVICES, *OPTIONAL)},
@@ -94,9 +94,9 @@ class Certificates:
                 self._record(principals[node], answer.pem)
             await pace.keep()
 
-    async def _learn(self, name: str, way: Way) -> None:
+    async def _learn(self, name: str, fetcher: Fetcher) -> None:
         try:
-            self._record(name, await way())
+            self._record(name, await fetcher())
         except (Refused, Unavailable, OSError, ValueError) as error:  # a timeout is an OSError
             self._retry(name, error)
 
@@ -107,12 +107,12 @@ class Certificates:
         except ValueError as error:
             self._retry(name, error)
         else:
-            self._questions[name] = _Question(self._clock() + ASK_SECONDS)
+            self._polls[name] = _Poll(self._clock() + ASK_SECONDS)
 
     def _retry(self, name: str, error: Exception) -> None:
         self._log_failure(name, error)
-        question = self._questions[name]
-        question.due = self._clock() + question.backoff.next_seconds()
+        poll = self._polls[name]
+        poll.due = self._clock() + poll.backoff.next_seconds()
 
     def _log_failure(self, name: str, error: Exception) -> None:
         """Log a failure. An optional component that was never seen is mentioned only once."""
@@ -126,7 +126,7 @@ class Certificates:
         return (await self._bus.request(subject, Empty(), OwnCertificate, timeout=ANSWER_SECONDS)).pem
 
     async def _shake_hands(self, url: str) -> str:
-        """Return the certificate that a server shows."""
+        """Return the certificate that a server presents in a TLS handshake."""
         assert self._config.nats.credentials is not None
         server, context = urlsplit(url), Credentials(self._config.nats.credentials).context()
         async with asyncio.timeout(ANSWER_SECONDS):

@@ -27,11 +27,11 @@ class Kind(StrEnum):
 
 
 Found = Mapping[str, str]
-"""Subject -> what is to be known of it."""
+"""The text of each warning, by the name of the affected object."""
 
 
 def of_pools(usages: Iterable[PoolUsage], share: float) -> Found:
-    """Return the pools of which nodes have more than a share, or all within a day."""
+    """Return warnings for pools that are over ``share`` allocated, or will be full within a day."""
     found = {}
     for usage in usages:
         if usage.granted >= usage.blocks:
@@ -51,7 +51,7 @@ def of_pools(usages: Iterable[PoolUsage], share: float) -> Found:
 
 
 def of_blocks(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Found:
-    """Return the blocks of which the tables of nodes and pools contradict each other."""
+    """Return warnings for blocks on which the nodes and pools tables are inconsistent."""
     return {each.subject.replace("/", "-"): f"{each.subject}: {each.text}" for each in check_blocks(pools, nodes)}
 
 
@@ -63,7 +63,7 @@ def of_policies(policies: Mapping[str, PolicyObject]) -> Found:
 
 
 def of_certificates(ends: Mapping[str, datetime], now: datetime, days: float) -> Found:
-    """Return the principals whose certificates have ended, or end within some days."""
+    """Return warnings for certificates that have expired, or expire within ``days``."""
     soon = {name: end for name, end in ends.items() if end - now < timedelta(days=days)}
     return {
         name: f"its certificate {'expired' if end < now else 'expires'} on {end:%Y-%m-%d %H:%M} UTC; "
@@ -81,23 +81,23 @@ def of_compaction(hours: float) -> Found:
 def changes(
     found: Mapping[Kind, Found], known: Mapping[str, Finding], now_ns: int
 ) -> Iterator[tuple[str, Finding | None]]:
-    """Yield the findings to write, and those that are to go (None).
+    """Yield the findings to write, and those to delete (None).
 
     Args:
-        found: Those of each kind that could be looked at; the others stay as they are.
-        known: All that are written.
+        found: The results of the checks that ran. Findings of other checks stay unchanged.
+        known: The stored findings.
     """
     wanted = {f"{kind}/{subject}": text for kind, texts in found.items() for subject, text in texts.items()}
     for key, text in wanted.items():
-        former = known.get(key)
-        if former is None or former.text != text:
-            yield key, Finding(text, former.since_ns if former else now_ns)
+        previous = known.get(key)
+        if previous is None or previous.text != text:
+            yield key, Finding(text, previous.since_ns if previous else now_ns)
     for key in known:
-        if key not in wanted and _is_looked_at(key, found):
+        if key not in wanted and _was_checked(key, found):
             yield key, None
 
 
-def _is_looked_at(key: str, kinds: Collection[Kind]) -> bool:
-    """Tell whether a finding is of one of the kinds, or of none that there is."""
+def _was_checked(key: str, kinds: Collection[Kind]) -> bool:
+    """Return True if a finding's kind was checked, or is unknown to this version."""
     kind = key.partition("/")[0]
     return kind in kinds or kind not in list(Kind)

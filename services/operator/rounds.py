@@ -35,11 +35,11 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Rounds:
-    """Looks at the cluster. ``run`` is for the elected replica.
+    """Runs the operator's checks. Only the leader runs it.
 
     Attributes:
-        leader_fence: Condition that this replica leads, for etcd to check. It keeps a stalled
-            leader from writing after another replica has taken over.
+        leader_fence: The etcd condition that this replica is the leader. It keeps a stalled leader
+            from writing after another replica has taken over.
     """
 
     bus: Bus
@@ -54,7 +54,7 @@ class Rounds:
     _rows: RowChecks = field(default_factory=RowChecks, init=False)
 
     async def run(self) -> None:
-        """Look now and then, until cancelled."""
+        """Run the checks periodically, until cancelled."""
         while True:
             try:
                 await self.look()
@@ -63,22 +63,22 @@ class Rounds:
             await asyncio.sleep(self.config.round_seconds)
 
     async def look(self) -> None:
-        """Look once.
+        """Run all checks once, and store the changed findings.
 
         Raises:
-            Unavailable: Some of it may be written.
+            Unavailable: etcd does not respond. Some findings may have been written.
         """
-        looks: Mapping[Kind, Callable[[], Awaitable[Found | None]]] = {
-            Kind.POOL: self._look_at_pools,
+        checks: Mapping[Kind, Callable[[], Awaitable[Found | None]]] = {
+            Kind.POOL: self._check_pools,
             Kind.BLOCK: partial(self._rows.check_blocks, self.cache),
             Kind.POLICY: partial(self._rows.check_policies, self.cache),
-            Kind.CERTIFICATE: self._look_at_certificates,
+            Kind.CERTIFICATE: self._check_certificates,
             Kind.COMPACTION: self._check_compaction,
         }
         found: dict[Kind, Found] = {}
-        for kind, look in looks.items():
+        for kind, check in checks.items():
             try:
-                if (texts := await look()) is not None:
+                if (texts := await check()) is not None:
                     found[kind] = texts
             except (KvstoreRefused, Refused, Unavailable) as error:
                 log.info("failed to run the %s check, keeping its previous warnings: %s", kind, error)
@@ -88,12 +88,12 @@ class Rounds:
             if (await self.etcd.txn(Txn((self.leader_fence,), (act,)))).succeeded:
                 log.warning("%s: %s", name, finding.text if finding else "resolved")
 
-    async def _look_at_pools(self) -> Found:
+    async def _check_pools(self) -> Found:
         subject = self.bus.subjects.request("ipam", "usage")
         usages = await self.bus.request(subject, Empty(), PoolUsages, timeout=3.0)
         return of_pools(usages.pools, self.config.pool_share)
 
-    async def _look_at_certificates(self) -> Found:
+    async def _check_certificates(self) -> Found:
         ends = await self.certificates.ends(list(self.cache.nodes))
         now = datetime.fromtimestamp(self.wall_ns() / 1e9, UTC)
         return of_certificates(ends, now, self.config.certificate_days)

@@ -1,4 +1,4 @@
-"""Checks the cached rows in a thread, and again only after they have changed."""
+"""Runs the operator's checks of address blocks and policies in a thread, and caches the results."""
 
 import asyncio
 
