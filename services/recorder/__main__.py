@@ -22,7 +22,7 @@ from services.recorder.shadow_policies import ShadowPolicies
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it is stopped."""
     keys, metrics, counters = Keys(config.cluster), Metrics(), RecorderCounters()
     async with open_resources("recorder", config) as resources:
         bus, etcd = resources.bus, resources.etcd
@@ -69,7 +69,7 @@ async def run(config: Config) -> None:
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("recorder", Config, run)
 
 

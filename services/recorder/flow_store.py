@@ -22,29 +22,31 @@ from cilia.owner.unreadable import Unreadable
 from services.recorder.flow_table import FlowTable
 
 PIECE: Final = 2000
-"""Flows in one value; fewer if etcd would not take it."""
+"""Maximum number of flows in one chunk. A chunk that exceeds etcd's size limit is split."""
 SPARE_PIECES: Final = 64
-"""Pieces beyond those needed that may stand before all are joined."""
+"""Number of surplus chunks that may accumulate before all chunks are merged."""
 _QUERIES: Final = "-dns"
-"""Suffix of pieces with DNS queries. It makes older recorders skip them."""
+"""Key suffix of chunks with DNS queries. It makes older recorders skip them."""
 _REQUESTS: Final = "-http"
-"""Suffix of pieces with requests, which older recorders also skip."""
+"""Key suffix of chunks with HTTP requests, which older recorders also skip."""
 _PIECE_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}" f"({_QUERIES}|{_REQUESTS})?")
 _FLOWS: Final = msgspec.json.Decoder(tuple[RecordedFlow, ...])
 _SUMMARY: Final = msgspec.json.Decoder(RecordSummary)
 
 
 def read_flows(piece: bytes) -> tuple[RecordedFlow, ...]:
-    """Return the flows of a piece.
+    """Decode the flows of a chunk.
 
     Raises:
-        zlib.error, msgspec.DecodeError: It is none.
+        zlib.error, msgspec.DecodeError: The chunk is corrupt.
     """
     return _FLOWS.decode(zlib.decompress(piece))
 
 
 class FlowStore:
-    """Store of the record: read when its replica takes over, written while it leads."""
+    """Persists recorded flows. A replica loads them when it is elected, and writes while it
+    leads.
+    """
 
     def __init__(self, etcd: Etcd, keys: Keys, *, clock_ns: Callable[[], int] = time.time_ns) -> None:
         self._etcd = etcd
@@ -52,16 +54,18 @@ class FlowStore:
         self._clock_ns = clock_ns
         self._pieces: list[str] = []
         self._joined = 0
-        """Pieces that the last joining left."""
+        """The number of chunks that the last merge produced."""
         self._newest_ns = 0
-        """Time in the key of the newest piece; the next one's is later, whatever the clock says."""
+        """The timestamp in the newest chunk's key. It always increases, even if the clock does
+        not.
+        """
         self._summary = b""
 
     async def load(self, limit: int) -> FlowTable:
-        """Return what is stored.
+        """Load the stored flows into a table.
 
         Raises:
-            Unavailable: etcd doesn't answer.
+            Unavailable: etcd does not respond.
         """
         records, _ = await self._etcd.range(self._keys.flows)
         pieces = [record for record in records if _PIECE_KEY.fullmatch(record.key.removeprefix(self._keys.flows))]
@@ -79,10 +83,10 @@ class FlowStore:
         return table
 
     async def write(self, table: FlowTable, *, counts: bool) -> None:
-        """Write flows that are new, and with ``counts`` those that have grown.
+        """Write the new flows. With ``counts``, also write flows whose counters have changed.
 
         Raises:
-            Unavailable: Some of it may be written; the table still names all of it.
+            Unavailable: etcd does not respond. Unwritten flows stay marked in the table.
         """
         new, pace, written = set(table.new), Pace(), dict[str, RecordedFlow]()
         for key in (*new, *(table.grown if counts else ())):
@@ -117,9 +121,9 @@ class FlowStore:
         await self._put_pieces([flow for flow in flows if flow.request], _REQUESTS)
         await self._put_pieces([flow for flow in flows if flow.query], _QUERIES)
 
-    async def _put_pieces(self, flows: Sequence[RecordedFlow], suffix: str, most: int = PIECE) -> None:
-        for at in range(0, len(flows), most):
-            some = flows[at : at + most]
+    async def _put_pieces(self, flows: Sequence[RecordedFlow], suffix: str, max_flows: int = PIECE) -> None:
+        for at in range(0, len(flows), max_flows):
+            some = flows[at : at + max_flows]
             self._newest_ns = max(self._clock_ns(), self._newest_ns + 1)
             key = f"{self._keys.flows}{self._newest_ns:020}-{secrets.token_hex(4)}{suffix}"
             try:

@@ -23,19 +23,21 @@ from cilia.proxy.quota import RequestQuota, without_example
 MAX_PER_PAGE: Final = 1000
 PAGE_BYTES: Final = 960 << 10
 """A page must fit into a message, also if its flows have long names."""
-MAKE_ROOM: Final = 50
-"""Flows of which one goes when there are too many, so that finding the oldest costs each little."""
+EVICTION_DIVISOR: Final = 50
+"""An eviction frees an extra ``limit / EVICTION_DIVISOR`` flows, to amortise the cost of its
+scan.
+"""
 STEP_FLOWS: Final = 500
-"""Flows that are examined between two possible pauses."""
+"""Number of flows that are examined before yielding to the event loop."""
 
 _RESERVED: Final = {int(item): item.label for item in Reserved if item is not Reserved.UNKNOWN}
 
 LabelsOf = Callable[[Identity], tuple[str, ...] | None]
-"""Gives the labels of an allocated identity; None if it isn't known (yet)."""
+"""Returns the labels of an allocated identity, or None if it is not known yet."""
 
 
 class FlowTable:
-    """Flows by key. Who changes it writes ``new`` and ``grown`` down, and empties them.
+    """Flows by key. The caller stores the flows in ``new`` and ``grown``, and empties both sets.
 
     Only one task at a time may restore, add or evict. Pages may be read meanwhile.
     """
@@ -50,12 +52,12 @@ class FlowTable:
         self._order: list[str] = []  # keys of rows
         self.rows: dict[str, RecordedFlow] = {}
         self.new: set[str] = set()
-        """Keys of flows that are new since it was emptied."""
+        """Keys of new flows that have not been stored yet."""
         self.grown: set[str] = set()
         """Keys of flows whose count or time changed."""
 
     def restore(self, flows: Iterable[RecordedFlow]) -> Steps[None]:
-        """Take what was written down, the oldest writing first."""
+        """Load stored flows. They must be passed in the order in which they were written."""
         for flow in flows:
             self._charge(flow)
             if (key := key_of(flow)) not in self.rows:
@@ -65,7 +67,7 @@ class FlowTable:
         yield from self.evict()
 
     def add(self, flow: RecordedFlow) -> None:
-        """Add what was seen to what is known of the same flow. Call :meth:`evict` afterwards."""
+        """Add a flow, or merge it into its existing entry. Call :meth:`evict` afterwards."""
         flow = self._charge(flow)
         key = key_of(flow)
         known = self.rows.get(key)
@@ -91,7 +93,7 @@ class FlowTable:
         self.grown.add(key)
 
     def page(self, query: ListFlows) -> Steps[FlowPage]:
-        """Return the flows that a query means, in the order of their keys."""
+        """Return one page of the flows that match a query, ordered by key."""
         limit = min(max(query.limit, 1), MAX_PER_PAGE)
         found, after = dict[str, RecordedFlow](), query.after
         while len(found) <= limit and (at := bisect_right(self._order, after)) < len(self._order):
@@ -109,7 +111,7 @@ class FlowTable:
         """Evict the oldest flows: first requests, then external flows and DNS queries."""
         if len(self.rows) <= self._limit:
             return
-        excess = len(self.rows) - self._limit + self._limit // MAKE_ROOM
+        excess = len(self.rows) - self._limit + self._limit // EVICTION_DIVISOR
         victims: list[tuple[bool, bool, int, int, str]] = []
         for place, (key, flow) in enumerate(self.rows.items()):
             is_external = bool(flow.source.address or flow.destination.address or flow.query)
@@ -144,7 +146,7 @@ class FlowTable:
         return flow
 
     def _shared(self, flow: RecordedFlow) -> RecordedFlow:
-        """Return a flow whose ends are objects that others share."""
+        """Return an equal flow that shares its source and destination objects, to save memory."""
         ends = (self._ends.setdefault(end, end) for end in (flow.source, flow.destination))
         source, destination = ends
         return structs.replace(flow, source=source, destination=destination)
@@ -174,7 +176,7 @@ def _end_keys(flow: RecordedFlow) -> list[tuple[tuple[str, ...], str, str]]:
 
 
 def key_of(flow: RecordedFlow) -> str:
-    """Return a short text that stands for the ends, names, request, port, verdict and policy."""
+    """Return a short hash of a flow's peers, names, request, port, verdict and policy."""
     request = (without_example(flow.request),) if flow.request else ()
     names = (flow.destination.names, flow.query) if flow.destination.names or flow.query else ()
     parts = (_end_keys(flow), flow.protocol, flow.port, flow.verdict, flow.egress, flow.policy, *names, *request)
@@ -182,7 +184,7 @@ def key_of(flow: RecordedFlow) -> str:
 
 
 def recorded(seen: DistinctFlow, labels_of: LabelsOf) -> RecordedFlow | None:
-    """Return what an agent saw, with labels; None while an identity isn't known."""
+    """Add identity labels to a flow from an agent; None if an identity is not known yet."""
     source, destination = _end(seen.source, labels_of), _end(seen.destination, labels_of, seen.ports)
     if source is None or destination is None:
         return None
@@ -208,16 +210,16 @@ def _end(seen: FlowPeer, labels_of: LabelsOf, ports: tuple[tuple[str, str, int],
     identity = Identity(seen.identity)
     labels: tuple[str, ...] | None
     if seen.address and not (is_reserved(identity) or is_remote_node(identity)):
-        labels = (Reserved.WORLD.label,)  # prefixes are what the policies of the day name
+        labels = (Reserved.WORLD.label,)  # CIDR labels would depend on the current policies
         if Reserved.KUBE_APISERVER.label in (labels_of(identity) or ()):
             labels = (Reserved.KUBE_APISERVER.label, *labels)
     elif is_reserved(identity):
         labels = (_RESERVED.get(identity, Reserved.UNMANAGED.label),)
     else:
         labels = labels_of(identity)
-        if labels is None and seen.cluster:  # it is not exported, and nobody must wait for it
+        if labels is None and seen.cluster:  # the identity is not exported, so do not wait for it
             labels = (cluster_label(seen.cluster),)
-        elif labels and cluster_in(labels):  # a stranger's must not fill the pages that tell of ours
+        elif labels and cluster_in(labels):  # limit untrusted labels, which could fill result pages
             labels = labels_in_flows(labels)
     number = int(Reserved.HOST) if is_own_node(identity) else identity
     if labels is None:

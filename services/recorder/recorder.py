@@ -33,16 +33,16 @@ from services.recorder.shadow_policies import ShadowPolicies
 log = logging.getLogger(__name__)
 
 WRITE_SECONDS: Final = 0.25
-"""Least distance of two writings."""
+"""Minimum interval between two writes to etcd."""
 STORED_SECONDS: Final = 8.0
 """Time in which an agent's report must be stored."""
 IDENTITY_SECONDS: Final = 1.0
-"""Time in which identities that a report names must become known."""
+"""Maximum time to wait for the identities in a report to become known."""
 
 
 @dataclass(slots=True)
 class RecorderCounters:
-    """Reports and flows that the recorder took."""
+    """Counts the reports and flows that the recorder has received."""
 
     reports: int = counter("flow reports accepted from agents")
     repeated: int = counter("duplicate flow reports from agents")
@@ -52,7 +52,7 @@ class RecorderCounters:
 
 
 class Recorder:
-    """Record of flows while this replica leads."""
+    """Records flows while this replica is the leader."""
 
     def __init__(
         self,
@@ -74,11 +74,11 @@ class Recorder:
         self._clock = clock
         self._table = FlowTable(config.distinct_flows, since_ns=0)
         self._last_batch: dict[str, str] = {}
-        self._turn, self._pace = asyncio.Lock(), Pace()
-        """Reports take turns, because a thousand of them at once would block the event loop."""
+        self._lock, self._pace = asyncio.Lock(), Pace()
+        """Serialises reports, because a thousand of them at once would block the event loop."""
         self._write_wanted = Wakeup()
         self._written = Broadcast()
-        self._begun = self._done = 0  # numbers of the newest writing, and of the newest that succeeded
+        self._begun = self._done = 0  # sequence numbers of the latest started and successful writes
 
     @property
     def flows(self) -> int:
@@ -87,14 +87,14 @@ class Recorder:
 
     @property
     def evicted(self) -> int:
-        """Number of flows that had to make room, since the record began."""
+        """The number of flows evicted since recording began."""
         return self._table.evicted
 
     async def run(self) -> None:
-        """Load the record, then serve and store it, until cancelled.
+        """Load the recorded flows, and then serve requests and store changes until cancelled.
 
-        Two replicas at once write pieces of their own, and remove only those that they have joined:
-        a flow that both were told of may lose counts, none is lost.
+        Two overlapping leaders write separate chunks, and delete only chunks that they have merged.
+        A flow that was reported to both may lose counts, but no flow is lost.
         """
         self._last_batch.clear()
         self._table = await self._store.load(self._config.distinct_flows)
@@ -110,14 +110,14 @@ class Recorder:
         )
 
     async def list(self, query: ListFlows) -> FlowPage:
-        """Answer ``recorder.flows``."""
+        """Handle ``recorder.flows``: return a page of recorded flows."""
         return await in_steps(self._table.page(query))
 
     async def record(self, report: RecordFlows) -> Empty:
-        """Answer ``recorder.record``.
+        """Handle ``recorder.record``: add an agent's flows, and wait until new ones are stored.
 
         Raises:
-            Unavailable: It isn't written yet; the agent sends it again.
+            Unavailable: The flows were not stored in time. The agent resends the report.
         """
         self._counters.reports += 1
         await self._take(report)
@@ -131,7 +131,7 @@ class Recorder:
     async def _take(self, report: RecordFlows) -> None:
         flows = await self._label_all(report)
         try:
-            async with self._turn:
+            async with self._lock:
                 if report.batch and self._last_batch.get(report.node) == report.batch:
                     self._counters.repeated += 1
                     return
@@ -153,7 +153,7 @@ class Recorder:
             self._counters.shadow_verdicts += len(verdicts)
 
     async def _label_all(self, report: RecordFlows) -> Sequence[RecordedFlow | None]:
-        async with self._turn:
+        async with self._lock:
             await self._pace.keep()
         deadline = asyncio.get_running_loop().time() + IDENTITY_SECONDS
         return [await self._label(seen, deadline) for seen in (*report.flows, *report.queries, *report.requests)]
@@ -182,7 +182,7 @@ class Recorder:
         await self._written.wait_until(lambda: self._done >= awaited)
 
     async def _write(self) -> None:
-        """Write new flows at once, and counts now and then, until cancelled."""
+        """Write new flows immediately, and counters periodically, until cancelled."""
         counted = self._clock()
         while True:
             await self._write_wanted.wait(self._config.counts_seconds)

@@ -1,4 +1,7 @@
-"""Tracks the shadow policies in the policies table, and the Services in etcd that they use."""
+"""Evaluates flows against shadow policies, which report verdicts without being enforced.
+
+It tracks the policies table, and the Services in etcd that those policies refer to.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -23,7 +26,7 @@ MANY_POLICIES: Final = 100
 
 
 class ShadowPolicies:
-    """Follows the table. ``watch`` goes to the supervisor."""
+    """Keeps the compiled shadow policies up to date. The supervisor must run ``watch``."""
 
     def __init__(self, policies: TableSubscriber[str, PolicyObject], *, remember: int, cluster: str) -> None:
         self._options = Options(cluster=cluster)
@@ -33,18 +36,18 @@ class ShadowPolicies:
         self._services = ServiceIndex()
         self._unreadable = Unreadable()
         self._shadows: asyncio.Future[Shadows] | Shadows | None = None
-        """None: something has changed since they were made."""
+        """The compiled policies, or None if they must be recompiled."""
 
     @property
     def count(self) -> int:
-        """Number of policies in shadow."""
+        """The number of shadow policies."""
         return sum(each.policy.shadow for each in self._policies.values())
 
     async def judge_all(self, flows: Sequence[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
-        """Return the verdicts on those flows in which a policy in shadow has a say.
+        """Return the verdicts for the flows that a shadow policy affects.
 
         Raises:
-            BadFlows: An end of a flow is none.
+            BadFlows: A flow's source or destination is invalid.
         """
         if self._shadows is None:
             if not self.count:
@@ -68,7 +71,7 @@ class ShadowPolicies:
                 self._shadows = None
 
     async def take_services(self, step: Reset | Changes, prefix: str) -> None:
-        """Take what etcd tells of the objects of services, which are below a prefix."""
+        """Apply etcd's changes to the Service objects under ``prefix``."""
         values, pace = dict[str, bytes | None](), Pace()
         if isinstance(step, Reset):
             values = dict.fromkeys(self._services.parts)
