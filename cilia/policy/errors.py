@@ -17,16 +17,16 @@ class PolicyError(Exception):
 
 
 class BadPolicy(PolicyError):
-    """A document can't be accepted.
+    """A document is invalid.
 
     Attributes:
-        source: Name of the text, such as ``web.yaml``.
-        path: The field, such as ``spec.ingress[0].toPorts[0].ports[0].port``; empty for the
-            document as a whole.
-        value: What stands there, shortened.
-        reason: What is wrong with it.
-        line, column: Where it stands in the text, from 1; 0 if unknown.
-        without_place: Field, value and reason, for one who has never seen the text.
+        source: The name of the input, such as ``web.yaml``.
+        path: The field, such as ``spec.ingress[0].toPorts[0].ports[0].port``; empty if the error
+            concerns the entire document.
+        value: The field's value, shortened.
+        reason: Why the value is invalid.
+        line, column: The field's position, counted from 1; 0 if unknown.
+        without_place: The message without file and position, for a user who never saw the input.
         others: Further errors that were found in the same object.
     """
 
@@ -46,9 +46,7 @@ class BadPolicy(PolicyError):
 
 
 class NotEnforced(BadPolicy):
-    """A field is valid but has no effect yet; accepting it silently would promise what nobody
-    keeps.
-    """
+    """A field is valid but has no effect yet. Accepting it silently would mislead the user."""
 
 
 def without_anchor(reason: str) -> str:
@@ -57,7 +55,7 @@ def without_anchor(reason: str) -> str:
 
 
 def _has(reason: str, value: str) -> bool:
-    """Tell whether a reason names a value; the 0 of 86400 is none."""
+    """Return True if a reason already quotes a value. A part of a longer number does not count."""
     return re.search(rf"(?<!\d){re.escape(value)}(?!\d)", reason) is not None
 
 

@@ -13,7 +13,7 @@ from cilia.policy.engine.rules import ANYBODY, NAMESPACED, RESERVED, Operator, R
 from cilia.policy.engine.selectors import Peer, asks_only_cluster
 
 _KNOWN_POD: Final = (NAMESPACED, Requirement(RESERVED, "host", Operator.ABSENT))
-"""Every pod meets these. They exclude a cluster's unknown pod, because they ask about a label."""
+"""Requirements that every known pod meets. The label test excludes a cluster's unknown pods."""
 
 
 def select_listed_pods(rule: Rule) -> Iterator[Selector]:

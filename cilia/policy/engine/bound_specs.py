@@ -15,7 +15,7 @@ from cilia.policy.engine.selectors import Selection, SelectorIndex
 
 @dataclass(eq=False, slots=True)
 class BoundSpec:
-    """Spec of a policy that is in force; compared by identity."""
+    """A spec of an enforced policy, with its resolved selectors. Compared by object identity."""
 
     policy: str
     cookie: int
@@ -27,7 +27,7 @@ class BoundSpec:
 
     @property
     def selections(self) -> Iterator[Selection]:
-        """Selectors that it uses."""
+        """All selectors that the spec uses."""
         yield self.subject
         for _, peers in self.peers:
             yield from peers or ()
@@ -35,9 +35,9 @@ class BoundSpec:
 
 
 class BoundSpecs:
-    """Specs in force by policy and by subject selector.
+    """The enforced specs, indexed by policy and by subject selector.
 
-    What goes out of force stays bound until the second :meth:`release`, in case it comes back.
+    A removed spec stays bound until the second :meth:`release`, in case it is added again.
     """
 
     def __init__(self, index: SelectorIndex) -> None:
@@ -48,7 +48,7 @@ class BoundSpecs:
         self._idle: list[BoundSpec] = []
 
     def __iter__(self) -> Iterator[str]:
-        """Yield the keys of policies that have a spec in force."""
+        """Yield the keys of the policies that have an enforced spec."""
         return iter(self._of_policy)
 
     def of_policy(self, key: str) -> tuple[Spec, ...]:
@@ -56,11 +56,11 @@ class BoundSpecs:
         return tuple(bound.spec for bound in self._of_policy.get(key, ()))
 
     def of_subject(self, selections: Iterable[Selection]) -> frozenset[BoundSpec]:
-        """Return the specs whose subjects one of the selectors selects."""
+        """Return the specs that have one of these subject selectors."""
         return frozenset(bound for selection in selections for bound in self._of_subject.get(selection, ()))
 
     def put(self, policy: Policy) -> set[Identity]:
-        """Put a policy in force as it is now; returns the identities whose specs that changes."""
+        """Add or replace a policy, and return the identities whose specs change."""
         outgoing = self._of_policy.pop(policy.key, [])
         concerned: set[Identity] = set()
         kept: list[BoundSpec] = []
@@ -79,7 +79,7 @@ class BoundSpecs:
         return concerned
 
     def release(self) -> None:
-        """Unbind what was out of force at the last call and still is."""
+        """Unbind the specs that were unused at the previous call and are still unused."""
         for bound in self._idle:
             for selection in bound.selections:
                 self._index.disuse(selection)

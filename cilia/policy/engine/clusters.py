@@ -13,23 +13,25 @@ from cilia.contracts.node_addresses import NODE_CIDR
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.policy.engine.rules import ANY_SOURCE, CIDR, CIDR_GROUP, RESERVED, Clusters, Requirement, Selector
 
-_OF_NO_POD: Final = (RESERVED, CIDR, CIDR_GROUP, NODE, NODE_CIDR)
-"""Sources of labels that no pod bears."""
+_NON_POD_SOURCES: Final = (RESERVED, CIDR, CIDR_GROUP, NODE, NODE_CIDR)
+"""Label sources that a pod cannot have."""
 
 
 class Home(NamedTuple):
-    """Our cluster's name, and the clusters that a selector means if it names none."""
+    """The local cluster's name, and the clusters that a selector covers by default."""
 
     name: str = ""
     peers: Clusters = Clusters.LOCAL
 
     @property
     def needed_name(self) -> str:
-        """Our name if a selector has to give it so as to mean our pods alone; else empty."""
+        """The cluster name that a selector needs to match only local pods; empty if it needs
+        none.
+        """
         return self.name if self.peers is Clusters.ALL else ""
 
     def remote_of(self, labels: Labels) -> str:
-        """Return the remote cluster whose label is among some; empty: they are ours."""
+        """Return the remote cluster that the labels name, or an empty string for local labels."""
         named = (value for source, key, value in labels if key == CLUSTER and source == "k8s")
         return max((name for name in named if name != self.name), default="")
 
@@ -43,21 +45,21 @@ def cluster_label(name: str) -> Label:
 
 
 def of_cluster(labels: Labels, name: str) -> Labels:
-    """Return the labels that a pod of a remote cluster can have of some, and that cluster's."""
-    believed = (label for label in labels if label.source not in _OF_NO_POD and label.key != CLUSTER)
-    return frozenset((*believed, cluster_label(name)))
+    """Drop the labels that a remote cluster's pod cannot have, and add that cluster's label."""
+    trusted = (label for label in labels if label.source not in _NON_POD_SOURCES and label.key != CLUSTER)
+    return frozenset((*trusted, cluster_label(name)))
 
 
 def asks_cluster(requirement: Requirement) -> bool:
-    """Tell whether a requirement is about the cluster."""
+    """Return True if a requirement tests the cluster label."""
     return requirement.key == CLUSTER and requirement.source in ("k8s", ANY_SOURCE)
 
 
 def clusters_of(selector: Selector) -> Clusters | None:
-    """Return the clusters among whose pods a selector selects; None: it leaves that to the default.
+    """Return the clusters in which a selector matches pods, or None if the default applies.
 
-    Addresses mean no pods but ours, as in Cilium: else each ``0.0.0.0/0`` would have every node
-    know every pod of the mesh.
+    As in Cilium, a selector by address matches no pods of remote clusters. Otherwise each
+    ``0.0.0.0/0`` would make every node subscribe to every pod of the mesh.
     """
     if selector.is_by_address:
         return Clusters.LOCAL
@@ -65,7 +67,7 @@ def clusters_of(selector: Selector) -> Clusters | None:
 
 
 def ports_named_by(labels: Labels) -> Iterator[tuple[str, int, int]]:
-    """Yield name, IP protocol and number of the ports that an identity's labels tell of."""
+    """Yield the name, IP protocol and number of each named port in an identity's labels."""
     for source, key, _ in labels:
         match key.rsplit("/", 2) if source == NAMED_PORT else ():
             case [name, protocol, port] if protocol in TRANSPORTS and _is_port(port):

@@ -1,4 +1,4 @@
-"""Comparison of groups of subjects before and after a batch of events. Pure."""
+"""Computes how a batch of events changes the policy map entries of a group of subjects. No I/O."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
@@ -16,7 +16,7 @@ from cilia.policy.engine.peersets import Layout
 from cilia.policy.engine.selectors import Seen, SelectorIndex
 
 Moves = Mapping[Identity, tuple[Seen | None, Seen | None]]
-"""Peers that are seen otherwise than before; None: not there."""
+"""The old and new state of each changed peer. None means that the peer does not exist."""
 
 MAX_CACHED_CRITERIA: Final = 512
 NO_GROUP: Final = Group(GroupKey(frozenset(), open_ingress=False, open_egress=False, admits_host=False))
@@ -24,11 +24,11 @@ NO_GROUP: Final = Group(GroupKey(frozenset(), open_ingress=False, open_egress=Fa
 
 @dataclass(frozen=True)
 class Comparison:
-    """Comparison of one batch.
+    """Compares policy map entries before and after one batch of events.
 
     Attributes:
         moves: Peers that the batch changed.
-        present_before: Classes of peers that there were, where the batch changed that.
+        present_before: The previously non-empty peer classes, wherever the batch moved a peer.
     """
 
     index: SelectorIndex
@@ -41,8 +41,9 @@ class Comparison:
         return frozenset(self.moves)
 
     def compare(self, old: Group | None, new: Group | None) -> Difference:
-        """Return the difference between a group's state before the batch and another's (or its own)
-        now; None: no state.
+        """Compare the entries of ``old`` before the batch with the entries of ``new`` after it.
+
+        Both may be the same group. None stands for an empty policy map.
         """
         is_new = old is None
         old, new = old or NO_GROUP, new or NO_GROUP
@@ -71,8 +72,10 @@ class Comparison:
         return Difference(tuple(changes))
 
     def _find_members(self, criteria: Criteria, *, with_moved: bool) -> Mapping[PeerClass, Collection[Identity]]:
-        """Return the peers by class; those that the batch changed are left out, as they were
-        elsewhere before, unless there was nothing before.
+        """Return the peers of each class.
+
+        Unless ``with_moved`` is set, the peers that the batch changed are left out, because they
+        were in another class before.
         """
         found = self._members.get((criteria, with_moved))
         if found is None:

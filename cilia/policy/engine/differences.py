@@ -13,7 +13,7 @@ from cilia.policy.engine.mapstate import Entries, Match
 
 @dataclass(frozen=True, slots=True)
 class PeersChanged:
-    """Peers (or one set of peers, or any peer) whose entries changed alike."""
+    """Peers whose entries changed in the same way. A peer may also be a set or the wildcard."""
 
     peers: Collection[Identity]
     before: Entries
@@ -22,27 +22,26 @@ class PeersChanged:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Difference in a subject's map state.
+    """The changes to one subject's policy map.
 
-    Keys and entries are made when they are asked for. Ask once, and keep the answer no longer than
-    needed.
+    Keys and entries are built on each access. Read them once, and do not keep the result.
     """
 
     changes: tuple[PeersChanged, ...]
 
     @property
     def upserts(self) -> dict[PolicyKey, PolicyEntry]:
-        """Entries that are new or say something else now."""
+        """Entries that were added or changed."""
         return {key: entry for key, entry in self._rows() if entry is not None}
 
     @property
     def removes(self) -> tuple[PolicyKey, ...]:
-        """Keys that are gone."""
+        """Keys that were removed."""
         return tuple(key for key, entry in self._rows() if entry is None)
 
     @property
     def rows(self) -> dict[PolicyKey, PolicyEntry | None]:
-        """Both; None stands for a key that is gone."""
+        """All changed keys with their new entries. A removed key maps to None."""
         return dict(self._rows())
 
     def _rows(self) -> Iterator[tuple[PolicyKey, PolicyEntry | None]]:
@@ -58,7 +57,7 @@ class Difference:
                 state.update((key_of(peer, match), entry) for match, entry in each.before.items())
 
     def matches(self) -> Iterator[tuple[Collection[Identity], Match, PolicyEntry | None]]:
-        """Yield what changed by match, for all peers for whom it did alike; None: it is gone."""
+        """Yield the peers, match and new entry of each change. None means a removed entry."""
         for change in self.changes:
             for match in change.before.keys() - change.now.keys():
                 yield change.peers, match, None
@@ -68,12 +67,12 @@ class Difference:
 
     @property
     def count(self) -> int:
-        """Number of rows at most: keys that are gone, and entries of whom something changed."""
+        """Upper bound of the number of rows: all old and new entries of the changed peers."""
         return sum(len(each.peers) * (len(each.before) + len(each.now)) for each in self.changes)
 
     @property
     def growth(self) -> int:
-        """Number of entries more than before; negative: less."""
+        """Net number of added entries; negative if the map shrinks."""
         return sum(len(each.peers) * (len(each.now) - len(each.before)) for each in self.changes)
 
     def __bool__(self) -> bool:
@@ -81,6 +80,6 @@ class Difference:
 
 
 def key_of(identity: Identity, match: Match) -> PolicyKey:
-    """Return the key of a peer's entry, or of a set's."""
+    """Return the policy map key for a match and a peer or peer set."""
     egress, protocol, port, bits = match
     return PolicyKey(egress, identity, protocol, port, bits)

@@ -47,7 +47,9 @@ NO_PORTS: Final = frozenset[ContainerPort]()
 
 
 class Engine:
-    """Holds the state and answers each batch of events with what it changed."""
+    """Keeps policies and identities, and returns the policy map changes for each batch of
+    events.
+    """
 
     def __init__(self, options: Options | None = None) -> None:
         self._options = options or Options()
@@ -80,34 +82,36 @@ class Engine:
         self._stale_policies: set[str] = set()
         self._stale_subjects: set[Identity] = set()
         self._seen_before: dict[Identity, Seen | None] = {}
-        """Peers that the batch under way changed, as they were."""
+        """The previous state of the peers that the current batch has changed."""
         for identity, labels in reserved_labels(self._options.dual_stack).items():
             self._put_identity(identity, labels)
         self._index.put(view_peer(ANY_POD, frozenset(), home=self._home))
 
     @property
     def subjects(self) -> Set[Identity]:
-        """The identities that have a map state."""
+        """The identities that have a policy map."""
         return self._group_of.keys()
 
     @property
     def labels(self) -> Mapping[Identity, Labels]:
-        """Labels of every identity that there is."""
+        """The labels of every known identity."""
         return self._labels
 
     @property
     def mode(self) -> Mode:
-        """The enforcement mode in force."""
+        """The current enforcement mode."""
         return self._mode
 
     @property
     def audit(self) -> bool:
-        """Tell whether all denials are let through and reported."""
+        """Whether the cluster is in audit mode, in which denied traffic is forwarded and
+        reported.
+        """
         return self._audit
 
     @property
     def home(self) -> Home:
-        """Our cluster, as selectors see it now."""
+        """The local cluster's name, and the current default cluster scope of selectors."""
         return self._home
 
     @property
@@ -117,7 +121,7 @@ class Engine:
 
     @property
     def named(self) -> Mapping[Prefix, LabelView]:
-        """Labels that groups give their prefixes."""
+        """The labels that CIDR groups give to their prefixes."""
         return self._named
 
     @property
@@ -129,15 +133,15 @@ class Engine:
 
     @property
     def policies(self) -> dict[str, Policy]:
-        """Policies that say something, by key."""
+        """All policies that have an enforced spec or a CIDR group, by key."""
         return {key: self.policy(key) for key in (*self._specs, *self._prefix_groups)}
 
     def policy(self, key: str) -> Policy:
-        """Return a policy; one that says nothing if there is none."""
+        """Return a policy, or an empty policy if the key is unknown."""
         return Policy(key, self._specs.of_policy(key), group=self._prefix_groups.get(key))
 
     def peer(self, identity: Identity) -> Peer | None:
-        """Return an identity as selectors see it."""
+        """Return an identity in the form that selectors match, or None if it is unknown."""
         return self._index.peer(identity)
 
     def select(self, selector: Selector) -> Iterable[Identity]:
@@ -145,7 +149,7 @@ class Engine:
         return self._index.select(selector)
 
     def specs_of(self, subject: Identity) -> list[tuple[str, Spec]]:
-        """Return the specs in force that select a subject, each with its policy's key."""
+        """Return the enforced specs that select a subject, each with its policy's key."""
         return [(bound.policy, bound.spec) for bound in self._specs.of_subject(self._index.selecting(subject))]
 
     def policies_of(self, subject: Peer) -> set[str]:
@@ -153,7 +157,7 @@ class Engine:
         return {bound.policy for bound in self._specs.of_subject(self._index.match(subject))}
 
     def labels_in_namespace(self, namespace: str, remote: str = "") -> dict[str, str]:
-        """Return the labels of a namespace, ours or a remote cluster's, as its pods bear them."""
+        """Return the labels of a local or remote namespace, taken from one of its identities."""
         place = Label("k8s", NAMESPACE, namespace)
         members = (each for each in self._labels.values() if place in each and self._home.remote_of(each) == remote)
         member = next(members, frozenset[Label]())
@@ -163,7 +167,7 @@ class Engine:
         """Return all entries of a subject or a shared set.
 
         Raises:
-            KeyError: The identity is no subject.
+            KeyError: There is no such subject or set.
         """
         if is_shared_set(subject):
             return self.shared_sets.rows(subject)
@@ -190,7 +194,9 @@ class Engine:
         return group.listeners if group is not None else frozenset()
 
     def is_concerned_by(self, event: EndpointsChanged) -> bool:
-        """Tell whether policies would see an identity otherwise after a change of its pods."""
+        """Return True if a change of pods alters an identity's named ports or matching
+        selectors.
+        """
         identity = event.identity
         if identity not in self._labels:
             return False
@@ -204,13 +210,13 @@ class Engine:
             addresses.exchange(event.removed, event.added)
 
     def apply(self, events: Iterable[Event]) -> dict[Identity, Difference]:
-        """Take events that happened together, and return what they changed, by subject.
+        """Apply a batch of events, and return the policy map changes of each subject.
 
-        The differences of subjects under the same policy are one object. A subject that is gone has
-        all its keys removed. Shared sets appear like subjects.
+        Subjects with the same policy share one difference object. A removed subject has all its
+        keys removed. Shared sets appear like subjects.
 
-        What a batch takes out of use is kept up to date for one more, in case it comes back: a
-        change that was tried may be taken back, or be made after all.
+        Specs and groups that become unused are kept up to date for one more batch, because a dry
+        run reverts its change, and the same change may then be committed.
         """
         groups_before, comparison = self._update(events)
         differences = self._compare(groups_before, comparison) | self._update_sets(groups_before, comparison)
@@ -218,7 +224,7 @@ class Engine:
         return differences
 
     def load(self, events: Iterable[Event]) -> None:
-        """Take events like :meth:`apply`, without the cost of computing the differences."""
+        """Apply events like :meth:`apply`, without the cost of computing the differences."""
         groups_before, comparison = self._update(events)
         for group in self._groups.values():  # otherwise the first change would have to do it
             group.lay_out(group.classes.present)
@@ -230,7 +236,7 @@ class Engine:
         return self.shared_sets.update(filter(None, regrouped), batch.moves)
 
     def _update(self, events: Iterable[Event]) -> tuple[dict[Identity, Group | None], Comparison]:
-        """Take events; return the previous groups of regrouped subjects, and a comparison."""
+        """Apply events; return the previous groups of regrouped subjects, and a comparison."""
         for event in events:
             self._take(event)
         while self._stale_policies:
@@ -252,9 +258,7 @@ class Engine:
                     (held.popitem if isinstance(held, dict) else held.pop)()
 
     def _forget_idle(self, groups_before: Mapping[Identity, Group | None]) -> None:
-        """Drop what was not in use before the batch and still isn't; take note of what no longer
-        is.
-        """
+        """Drop the groups and specs that stayed unused in this batch; remember the newly unused."""
         emptied = {group for group in groups_before.values() if group is not None and not group.subjects}
         while self._idle_groups:  # freeing thousands at once would keep other threads from running
             group = self._idle_groups.pop()
@@ -293,7 +297,7 @@ class Engine:
                 self._replace_peer(identity, self._view(identity))
 
     def _put_group(self, key: str, group: PrefixGroup | None) -> None:
-        """Take a group of prefixes, or that it is gone; identities within see its labels anew."""
+        """Store or remove (None) a CIDR group, and recompute the labels of CIDR identities."""
         if self._prefix_groups.get(key) == group:
             return
         if group is None:
@@ -371,7 +375,7 @@ class Engine:
             self._put_identity(identity, self._labels[identity])
 
     def _note_peer(self, identity: Identity) -> None:
-        """Take note of a peer as it is before the batch under way changes it."""
+        """Save a peer's state before the current batch first changes it."""
         if identity not in self._seen_before:
             self._seen_before[identity] = self._index.seen(identity)
 
@@ -389,7 +393,9 @@ class Engine:
         return not self._home.remote_of(labels) and not any(label.source in (CIDR, RESERVED) for label in labels)
 
     def _regroup(self) -> dict[Identity, Group | None]:
-        """Give each stale subject its group of now; return the groups that the changed ones had."""
+        """Reassign the stale subjects to groups. Return the old group of each subject that
+        moved.
+        """
         before: dict[Identity, Group | None] = {}
         alike: dict[frozenset[Selection], Group] = {}
         for subject in self._stale_subjects:
@@ -408,8 +414,10 @@ class Engine:
         return before
 
     def _group_among(self, alike: dict[frozenset[Selection], Group], subject: Identity) -> Group:
-        """Return a subject's group; ``alike`` are those of the batch that selectors alone
-        determine.
+        """Return a subject's group.
+
+        Args:
+            alike: This batch's cache of the groups that depend only on the matching selectors.
         """
         selections = frozenset(self._index.selecting(subject))
         group = alike.get(selections) if subject != INIT else None
@@ -473,7 +481,7 @@ class Engine:
                 del self._using[selection]
 
     def _move_peers(self, moves: Moves) -> dict[PeerClasses, tuple[PeerClass, ...]]:
-        """Count peers in the classes that they are in now; return the classes that there were."""
+        """Update the class sizes for changed peers. Return the previously non-empty classes."""
         present: dict[PeerClasses, tuple[PeerClass, ...]] = {}
         for identity, (before, now) in moves.items():
             concerned = _concerned(before, now)
@@ -515,7 +523,7 @@ class Engine:
 
 
 def _concerned(before: Seen | None, now: Seen | None) -> Set[Selection]:
-    """Return the selectors whose users see a peer otherwise than before."""
+    """Return the selectors whose groups are affected by a peer's change."""
     if before is None or now is None or (before.ports, before.remoteness) != (now.ports, now.remoteness):
         return frozenset[Selection]().union(*(seen.selecting for seen in (before, now) if seen is not None))
     return before.selecting ^ now.selecting

@@ -1,4 +1,6 @@
-"""Events that the engine takes: policies, identities, endpoints, services, the enforcement mode."""
+"""Input events of the policy engine: changes to policies, identities, endpoints, Services and the
+enforcement mode.
+"""
 
 from dataclasses import dataclass
 
@@ -19,14 +21,16 @@ class PolicyPut:
 
 @dataclass(frozen=True, slots=True)
 class PolicyRemoved:
-    """A policy was deleted; unknown keys are no error."""
+    """A policy was deleted. An unknown key is ignored."""
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
 class IdentityPut:
-    """An identity exists, with these labels. One with a ``cidr:`` label stands for that prefix."""
+    """An identity was added or changed. An identity with a ``cidr:`` label represents that
+    prefix.
+    """
 
     identity: Identity
     labels: Labels
@@ -34,19 +38,19 @@ class IdentityPut:
 
 @dataclass(frozen=True, slots=True)
 class IdentityRemoved:
-    """An identity is gone; unknown ones are no error."""
+    """An identity was deleted. An unknown identity is ignored."""
 
     identity: Identity
 
 
 @dataclass(frozen=True, slots=True)
 class EndpointsChanged:
-    """Pods of an identity came, changed or went; may come before the identity.
+    """Pods of an identity were added, changed or removed. This may arrive before the identity.
 
     Attributes:
-        added: Addresses that no pod of it had.
-        ports: All named ports of its pods.
-        removed: Addresses that no pod of it has any more.
+        added: Addresses that are new to the identity.
+        ports: All named ports of the identity's pods.
+        removed: Addresses that no pod of the identity has any more.
     """
 
     identity: Identity
@@ -57,7 +61,7 @@ class EndpointsChanged:
 
 @dataclass(frozen=True, slots=True)
 class ServiceChanged:
-    """The object of a service or a slice was written, or is gone (None)."""
+    """A Service or an EndpointSlice was written, or was deleted (``part`` is None)."""
 
     key: str
     part: ServicePart | None
@@ -65,14 +69,14 @@ class ServiceChanged:
 
 @dataclass(frozen=True, slots=True)
 class ModeSet:
-    """The enforcement mode was changed; with ``audit`` denials are let through and reported,
-    whoever's they are.
+    """The enforcement mode changed. With ``audit``, all denied traffic is forwarded and
+    reported.
     """
 
     mode: Mode
     audit: bool = False
     peer_clusters: Clusters = Clusters.LOCAL
-    """Clusters that a selector means if it names none."""
+    """The clusters that a selector covers if it names no cluster."""
 
 
 Event = PolicyPut | PolicyRemoved | IdentityPut | IdentityRemoved | EndpointsChanged | ServiceChanged | ModeSet

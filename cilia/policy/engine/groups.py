@@ -42,20 +42,20 @@ from cilia.policy.engine.rules import Authentication, NamedPort, Rule
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, asks_only_cluster
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
-"""Entry that allows all ingress at the rank of a denial, at which the search ends."""
+"""Entry that allows all ingress. It has the precedence of a denial, which ends the lookup."""
 MAX_MERGES = 1024
 BY_DEFAULT = "\U0010ffff"
-"""Key for entries of the enforcement mode, after every policy's, so that a policy's wins."""
+"""Policy key of default entries. It sorts last, so that a real policy's entry wins a tie."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupKey:
-    """Key of a group: all that determines its state besides the identities of the cluster."""
+    """Everything that determines a group's entries, apart from the cluster's identities."""
 
     specs: frozenset[BoundSpec]
     open_ingress: bool
     open_egress: bool
-    """Nothing but audited specs closes the direction by default: whatever no rule denies passes."""
+    """The direction has no default deny, except from audited specs."""
     admits_host: bool
     own_ports: frozenset[ContainerPort] = frozenset()
     """Named ports of the subject, where a rule for ingress names ports."""
@@ -102,15 +102,15 @@ def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
 
 
 class Group:
-    """Map state of all subjects with one :class:`GroupKey`.
+    """The policy map entries of all subjects with the same :class:`GroupKey`.
 
     Attributes:
         any_peer: Entries for any peer.
         by_name: Entries of ``toFQDNs``.
         shared_sets: The set to which the entries for every pod are limited, by direction.
         references: Entries that name those sets.
-        criteria: What tells its peers apart.
-        classes: Their classes, as the engine counts them.
+        criteria: The selectors and named ports that distinguish the group's peers.
+        classes: The sizes of the peer classes, which the engine keeps up to date.
     """
 
     def __init__(self, key: GroupKey, merges: Merges | None = None) -> None:
@@ -126,7 +126,7 @@ class Group:
         self._merged: dict[PeerClass, PeerEntries] = {}
         proxied = {rule.egress for bound in key.specs for rule in bound.spec.rules if rule.layer7}
         self._unmatched = {egress: key.unmatched(egress) for egress in proxied}
-        """Has the directions with HTTP or TLS rules."""
+        """The action for unmatched requests, for each direction with HTTP or TLS rules."""
         self._has_audit = any(bound.spec.audit for bound in key.specs)
         self._for_any, fqdns = list(self._expand_all()), list(self._expand_fqdns())
         self._for_external = self._for_any + [each for each in fqdns if each.layer7]
@@ -174,13 +174,13 @@ class Group:
         return self._size[1]
 
     def lay_out(self, present: tuple[PeerClass, ...]) -> Layout[PeerClass]:
-        """Return the entries by peer while there are peers of these classes."""
+        """Return the layout of the policy map for these non-empty peer classes."""
         if self._layout[0] is not present:
             self._layout = present, lay_out({each: self._merge(each) for each in present}, self._of_every_pod)
         return self._layout[1]
 
     def _expand_all(self) -> Iterator[RuleEntry]:
-        """Yield the rule entries for any peer, and file the others under their selectors."""
+        """Yield the rule entries for any peer, and index the other entries by selector."""
         for egress in (False, True):
             if egress not in self._unmatched and (default := self.key.default(egress)):
                 yield default
@@ -310,7 +310,7 @@ class Group:
         return known
 
     def _fallback_of(self, peers: PeerClass) -> Entries:
-        """Return the entries that peers have where nothing stands under themselves."""
+        """Return the entries that apply to a peer of this class if it has no entries of its own."""
         if peers.remoteness != REMOTE_POD:
             return self._of_every_pod if peers.is_pod else NO_ENTRIES
         of_their_cluster = frozenset(each for each in peers.selections if asks_only_cluster(each.selector))

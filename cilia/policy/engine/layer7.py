@@ -31,7 +31,7 @@ from cilia.policy.engine.rules import Policy, Spec
 MAX_RULE_BYTES: Final = 200_000
 """Size of the rules of one entry, which must fit into a message of the bus."""
 MAX_LISTENERS: Final = 512
-"""Most :data:`Listeners` of one subject."""
+"""Maximum number of :data:`Listeners` of one subject."""
 OVERFLOW: Final = (
     f"the HTTP and TLS rules of one peer and port take more than {MAX_RULE_BYTES:,} bytes, or have more than "
     f"{MAX_NAMED_PEERS} different toFQDNs lists; use fewer rules"

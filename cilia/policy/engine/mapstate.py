@@ -33,9 +33,9 @@ DENY: Final = PolicyPrecedence.DENY.value
 AUDITED_DENY: Final = PolicyPrecedence.AUDITED_DENY.value
 ALLOW: Final = PolicyPrecedence.ALLOW.value
 AUDITED_DEFAULT: Final = PolicyPrecedence.AUDITED_DEFAULT.value
-"""Precedence words: level 0 in bits 31..8; in the low byte 255 is deny, 254 an audited one, 1 a
-plain allow, 0 an audited default deny, between them room for redirections (Cilium's
-pkg/policy/types/entry.go).
+"""Precedence values. Bits 31..8 hold level 0. In the low byte, 255 is a denial, 254 an audited
+denial, 1 a plain allow and 0 an audited default deny. The values between leave space for redirects
+(Cilium's pkg/policy/types/entry.go).
 """
 AUDITED_AUTH: Final = PolicyPrecedence.AUDITED_AUTH.value
 LOW_AUDITED_DENY: Final = PolicyPrecedence.LOW_AUDITED_DENY.value
@@ -48,7 +48,7 @@ _AUDITED: Final = (AUDITED_DENY, AUDITED_DEFAULT, AUDITED_AUTH, LOW_AUDITED_DENY
 
 
 class Match(NamedTuple):
-    """Packets of one direction by protocol and port; without the peer."""
+    """A policy map key without the peer: direction, protocol, port and port prefix length."""
 
     egress: bool
     protocol: int
@@ -57,9 +57,9 @@ class Match(NamedTuple):
 
 
 class RuleEntry(NamedTuple):
-    """Entry that one rule asks for.
+    """An entry that one rule produces, before it is merged with those of other rules.
 
-    Of two for the same match the greater precedence wins, then the lesser key of their policies.
+    If two entries have the same match, the higher precedence wins, and then the smaller policy key.
     """
 
     match: Match
@@ -74,10 +74,10 @@ class RuleEntry(NamedTuple):
 
 Entries = dict[Match, PolicyEntry]
 NameLookup = Callable[[NamedPort], Collection[int]]
-"""Gives the numbers that a name stands for: none or one or, of different pods, several."""
+"""Returns the numbers of a named port. There can be several if pods define it differently."""
 
 JOIN_FROM: Final = 8
-"""Fewer entries are written as they are."""
+"""Minimum number of entries for which adjacent ports are joined."""
 
 NO_ENTRIES: Final[Entries] = {}
 
@@ -85,7 +85,9 @@ NO_ENTRIES: Final[Entries] = {}
 def expand_rule(
     rule: Rule, policy: str, cookie: int, lookup: NameLookup, *, audit: bool = False
 ) -> Iterator[RuleEntry]:
-    """Yield the entries of a rule for each of its peers; ``audit``: its policy is audited."""
+    """Yield the entries that a rule gives each of its peers. Set ``audit`` for an audited
+    policy.
+    """
     precedence = ALLOW
     if rule.deny:
         enforced = AUTH_FAILS if rule.authentication is Authentication.ALWAYS_FAIL else DENY
@@ -120,14 +122,14 @@ def _expand(ports: Ports | None, lookup: NameLookup, *, deny: bool) -> Iterator[
 def limit_audited_denials(
     own: Collection[RuleEntry], any_peer: Collection[RuleEntry] = (), *, has_auth: bool = False
 ) -> Iterator[RuleEntry]:
-    """Limit the audited denials among one peer's rule entries to what is allowed.
+    """Limit the audited denials among one peer's rule entries to traffic that is allowed.
 
-    Where nothing allows, the denial of the other policies stands, which an audited entry would
-    lift.
+    An audited entry forwards its traffic. Where no rule allows that traffic, the entry would
+    therefore lift the default deny of other policies.
 
     Args:
         own: The peer's rule entries.
-        any_peer: Those for any peer, which speak about it, too.
+        any_peer: The rule entries for any peer, which also apply to this peer.
         has_auth: Some rule of the subject is about authentication.
     """
     own_denials, any_peer_denials = (
@@ -146,7 +148,7 @@ def limit_audited_denials(
 
 
 def intersect(one: Match, other: Match) -> Match | None:
-    """Return the match of what both match; None if that is nothing."""
+    """Return the intersection of two matches, or None if they are disjoint."""
     if one.egress != other.egress:
         return None
     if not one.protocol or not other.protocol:
@@ -163,10 +165,9 @@ def merge_rule_entries(
     """Return the entries that one peer needs.
 
     Args:
-        rule_entries: What the policies want, in any order.
-        below: Entries for any peer, already merged; what they decide as well needs no entry of the
-            peer's own.
-        audited: Every denial is let through and reported.
+        rule_entries: The peer's entries from all rules, in any order.
+        below: The merged entries for any peer. A rule entry that they cover is omitted.
+        audited: Denied traffic is forwarded and reported.
     """
     best: dict[Match, RuleEntry] = {}
     for rule_entry in rule_entries:
@@ -183,12 +184,11 @@ def merge_rule_entries(
 
 
 def join_ports(entries: Entries) -> Entries:
-    """Return entries with neighbouring ports joined to prefixes where that halves them; they decide
-    the same.
+    """Join adjacent ports into prefixes, if that at least halves the entries. No verdict changes.
 
-    Two halves of a prefix that hold the same entry are one. What stood at the prefix itself is
-    gone: it was lower, and both halves overruled it. Each further length of prefix is one more
-    probe for the first packet of a flow.
+    Two halves of a prefix are joined if they have the same entry. That replaces any entry of the
+    prefix itself, which both halves overruled anyway. A smaller saving is not worthwhile, because
+    each further prefix length costs one more lookup for the first packet of a flow.
     """
     joined = dict(entries)
     for bits in range(PORT_BITS, 0, -1):
@@ -216,7 +216,7 @@ def _is_covered(
     same = below.get(rule_entry.match)
     if same is not None and same.precedence >= rule_entry.precedence:
         return True
-    if len(shapes) == 1:  # as a rule: nothing is broader than anything
+    if len(shapes) == 1:  # the common case: no match is broader than another
         return False
     for match in broader(rule_entry.match, shapes):
         above: RuleEntry | PolicyEntry | None
@@ -230,7 +230,7 @@ def broader(match: Match, shapes: Collection[tuple[int, int]] | None = None) -> 
     """Yield the strictly broader matches, from narrow to broad; at most 17.
 
     Args:
-        shapes: (protocol, bits) of those that are of interest; None: all.
+        shapes: If set, yield port prefixes only for these (protocol, bits) pairs.
     """
     egress, protocol, port, bits = match
     if not protocol:

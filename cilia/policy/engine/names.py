@@ -60,10 +60,10 @@ def names_by_spec(policy: Policy) -> set[NameLists]:
 
 @lru_cache(maxsize=256)
 def _unite(sources: frozenset[_Source]) -> PolicyEntry:
-    """Build an entry that ports and groups share. The policy with the least key owns a pattern."""
-    ordered, cookies, room = sorted(sources), dict[str, int](), MAX_RESOLVED_BYTES
+    """Build an entry that ports and groups share. The smallest policy key owns each pattern."""
+    ordered, cookies, bytes_left = sorted(sources), dict[str, int](), MAX_RESOLVED_BYTES
     for _, cookie, patterns in ordered:
         for pattern in patterns:
-            if pattern not in cookies and (room := room - count_bytes(pattern)) >= 0:
+            if pattern not in cookies and (bytes_left := bytes_left - count_bytes(pattern)) >= 0:
                 cookies[pattern] = cookie
     return PolicyEntry(deny=False, precedence=ALLOW, cookie=ordered[0][1], names=tuple(sorted(cookies.items())))

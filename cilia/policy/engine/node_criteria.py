@@ -1,6 +1,8 @@
-"""Computes the labels of the addresses of nodes and API servers from the criteria in effect.
+"""Computes the identity labels for the addresses of nodes and Kubernetes API servers.
 
-The identity component and the offline simulation share this module, so that their verdicts agree.
+The labels depend on *criteria*: the CIDRs and node labels that policies name, and the addresses of
+the API servers. The identity component and the offline simulation share this module, so that their
+verdicts agree.
 """
 
 from collections import Counter

@@ -24,15 +24,15 @@ class Options:
     """Options of the engine; the defaults are Cilium's.
 
     Attributes:
-        mode: Enforcement mode at the start.
-        dual_stack: Outside addresses are world-ipv4 and world-ipv6, as agents have them; otherwise
-            all are IPv4, and world, as in single-stack Cilium clusters.
+        mode: The initial enforcement mode.
+        dual_stack: External addresses are ``world-ipv4`` or ``world-ipv6``, as in the agents.
+            Otherwise they are all IPv4 and ``world``, as in single-stack Cilium clusters.
         admit_host: A node reaches its own pods unless a rule denies it.
-        probes_pass: It reaches them whatever a rule denies, as Kubernetes' probes need it.
+        probes_pass: A node reaches its own pods even if a rule denies it, for the kubelet's probes.
         reserved_subjects: Reserved identities that can have endpoints.
-        barred: Addresses with which no pod talks.
-        cluster: Our cluster's name, by which selectors may mean its pods.
-        peer_clusters: Clusters that a selector means if it names none, at the start.
+        barred: Addresses that are blocked for all pods.
+        cluster: The local cluster's name, which selectors can use.
+        peer_clusters: The clusters that a selector initially covers if it names no cluster.
         shared_secret_namespaces: Namespaces whose secrets every policy may use; None means all.
     """
 
@@ -48,5 +48,5 @@ class Options:
 
     @property
     def home(self) -> Home:
-        """Our cluster, as selectors see it at the start."""
+        """The local cluster's name, and the initial default cluster scope of selectors."""
         return Home(self.cluster, self.peer_clusters)

@@ -20,9 +20,11 @@ MANY_MEMBERS: Final = 256
 
 
 class PeerClass(NamedTuple):
-    """Peers that a policy can't tell apart. The host, for whom a default is, is one by itself; pods
-    are apart from others, as what holds for every pod isn't written for each of them. So
-    are those of remote clusters, by their remoteness.
+    """Peers that a policy cannot distinguish.
+
+    The host is a class by itself, because it has its own default. Local pods are separate from
+    other peers, because entries for all pods are not repeated for each pod. Pods of remote clusters
+    are separate too, by :attr:`~.selectors.Peer.remoteness`.
     """
 
     selections: frozenset[Selection]
@@ -55,24 +57,24 @@ class Remainder(Collection[Identity]):
 
 
 class Criteria(NamedTuple):
-    """Criteria by which peers are told apart: selectors, and the ports that their pods name."""
+    """The properties that distinguish peers: matching selectors and, optionally, named ports."""
 
     selections: frozenset[Selection]
     by_ports: bool
 
     def join(self, other: "Criteria") -> "Criteria":
-        """Return the criteria that tell apart whom either does."""
+        """Return the union of two sets of criteria."""
         return Criteria(self.selections | other.selections, self.by_ports or other.by_ports)
 
     def classify(self, identity: Identity, seen: Seen | None) -> PeerClass | None:
-        """Return the class of a peer; None if it is not there, or nothing concerns it."""
+        """Return a peer's class, or None if the peer does not exist or no rule applies to it."""
         if seen is None:
             return None
         is_pod = not seen.remoteness and is_any_pod(identity)
         return self.restrict(PeerClass(seen.selecting, seen.ports, identity == HOST, is_pod, seen.remoteness))
 
     def restrict(self, narrow: PeerClass) -> PeerClass | None:
-        """Return the class that one by further criteria is a part of."""
+        """Return the class that contains ``narrow``, which is a class under finer criteria."""
         selections = narrow.selections & self.selections
         if not selections and not narrow.is_host:
             return None
@@ -117,7 +119,7 @@ class Criteria(NamedTuple):
 
 
 def _split_kinds(members: set[Identity], index: SelectorIndex) -> Iterator[tuple[set[Identity], bool, int]]:
-    """Yield those of some peers that are our pods, of each remoteness, and others but the host."""
+    """Split peers into local pods, known and unknown remote pods, and the rest without the host."""
     others = members & index.others
     yield members - others, True, 0
     if not others:
@@ -130,9 +132,9 @@ def _split_kinds(members: set[Identity], index: SelectorIndex) -> Iterator[tuple
 
 
 def split_members(selected: Mapping[Selection, Set[Identity]]) -> dict[frozenset[Selection], set[Identity]]:
-    """Return whom exactly these of the selectors select, for each combination with somebody.
+    """Group identities by the exact set of selectors that match them.
 
-    The small ones go first: each step costs what the smaller side has.
+    Small selections are processed first, because an intersection costs the size of the smaller set.
     """
     classes: dict[frozenset[Selection], set[Identity]] = {}
     for selection in sorted(selected, key=lambda each: len(selected[each])):
@@ -153,10 +155,10 @@ def split_members(selected: Mapping[Selection, Set[Identity]]) -> dict[frozenset
 
 @dataclass(eq=False, slots=True)
 class PeerClasses:
-    """Number of peers in each class by some criteria; who has no member is left out.
+    """The number of peers in each non-empty class, under one set of criteria.
 
     Attributes:
-        present: The classes; another object whenever one appears or goes.
+        present: The classes. The tuple is replaced whenever a class appears or becomes empty.
         ordinary: The class of the local pods that only selectors of all pods select. It is None if
             any group has entries for each of those pods.
     """
@@ -171,7 +173,7 @@ class PeerClasses:
         self.present = tuple(self.sizes)
 
     def move(self, before: PeerClass | None, now: PeerClass | None) -> None:
-        """Count a peer in another class; None: in none."""
+        """Move one peer between classes. None stands for no class."""
         self.moves += 1
         for each, step in ((before, -1), (now, 1)):
             if each is None:

@@ -27,7 +27,7 @@ C = TypeVar("C")
 
 
 class DirectionEntries(NamedTuple):
-    """A peer's entries in one direction; ``number`` 0: it has them itself, and no set does."""
+    """A peer's entries in one direction. ``number`` is the ID of their set, or 0 without a set."""
 
     egress: bool
     number: int
@@ -38,11 +38,11 @@ class DirectionEntries(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerEntries:
-    """A peer's entries, and what it holds of them as a member.
+    """A peer's entries, and the rows that represent them in the policy map.
 
     Attributes:
-        parts: By direction; what holds for every pod is left out.
-        rows: What stands under the peer itself, while no two numbers are equal.
+        parts: The entries by direction, without those that apply to every pod.
+        rows: The rows under the peer's own identity, provided that no set IDs collide.
     """
 
     parts: tuple[DirectionEntries, ...]
@@ -55,11 +55,11 @@ NOTHING: Final = PeerEntries((), NO_ENTRIES)
 def split_by_direction(
     entries: Entries, of_every_pod: Entries = NO_ENTRIES, remoteness: int = 0, *, listed: Collection[bool] = ()
 ) -> PeerEntries:
-    """Split a peer's entries into what its sets hold and what it holds itself.
+    """Split a peer's entries into those stored under a peer set and those stored under the peer.
 
     Args:
-        of_every_pod: Entries that it has where nothing stands under itself.
-        remoteness: Of a remote cluster's pods, which hold nothing themselves; 0: it is none.
+        of_every_pod: The entries that apply if the peer has no rows of its own.
+        remoteness: Non-zero for pods of a remote cluster, whose entries are always in a set.
         listed: Directions (True for egress) in which the peer joins a set that no unknown pod is
             in, even an empty one. Agents then subscribe to its addresses.
     """
@@ -115,11 +115,11 @@ def _rows(parts: Iterable[DirectionEntries], moved: Mapping[bytes, int]) -> Entr
 
 @dataclass(frozen=True, slots=True)
 class Layout(Generic[C]):
-    """Entries as they stand in a policy map, for classes of peers.
+    """The entries of peer classes, arranged as they are stored in a policy map.
 
     Attributes:
-        rows: Entries under each peer of a class; a class without any is left out.
-        sets: Number of a set -> what its members share.
+        rows: The entries under each peer of a class. A class without entries is left out.
+        sets: The entries that the members of each set share, by set ID.
     """
 
     rows: Mapping[C, Entries]
@@ -132,7 +132,7 @@ class Layout(Generic[C]):
 
 
 def lay_out(classes: Mapping[C, PeerEntries], of_every_pod: Entries = NO_ENTRIES) -> Layout[C]:
-    """Lay the entries of classes of peers out."""
+    """Arrange the entries of peer classes into rows and sets, and resolve colliding set IDs."""
     hashed: dict[int, dict[bytes, Entries]] = {}
     for peer in classes.values():
         for _, number, content, entries, _ in peer.parts:
@@ -151,7 +151,7 @@ def lay_out(classes: Mapping[C, PeerEntries], of_every_pod: Entries = NO_ENTRIES
 
 
 def _renumber(hashed: Mapping[int, Collection[bytes]]) -> Mapping[bytes, int]:
-    """Return the numbers of those sets whose hash is another's number, by their content."""
-    crowded = sorted((number, sorted(found)) for number, found in hashed.items() if len(found) > 1)
+    """Return a free ID for each set whose hash another set uses, by the set's content."""
+    colliding = sorted((number, sorted(found)) for number, found in hashed.items() if len(found) > 1)
     free = (number for number in count(FIRST_PEER_SET) if number not in hashed)
-    return {content: next(free) for _, found in crowded for content in found[1:]}
+    return {content: next(free) for _, found in colliding for content in found[1:]}

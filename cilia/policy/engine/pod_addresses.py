@@ -16,7 +16,7 @@ NO_ADDRESSES: Final[Collection[str]] = ()
 
 
 class PodAddresses(Collection[Prefix]):
-    """Addresses of both families, as single-address prefixes; each once."""
+    """A set of IPv4 and IPv6 addresses, which iterates as /32 and /128 prefixes."""
 
     def __init__(self, addresses: Iterable[str] = ()) -> None:
         self._ipv4 = array("I")
@@ -24,7 +24,7 @@ class PodAddresses(Collection[Prefix]):
         self.exchange(addresses, NO_ADDRESSES)
 
     def exchange(self, added: Iterable[str], removed: Iterable[str]) -> None:
-        """Take addresses out that are in, and others in that are not; what is so already, stays."""
+        """Remove and then add addresses. Missing and duplicate addresses are ignored."""
         for text in removed:
             held, address = self._find(text)
             place = bisect_left(held, address)
@@ -40,7 +40,9 @@ class PodAddresses(Collection[Prefix]):
         return self._ipv6 if ":" in text else self._ipv4, parse_address(text)
 
     def lie_in(self, block: Block) -> bool:
-        """Tell whether a block holds all addresses of its family, and there is one."""
+        """Return True if there are addresses of a block's family, and the block contains them
+        all.
+        """
         held = self._of_family(block.cidr)
         first, last = _span(block.cidr)
         if not held or held[0] < first or held[-1] > last:
@@ -62,7 +64,7 @@ class PodAddresses(Collection[Prefix]):
 
     @property
     def outermost(self) -> tuple[int, ...]:
-        """First and last address of each family; blocks without exceptions look at no other."""
+        """The lowest and highest address of each family, which decide blocks without exceptions."""
         return tuple(address for held in (self._ipv4, self._ipv6) for address in (*held[:1], *held[-1:]))
 
     def __contains__(self, prefix: object) -> bool:
@@ -84,7 +86,7 @@ def parse_address(text: str) -> int:
 
 
 def are_listed(addresses: Collection[Prefix], listed: AddressList) -> bool:
-    """Tell whether a list has all addresses of one family, or one if that suffices."""
+    """Return True if a list has all addresses of one family, or any address if ``one_suffices``."""
     counts = (_count_among(addresses, *each) for each in ((4, listed.ipv4), (6, listed.ipv6)))
     return any(found and (listed.one_suffices or found == total) for found, total in counts)
 

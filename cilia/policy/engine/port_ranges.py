@@ -1,4 +1,4 @@
-"""Port ranges as prefixes, the form in which a longest-prefix lookup finds them."""
+"""Splits port ranges into prefixes, because the policy map matches ports by longest prefix."""
 
 PORT_BITS = 16
 

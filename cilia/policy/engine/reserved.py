@@ -1,4 +1,4 @@
-"""Labels of the identities that no workload has: the reserved ones, and those of prefixes."""
+"""Provides the labels of reserved identities, such as ``world``, and of CIDR identities."""
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
@@ -7,7 +7,7 @@ from cilia.policy.engine.rules import CIDR, Prefix, cidr_label
 
 
 def reserved_labels(dual_stack: bool) -> dict[Identity, Labels]:
-    """Return the labels of the reserved identities, with the prefixes of the world's."""
+    """Return the labels of the reserved identities. The world's labels include the /0 prefixes."""
     named = (item for item in Reserved if item not in (Reserved.UNKNOWN, Reserved.POD))
     labels = {Identity(item): {Label.parse(item.label)} for item in named}
     labels[Identity(Reserved.KUBE_APISERVER)].add(Label.parse(Reserved.REMOTE_NODE.label))

@@ -1,8 +1,8 @@
-"""Typed rules: what the languages are translated to and the engine works on.
+"""Typed rules: the common form of Cilium and Kubernetes policies, on which the engine works.
 
-A :class:`Policy` is one object of its user; it holds one :class:`Spec` for each subject selector it
-names. Everything is frozen and compares by value, so that an unchanged spec is recognised when its
-object is written again.
+A :class:`Policy` is one policy object, with one :class:`Spec` for each subject selector. All types
+are frozen and compare by value, so that an unchanged spec is recognised when its object is written
+again.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ class Operator(Enum):
 class Requirement:
     """One condition on one label key.
 
-    ``source`` may be ``any``; then the key counts whoever vouches for it.
+    If ``source`` is ``any``, a label from any source can meet it.
     """
 
     source: str
@@ -46,7 +46,7 @@ class Requirement:
     values: tuple[str, ...] = ()
 
     def admits(self, labels: "LabelView") -> bool:
-        """Tell whether the labels meet it; as in Kubernetes, ``NotIn`` is met by an absent key."""
+        """Return True if the labels meet it. As in Kubernetes, an absent key meets ``NotIn``."""
         value = labels.get((self.source, self.key))
         match self.operator:
             case Operator.IN:
@@ -60,33 +60,33 @@ class Requirement:
 
 
 LabelView = dict[tuple[str, str], str]
-"""(source, key) -> value; each key also stands under the source ``any``."""
+"""(source, key) -> value. Each key is also stored under the source ``any``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Addresses as ``ipBlock`` of Kubernetes means them: whoever holds one, pods included."""
+    """A Kubernetes ``ipBlock``. It matches any peer with such an address, including pods."""
 
     cidr: Prefix
     excepts: tuple[Prefix, ...] = ()
 
     def holds(self, prefix: Prefix) -> bool:
-        """Tell whether every address of ``prefix`` is in the block."""
+        """Return True if every address of ``prefix`` is in the block."""
         return within(prefix, self.cidr) and not any(within(prefix, hole) for hole in self.excepts)
 
 
 @dataclass(frozen=True, slots=True)
 class AddressList:
-    """Single addresses, as numbers, that select an identity if all of its pods have one."""
+    """Single addresses, as integers. They select an identity if all of its pods are listed."""
 
     ipv4: frozenset[int]
     ipv6: frozenset[int]
     one_suffices: bool
-    """One pod selects all of its identity, as a denial needs it."""
+    """One listed pod is enough to select its identity. Deny rules need this."""
 
 
 class Clusters(Enum):
-    """Clusters of a mesh among whose pods a selector selects."""
+    """The clusters of a mesh in which a selector matches pods."""
 
     LOCAL = "local"
     ALL = "all"
@@ -94,30 +94,30 @@ class Clusters(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Selector:
-    """A conjunction: every requirement holds, and the peer's addresses lie in the block, or in the
-    list, if there is one.
+    """Matches the peers that meet all requirements and whose addresses are in ``block`` or
+    ``listed``, if either is set.
     """
 
     requirements: tuple[Requirement, ...] = ()
     block: Block | None = None
     listed: AddressList | None = None
     clusters: Clusters | None = None
-    """Clusters that it means unless a requirement names some; None: those of the default."""
+    """The clusters that it covers unless a requirement names clusters; None uses the default."""
 
     @property
     def is_by_address(self) -> bool:
-        """Tell whether addresses of pods matter to it."""
+        """Whether the selector depends on pod addresses."""
         return self.block is not None or self.listed is not None
 
 
 EVERYTHING: Final = Selector()
 ANYBODY: Final = Selector(clusters=Clusters.ALL)
-"""Selector of all whom a rule without peers means."""
+"""Matches every peer in every cluster, like a rule without peers."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceReference:
-    """An element of ``toServices``; an empty namespace or name is any."""
+    """An element of ``toServices``. An empty namespace or name is a wildcard."""
 
     namespace: str
     name: str = ""
@@ -135,9 +135,7 @@ class PortRange:
 
 @dataclass(frozen=True, slots=True)
 class NamedPort:
-    """A port by the name that the pod behind it gives it: the subject for ingress, each peer for
-    egress.
-    """
+    """A named port. It is resolved at the subject for ingress, and at each peer for egress."""
 
     protocol: int
     name: str
@@ -197,13 +195,14 @@ class Rule:
 
     @property
     def is_named(self) -> bool:
-        """Tell whether a port goes by its name."""
+        """Whether the rule has a named port."""
         return any(isinstance(port, NamedPort) for port in self.ports or ())
 
 
 def split_names(rule: Rule) -> tuple[Rule, ...]:
-    """Return a rule as such that either name no port or name their peers: a name means nothing
-    without its pod.
+    """Move the named ports of an egress rule for any peer into a rule with an explicit selector.
+
+    A port name is resolved at each peer, so it cannot be part of a wildcard-peer entry.
     """
     if rule.peers is not None or not rule.egress or not rule.is_named:
         return (rule,)
@@ -223,10 +222,10 @@ class Spec:
     isolates_ingress: bool
     isolates_egress: bool
     audit: bool = False
-    """Denials of this spec, and of others like it, let through and reported."""
+    """Traffic that only audited specs deny is forwarded and reported."""
 
     def isolates(self, egress: bool) -> bool:
-        """Tell whether subjects are denied by default in a direction."""
+        """Return True if subjects are denied by default in a direction."""
         return self.isolates_egress if egress else self.isolates_ingress
 
     @property
@@ -236,7 +235,9 @@ class Spec:
 
     @property
     def enforced(self) -> "Spec":
-        """The spec less what an audit only reports: denials, isolation and authentication."""
+        """The spec without the parts that an audit only reports: denials, isolation and
+        authentication.
+        """
         if not self.audit:
             return self
         allows = tuple(replace(rule, authentication=Authentication.DISABLED) for rule in self.rules if not rule.deny)
@@ -249,20 +250,20 @@ class PrefixGroup:
 
     prefixes: frozenset[Prefix]
     labels: tuple[tuple[str, str], ...]
-    """Labels that its prefixes bear under the source :data:`CIDR_GROUP`."""
+    """The labels of the group's prefixes, under the source :data:`CIDR_GROUP`."""
     is_unreadable: bool = False
     """Its stored object cannot be read. Only deny rules select its prefixes."""
 
 
 GROUP_NAME: Final = "io.cilium.policy.cidrgroupname/"
-"""Beginning of the key that a group's prefixes bear for its name."""
+"""Prefix of the label key that carries a CIDR group's name."""
 
 
 @dataclass(frozen=True)
 class Policy:
-    """One policy object; ``key`` as :func:`cilia.contracts.tables.policy_object_key` gives it.
+    """One policy object. Its ``key`` comes from :func:`cilia.contracts.tables.policy_object_key`.
 
-    One in ``shadow`` is not in force: it only tells what would become of flows.
+    A ``shadow`` policy is not enforced. It is only evaluated, to report how it would affect flows.
     """
 
     key: str
@@ -271,17 +272,17 @@ class Policy:
     group: PrefixGroup | None = None
 
     def with_rules(self, change: Callable[[Rule], Rule]) -> "Policy":
-        """Return it with each rule changed."""
+        """Return a copy of the policy with ``change`` applied to each rule."""
         return replace(self, specs=tuple(replace(spec, rules=tuple(map(change, spec.rules))) for spec in self.specs))
 
     @property
     def cookie(self) -> int:
-        """Names the policy in map entries."""
+        """The number that identifies the policy in map entries."""
         return policy_cookie(self.key)
 
     @property
     def services(self) -> frozenset[ServiceReference]:
-        """References to services of all its rules."""
+        """The ``toServices`` references of all rules."""
         return frozenset(each for spec in self.specs for rule in spec.rules for each in rule.services)
 
     @property
@@ -291,7 +292,7 @@ class Policy:
 
     @property
     def names_blocks(self) -> bool:
-        """Tell whether addresses of pods matter to it."""
+        """Whether any peer selector depends on pod addresses."""
         return any(peer.is_by_address for spec in self.specs for rule in spec.rules for peer in rule.peers or ())
 
     @property
@@ -309,7 +310,7 @@ def _prefixes(selector: Selector) -> list[Prefix]:
 
 
 def within(inner: Prefix, outer: Prefix) -> bool:
-    """Tell whether ``inner`` is part of ``outer``; prefixes of different families never are."""
+    """Return True if ``inner`` is part of ``outer``; prefixes of different families never are."""
     if isinstance(inner, IPv4Network):
         return isinstance(outer, IPv4Network) and inner.subnet_of(outer)
     return isinstance(outer, IPv6Network) and inner.subnet_of(outer)
@@ -317,7 +318,7 @@ def within(inner: Prefix, outer: Prefix) -> bool:
 
 @lru_cache(maxsize=65_536)
 def parse_prefix(key: str) -> Prefix:
-    """Read the key of a ``cidr:`` label; a dash stands for the colon, which closes a label's
+    """Parse the key of a ``cidr:`` label. IPv6 has dashes there, because a colon ends the
     source.
     """
     return ip_network(key.replace("-", ":"), strict=False)
@@ -330,4 +331,4 @@ def cidr_label(prefix: Prefix) -> Label:
 
 
 NAMESPACED: Final = Requirement("k8s", NAMESPACE, Operator.EXISTS)
-"""Holds for workloads and for nobody else."""
+"""A requirement that only workloads meet."""

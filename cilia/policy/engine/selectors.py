@@ -36,7 +36,7 @@ from cilia.policy.engine.rules import (
 COMMON_KEYS: Final = frozenset({NAMESPACE, CLUSTER})
 T = TypeVar("T")
 Anchor = tuple[str, ...]
-"""(source, key) or (source, key, value); under () all identities are filed."""
+"""(source, key) or (source, key, value). All identities are also indexed under ()."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,15 +50,15 @@ class ContainerPort:
 
 @dataclass(frozen=True, eq=False, slots=True)
 class Peer:
-    """An identity as selectors see it.
+    """An identity in the form that selectors match.
 
     Attributes:
-        labels: With the labels of all covering prefixes if the identity stands for a prefix.
-        prefixes: What the identity stands for outside of the cluster, or the addresses of its pods.
-        cluster: The remote cluster whose pods have it; empty: it is ours, or no pod's.
-        must_be_named: Selectors that leave their clusters to the default pass it by.
-        is_unknown: It stands for a cluster's pods of which nothing more is known: only what selects
-            every pod that there can be in that cluster selects it.
+        labels: For a CIDR identity, these include the labels of all covering prefixes.
+        prefixes: The identity's CIDR, or the addresses of its pods.
+        cluster: The remote cluster of the identity's pods; empty for all other identities.
+        must_be_named: Selectors with the default cluster scope do not match this remote identity.
+        is_unknown: The identity represents a cluster's pods whose labels are unknown. A selector
+            matches it only if it matches every possible pod of that cluster.
     """
 
     identity: Identity
@@ -71,12 +71,12 @@ class Peer:
 
     @property
     def remoteness(self) -> int:
-        """REMOTE_POD or UNKNOWN_PODS; 0: it is no remote cluster's."""
+        """REMOTE_POD or UNKNOWN_PODS for an identity of a remote cluster; otherwise 0."""
         return 0 if not self.cluster else UNKNOWN_PODS if self.is_unknown else REMOTE_POD
 
 
 ANY_POD: Final = Identity(Reserved.POD)
-"""Pod of ours that nodes needn't tell from others."""
+"""The identity of any pod of the local cluster that a node does not need to distinguish."""
 _NAMESPACED: Final[LabelView] = {("k8s", NAMESPACE): "", (ANY_SOURCE, NAMESPACE): ""}
 _CLUSTER_KEYS: Final = (("k8s", CLUSTER), (ANY_SOURCE, CLUSTER))
 NOTHING_NAMED: Final[Mapping[Prefix, LabelView]] = {}
@@ -91,11 +91,11 @@ def view_peer(
     named: Mapping[Prefix, LabelView] = NOTHING_NAMED,
     home: Home = NAMELESS,
 ) -> Peer:
-    """Prepare an identity for matching. Of a remote cluster's its labels tell all, also its ports.
+    """Prepare an identity for matching. A remote identity has only labels, which encode its ports.
 
     Args:
-        addresses: Those of its pods; the view goes with them as they change.
-        named: What groups of prefixes say of theirs; it holds for all that lies within.
+        addresses: The addresses of its pods. They are not copied, so the result follows changes.
+        named: The labels of the prefixes in CIDR groups. They also apply to all subnets.
     """
     cluster = home.remote_of(labels)
     if cluster:
@@ -115,7 +115,7 @@ def view_peer(
             view.update(_covering(prefix, named))
         elif label.source == NODE_CIDR:
             prefixes = (*prefixes, parse_prefix(label.key))
-    # a user's filter of labels may leave the namespace out; an imagined pod has no number
+    # A label filter may drop the namespace label, and a hypothetical pod has no identity ID.
     if cluster or is_any_pod(identity) or ("k8s", NAMESPACE) in view:
         view = _NAMESPACED | view | dict.fromkeys(_CLUSTER_KEYS, cluster or home.name)
     if not cluster:
@@ -139,10 +139,10 @@ def _covering(prefix: Prefix, named: Mapping[Prefix, LabelView]) -> LabelView:
 
 
 def selects(selector: Selector, peer: Peer) -> bool:
-    """Tell whether a selector selects a peer.
+    """Return True if a selector matches a peer.
 
-    Of pods that share an identity either all have their addresses of the block's family in it or
-    none counts: a peer is never let in for the address of another.
+    An IP block matches an identity only if it contains all pod addresses of the block's family. A
+    pod is thus never allowed because of another pod's address.
     """
     if (peer.cluster and not reaches(selector, peer)) or (peer.is_unknown and not asks_only_cluster(selector)):
         return False
@@ -155,13 +155,13 @@ def selects(selector: Selector, peer: Peer) -> bool:
 
 
 def reaches(selector: Selector, peer: Peer) -> bool:
-    """Tell whether a selector is asked about a peer at all, whose cluster may be another."""
+    """Return True if a selector covers the peer's cluster."""
     clusters = clusters_of(selector)
     return not peer.cluster or (not peer.must_be_named if clusters is None else clusters is Clusters.ALL)
 
 
 def _may_select_pods(selector: Selector, cluster: LabelView) -> bool:
-    """Tell whether a selector could select a pod of a cluster; if in doubt, it could."""
+    """Return False only if a selector certainly cannot match any pod of a cluster."""
     return not any(
         (item.operator in (Operator.IN, Operator.EXISTS) and item.source in (RESERVED, CIDR, CIDR_GROUP))
         or (asks_cluster(item) and not item.admits(cluster))
@@ -170,7 +170,7 @@ def _may_select_pods(selector: Selector, cluster: LabelView) -> bool:
 
 
 def asks_only_cluster(selector: Selector) -> bool:
-    """Tell whether a selector asks no more of a pod than its cluster, and to have a namespace."""
+    """Return True if a selector tests only a pod's cluster, or that the pod has a namespace."""
     return not selector.is_by_address and all(
         asks_cluster(item) or (item.operator is Operator.EXISTS and (item.source, item.key) in _NAMESPACED)
         for item in selector.requirements
@@ -178,7 +178,7 @@ def asks_only_cluster(selector: Selector) -> bool:
 
 
 def _holds_all(block: Block, prefixes: Collection[Prefix]) -> bool:
-    """Tell whether a block holds all prefixes of its family, and there is one."""
+    """Return True if there are prefixes of a block's family, and the block contains them all."""
     if isinstance(prefixes, PodAddresses):
         return prefixes.lie_in(block)
     concerned = [prefix for prefix in prefixes if prefix.version == block.cidr.version]
@@ -202,7 +202,9 @@ def _breadth(item: Requirement) -> tuple[bool, bool, int]:
 
 @dataclass(eq=False, slots=True)
 class Selection:
-    """A selector in use and whom it selects; one object for all its users, compared by identity."""
+    """A selector and the identities that it matches. All users of the selector share this
+    object.
+    """
 
     selector: Selector
     members: set[Identity]
@@ -215,7 +217,7 @@ NO_SELECTIONS: Final[frozenset[Selection]] = frozenset()
 
 
 class Seen(NamedTuple):
-    """A peer as policy sees it: the selectors that select it, and the ports that its pods name."""
+    """The state of a peer that determines its entries: matching selectors and named ports."""
 
     selecting: frozenset[Selection]
     ports: frozenset[ContainerPort]
@@ -223,13 +225,13 @@ class Seen(NamedTuple):
 
 
 class SelectorIndex:
-    """Selectors in use and the identities that they select; kept exact under every change.
+    """The selectors in use and the identities that they match, updated on every change.
 
-    The sets that it hands out are its own, and not to be changed by others.
+    Callers must not modify the sets that the index returns.
     """
 
     def __init__(self, cluster: str = "") -> None:
-        self._ours: LabelView = dict.fromkeys(_CLUSTER_KEYS, cluster)
+        self._local_cluster: LabelView = dict.fromkeys(_CLUSTER_KEYS, cluster)
         self._selections: dict[Selector, Selection] = {}
         self._selecting: dict[Identity, set[Selection]] = {}
         self._peers: dict[Identity, Peer] = {}
@@ -239,18 +241,20 @@ class SelectorIndex:
         self._with_exceptions: set[Selection] = set()
         self._by_label: defaultdict[Anchor, set[Identity]] = defaultdict(set)
         self._named_by_label: defaultdict[Anchor, set[Identity]] = defaultdict(set)
-        """Peers that must be named, apart: however many, they cost other selectors nothing."""
+        """A separate index of ``must_be_named`` peers, so that they cost other selectors
+        nothing.
+        """
         self.others: set[Identity] = set()
-        """Identities for which what holds for every pod of ours doesn't."""
+        """All identities that do not belong to pods of the local cluster."""
         self.remote: dict[int, set[Identity]] = {REMOTE_POD: set(), UNKNOWN_PODS: set()}
-        """Those of them that are remote clusters', by their remoteness."""
+        """The identities of remote clusters, by :attr:`Peer.remoteness`."""
 
     def selecting(self, identity: Identity) -> Set[Selection]:
         """Return the selectors in use that select an identity."""
         return self._selecting.get(identity, NO_SELECTIONS)
 
     def peer(self, identity: Identity) -> Peer | None:
-        """Return what is known of an identity."""
+        """Return the peer for an identity, or None if it is unknown."""
         return self._peers.get(identity)
 
     def local_pods(self) -> set[Identity]:
@@ -258,15 +262,15 @@ class SelectorIndex:
         return self._peers.keys() - self.others
 
     def seen(self, identity: Identity) -> Seen | None:
-        """Return what policy sees of an identity now; None if it is not there."""
+        """Return an identity's matching selectors and named ports, or None if it is unknown."""
         peer = self._peers.get(identity)
         return Seen(frozenset(self._selecting[identity]), peer.ports, peer.remoteness) if peer is not None else None
 
     def use(self, selector: Selector) -> Selection:
-        """Count one more user of a selector."""
+        """Take a reference to a selector. The first reference adds it to the index."""
         selection = self._selections.get(selector)
         if selection is None:
-            selection = Selection(selector, set(), may_select_our_pods=_may_select_pods(selector, self._ours))
+            selection = Selection(selector, set(), may_select_our_pods=_may_select_pods(selector, self._local_cluster))
             self._selections[selector] = selection
             self._file(selection)
             selection.members.update(self._find(selector))
@@ -276,7 +280,7 @@ class SelectorIndex:
         return selection
 
     def select(self, selector: Selector) -> Iterable[Identity]:
-        """Return the identities that a selector selects, be it in use or not."""
+        """Return the identities that a selector matches. The selector need not be in use."""
         selection = self._selections.get(selector)
         return self._find(selector) if selection is None else selection.members
 
@@ -309,9 +313,7 @@ class SelectorIndex:
             self._by_anchor[anchor].add(selection)
 
     def disuse(self, selection: Selection) -> None:
-        """Count one user less; the last one takes the selector away, and leaves the selection's
-        members as they are.
-        """
+        """Release a reference. The last release removes the selector, but keeps its ``members``."""
         selection.users -= 1
         if selection.users:
             return
@@ -325,9 +327,7 @@ class SelectorIndex:
             _discard(self._by_anchor, anchor, selection)
 
     def put(self, peer: Peer) -> None:
-        """Add an identity, or take new facts about it; only selectors filed under its labels are
-        asked.
-        """
+        """Add or replace an identity. Only selectors that may match its labels are evaluated."""
         self.remove(peer.identity)
         self._peers[peer.identity] = peer
         if peer.cluster or not is_any_pod(peer.identity):
@@ -347,15 +347,14 @@ class SelectorIndex:
         return {selection for selection in self._unanchored.union(*anchored) if selects(selection.selector, peer)}
 
     def readdress(self, identity: Identity, *, outermost: bool) -> Set[Selection]:
-        """Look anew at the addresses of an identity's pods, which came or went; only selectors of
-        blocks are asked.
+        """Re-evaluate the selectors by address after an identity's pod addresses have changed.
 
         Args:
-            outermost: The outermost addresses are others; if not, only blocks with exceptions, and
-                lists, are asked.
+            outermost: The lowest or highest address has changed. Otherwise only address lists and
+                blocks with exceptions are evaluated.
 
         Returns:
-            The selectors that select it no longer, or now.
+            The selectors that have started or stopped matching the identity.
         """
         changed = self.find_readdressed(identity, outermost=outermost)
         self._selecting[identity] ^= changed
@@ -364,13 +363,13 @@ class SelectorIndex:
         return changed
 
     def find_readdressed(self, identity: Identity, *, outermost: bool = True) -> Set[Selection]:
-        """Return what :meth:`readdress` would."""
+        """Return the result of :meth:`readdress` without changing the index."""
         peer, selecting = self._peers[identity], self._selecting[identity]
-        asked = self._of_blocks if outermost else self._with_exceptions
-        return {each for each in asked if selects(each.selector, peer) is not (each in selecting)}
+        candidates = self._of_blocks if outermost else self._with_exceptions
+        return {each for each in candidates if selects(each.selector, peer) is not (each in selecting)}
 
     def remove(self, identity: Identity) -> None:
-        """Forget an identity; unknown ones are no error."""
+        """Remove an identity. An unknown identity is ignored."""
         peer = self._peers.pop(identity, None)
         if peer is None:
             return

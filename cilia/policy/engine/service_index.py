@@ -19,7 +19,7 @@ class _Use:
 
 
 class ServiceIndex:
-    """Parts of services by the keys of their objects, and references by the keys of policies."""
+    """Services and EndpointSlices by object key, and ``toServices`` references by policy key."""
 
     def __init__(self) -> None:
         self._parts: dict[str, ServicePart] = {}
@@ -31,20 +31,20 @@ class ServiceIndex:
 
     @property
     def parts(self) -> Mapping[str, ServicePart]:
-        """Parts of all services."""
+        """All Services and EndpointSlices, by key."""
         return self._parts
 
     def parts_of(self, service: str) -> tuple[ServicePart, ...]:
-        """Return a service and then the slices of its origin; nothing if it is missing."""
+        """Return a Service and then its slices from the same origin; empty if it does not exist."""
         own, slices = self._services.get(service), self._slices.get(service, {}).values()
         return () if own is None else (own, *(each for each in slices if each.is_imported == own.is_imported))
 
     def find(self, references: Iterable[ServiceReference]) -> set[str]:
-        """Return the services that one of some references means, be they in use or not."""
+        """Return the Services that any of the references matches. They need not be in use."""
         return {service for reference in references for service in self._find(reference)}
 
     def is_named(self, service: str) -> bool:
-        """Tell whether a service is there, and some policy names it."""
+        """Return True if a Service exists and a policy refers to it."""
         return any(self._uses_of(self._services.get(service)))
 
     def may_be_unreadable(self, reference: ServiceReference) -> bool:
@@ -56,7 +56,7 @@ class ServiceIndex:
         )
 
     def concerned_by(self, key: str, part: ServicePart | None) -> set[str]:
-        """Return the policies whose peers may be others after :meth:`put`."""
+        """Return the policies whose peers may change if :meth:`put` gets these arguments."""
         before = self._parts.get(key)
         changed = () if before == part else tuple(filter(None, (before, part)))
         if any(each.is_unreadable for each in changed):
@@ -65,7 +65,7 @@ class ServiceIndex:
         return {policy for each in services for use in self._uses_of(each) for policy in use.policies}
 
     def put(self, key: str, part: ServicePart | None) -> set[str]:
-        """Take an object, or that it is gone; return the services that it was and is part of."""
+        """Store or remove (None) an object. Return the Services that it belongs or belonged to."""
         before = self._parts.pop(key, None)
         if before is not None:
             self._remove(key, before)
@@ -74,7 +74,9 @@ class ServiceIndex:
         return {each.service for each in (before, part) if each is not None}
 
     def refer(self, policy: str, references: Set[ServiceReference]) -> set[str]:
-        """Take all references of a policy; return the services of those that came or went."""
+        """Replace a policy's references. Return the Services of the added and removed
+        references.
+        """
         before, services = self._references.pop(policy, frozenset()), set[str]()
         if references:
             self._references[policy] = references

@@ -31,7 +31,7 @@ from cilia.policy.engine.service_index import ServiceIndex
 
 
 def with_peers(policy: Policy, services: ServiceIndex) -> Policy:
-    """Return a policy whose rules have the peers that their services stand for now."""
+    """Return a policy with its ``toServices`` references expanded into the current peers."""
 
     def filled(rule: Rule) -> Rule:
         if rule.deny and any(map(services.may_be_unreadable, rule.services)):
@@ -44,7 +44,7 @@ def with_peers(policy: Policy, services: ServiceIndex) -> Policy:
 
 
 def peers_of(parts: Sequence[ServicePart], *, deny: bool) -> Iterator[Selector]:
-    """Yield the peers of a service, which is the first of its parts."""
+    """Yield the peer selectors for a Service. ``parts`` has the Service and then its slices."""
     service, listed = parts[0], listed_prefixes(parts)
     yield from (Selector((Requirement(CIDR, str(prefix), Operator.EXISTS),)) for prefix in listed)
     if service.selector:
@@ -58,9 +58,10 @@ def peers_of(parts: Sequence[ServicePart], *, deny: bool) -> Iterator[Selector]:
 
 
 def listed_prefixes(parts: Sequence[ServicePart]) -> list[Prefix]:
-    """Return the addresses of a service that need an identity while a policy names it.
+    """Return the addresses of a Service that need a CIDR identity while a policy refers to it.
 
-    Pods beside a selector are taken to be ours; without one they may be another cluster's.
+    If the Service has a selector, its pods are assumed to be local. Otherwise they may be in
+    another cluster, so their addresses are included.
     """
     listed = {address for part in parts for address in part.addresses}
     listed.update(address for part in parts if not parts[0].selector for address in part.pod_addresses)
@@ -68,5 +69,7 @@ def listed_prefixes(parts: Sequence[ServicePart]) -> list[Prefix]:
 
 
 def prefixes_behind(references: Iterable[ServiceReference], services: ServiceIndex) -> set[str]:
-    """Return the same for all services that some references mean."""
+    """Return the addresses that need a CIDR identity, for all Services that the references
+    match.
+    """
     return {str(each) for service in services.find(references) for each in listed_prefixes(services.parts_of(service))}

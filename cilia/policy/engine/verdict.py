@@ -28,12 +28,12 @@ from cilia.policy.engine.port_ranges import PORT_BITS
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Verdict on a packet, and the entry that gives it; ``key`` is None when nothing matches
-    (default deny).
+    """A packet's verdict and the deciding entry. ``key`` is None if no entry matches (default
+    deny).
     """
 
     allowed: bool
-    """It passes; also if it does so only since its denial is ``audited``."""
+    """The packet is forwarded. This includes packets whose denial is only ``audited``."""
     key: PolicyKey | None = None
     entry: PolicyEntry | None = None
     pattern: str | None = None
@@ -50,7 +50,7 @@ class Verdict:
 
     @property
     def audited(self) -> bool:
-        """Tell whether it would be denied, were it not for an audit."""
+        """Whether the packet would be denied without audit mode."""
         if self.entry is None:
             return False
         return self.entry.precedence == AUTH_AUDITED_DENY if self.is_authenticated else self.entry.audit
@@ -62,7 +62,7 @@ class Verdict:
 
     @property
     def cookie(self) -> int:
-        """Number of the policy that decided; 0 for a default."""
+        """The cookie of the deciding policy; 0 for a default."""
         return self.entry.cookie if self.entry else 0
 
 
@@ -71,13 +71,14 @@ DEFAULT_DENY = Verdict(False)
 
 
 class StateLookup:
-    """Map state in the form in which many packets are looked up.
+    """A subject's policy map entries, indexed for many lookups.
 
-    Like the data plane it probes for the lengths of prefix that are in use, and for no others.
-    It assumes that the cluster encrypts, so that all pods are authenticated.
+    Like the data plane, it probes only the port prefix lengths that are in use. It assumes that the
+    cluster encrypts, so that all pods are authenticated.
 
     Args:
-        unknown_pod_of: Gives the unknown pod of the remote cluster that a number is of, if it is.
+        unknown_pod_of: Maps a remote cluster's identity to the identity of that cluster's unknown
+            pods, and any other identity to None.
         rows_of_set: Returns the rows of a shared set. It matters only for identities that the
             policy was not resolved with.
     """
@@ -201,7 +202,7 @@ class StateLookup:
         return entries.get((0, 0, 0))
 
     def _set_of(self, peer: Identity, egress: bool) -> Identity:
-        """Return the set that a peer is a member of; itself if it has entries of its own."""
+        """Return the ID of a peer's set, or the peer's own identity if it is in no set."""
         unknown, found = self._unknown_pod_of(peer), self._for_everything(peer, egress)
         if found is None and unknown is not None:
             found = self._for_everything(unknown, egress)
@@ -209,8 +210,8 @@ class StateLookup:
             return Identity(found[1].peer_set or peer)
         if egress in self._shared and not is_member(self._shared[egress], peer):
             return peer
-        is_ours = unknown is None and is_any_pod(peer)
-        return Identity(EVERY_POD) if is_ours and (egress, EVERY_POD) in self._entries else peer
+        is_local_pod = unknown is None and is_any_pod(peer)
+        return Identity(EVERY_POD) if is_local_pod and (egress, EVERY_POD) in self._entries else peer
 
     def _for_everything(self, peer: Identity, egress: bool) -> Found | None:
         return self._entries.get((egress, peer), {}).get((0, 0, 0))
@@ -219,7 +220,7 @@ class StateLookup:
 def decide(
     state: Mapping[PolicyKey, PolicyEntry], peer: Identity, *, egress: bool, protocol: int, port: int
 ) -> Verdict:
-    """Look one packet up; for many, :class:`StateLookup` is prepared once."""
+    """Return the verdict for one packet. Use :class:`StateLookup` for many packets."""
     return StateLookup(state).decide(peer, egress=egress, protocol=protocol, port=port)
 
 

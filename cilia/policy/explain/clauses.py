@@ -20,11 +20,11 @@ class Clause(NamedTuple):
 
     @property
     def http(self) -> HttpRule:
-        """Its conditions on a request."""
+        """The clause's conditions on an HTTP request."""
         return self.rule.http[0] if self.rule.http else HttpRule()
 
     def describe(self) -> RuleClause:
-        """Return it for a response."""
+        """Return the clause in its wire format."""
         return RuleClause(self.path.policy, self.path.rule, describe_clause(self.rule))
 
 

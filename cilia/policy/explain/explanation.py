@@ -45,15 +45,15 @@ from cilia.policy.explain.suggestion import allow_policy
 MAX_NEAR: Final = 3
 MAX_CLAUSES: Final = 20
 SUBJECT_WEIGHT: Final = 2
-"""A policy for somebody else is less likely what its author meant than a rule for another peer or
-port.
+"""Ranks near misses: a policy for other pods is less likely to be the intended one than a rule for
+another peer or port.
 """
 NOBODY_WEIGHT: Final = 1_000
-"""A rule that names nobody isolates, and is no attempt to allow something."""
+"""Ranks a rule without any peer last, because its purpose is to isolate, not to allow."""
 
 
 def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> Explained:
-    """Explain what a request asks about.
+    """Explain the flow that a request describes.
 
     Raises:
         UnknownParty, BadPort, BadName, BadRequest: A part of the flow is invalid.
@@ -62,7 +62,7 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     port, protocol = read_port(request.port)
     number = destination.number(port, protocol)
     if number is None:
-        raise UnknownParty(port, f"is not a named port of {destination.name}, or has several numbers there")
+        raise UnknownParty(port, f"is not a named port of {destination.name}, or maps to several port numbers")
     names = {*destination.names, *(read_name("fqdn", each) for each in request.names)}
     http = read_request(request.request, protocol, request.query)
     packet = Packet(protocol, number, read_query(request.query, protocol), http)
@@ -92,7 +92,7 @@ def explain(judge: Judge, source: Party, destination: Party, packet: Packet) -> 
 
 
 def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> Side:
-    """Explain what the policies of one end say."""
+    """Explain the verdict of the source's egress policies or the destination's ingress policies."""
     judged = judge.judge_side(subject, peer, packet, egress=egress)
     clauses = judged.request.clauses if judged.request else clauses_of(judged.proxied)
     more = [f"{len(clauses) - MAX_CLAUSES} more HTTP or TLS rules are not shown"] if len(clauses) > MAX_CLAUSES else []
@@ -135,7 +135,7 @@ def _authentication(judge: Judge, subject: Party, deciding: Sequence[RulePath]) 
 
 
 def _services(judge: Judge, subject: Party, peer: Party, deciding: Sequence[RulePath]) -> tuple[str, ...]:
-    """Return the services by which some rules mean a peer."""
+    """Return the Services through which the deciding rules match a peer."""
     index = judge.engine.services
     found = {
         service
@@ -154,7 +154,7 @@ def _specs(engine: Engine) -> Iterator[tuple[str, Spec]]:
 
 
 def _lookup(rule: Rule, subject: Party, peer: Party) -> NameLookup:
-    """Return where a rule looks port names up: at the destination."""
+    """Return the lookup for a rule's named ports, which are resolved at the destination."""
     return lookup_in((peer if rule.egress else subject).peer.ports)
 
 

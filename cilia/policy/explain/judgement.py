@@ -35,7 +35,7 @@ class SideVerdict:
     rules: tuple[RulePath, ...] = ()
     isolated_by: tuple[str, ...] = ()
     audited: bool = False
-    """It is denied, but an audit lets it through."""
+    """The flow is denied, but audit mode forwards it."""
     proxied: ProxyRules = ()
     denies_unmatched: bool = False
     """Envoy denies the requests that ``proxied`` does not allow."""
@@ -52,14 +52,14 @@ class SideVerdict:
 
 
 class Judgement(NamedTuple):
-    """Verdicts of both sides; the second is not asked if the first denies."""
+    """The egress and ingress verdicts of a flow. Ingress does not count if egress denies."""
 
     egress: SideVerdict
     ingress: SideVerdict
 
     @property
     def allowed(self) -> bool:
-        """Tell whether the flow passes."""
+        """Whether the flow passes."""
         return self.egress.allowed and self.ingress.allowed
 
     @property
@@ -69,7 +69,7 @@ class Judgement(NamedTuple):
 
     @property
     def deciding(self) -> tuple[SideVerdict, ...]:
-        """The sides that the data plane asks: egress, and ingress unless that denied."""
+        """The sides that the data plane evaluates: egress, and ingress unless egress denies."""
         return (self.egress, self.ingress) if self.egress.allowed else (self.egress,)
 
 
@@ -81,13 +81,11 @@ class Applying(NamedTuple):
     """Keys of the policies that isolate it for ingress, and for egress."""
     admits_host: bool
     enforced: "Applying | None" = None
-    """Less what audited policies deny; None if there are none."""
+    """The rules and defaults without audited denials; None if no audited policy applies."""
 
 
 class Judge:
-    """Judges flows under policies that don't change; ends must be the same objects to profit from
-    what is remembered.
-    """
+    """Evaluates flows against fixed policies. Reuse the same parties to benefit from its caches."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -96,7 +94,7 @@ class Judge:
         self._applying: dict[Peer, Applying] = {}
         self._selects: dict[tuple[int, Peer], bool] = {}
         self._covering: dict[tuple[bool, Packet], frozenset[Match]] = {}
-        self._matches: dict[tuple[int, Peer], frozenset[Match]] = {}  # rules and selectors by id(): they stay
+        self._matches: dict[tuple[int, Peer], frozenset[Match]] = {}  # by id(); the rules outlive this cache
 
     @property
     def rules(self) -> Iterator[RulePath]:
@@ -224,8 +222,10 @@ class Judge:
         return found
 
     def _admits_host(self, subject: Party, specs: Iterable[tuple[str, Spec]]) -> bool:
-        """Tell whether its node reaches the subject; one without labels yet only if a policy has
-        rules for ingress.
+        """Return True if the subject's own node may reach it by default.
+
+        For an ``init`` endpoint, which has no labels yet, this requires a policy with ingress
+        rules.
         """
         has_ingress = any(not rule.egress for _, spec in specs for rule in spec.rules)
         return self.engine.options.admit_host and (subject.peer.identity != INIT or has_ingress)

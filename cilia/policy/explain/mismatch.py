@@ -26,16 +26,18 @@ from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import Party
 
 MAX_NAMES: Final = 3
-_OURS: Final = {False: "a pod of this cluster", True: "an address in this cluster or outside the mesh"}
-"""Wish of a selector that reaches no remote cluster, by whether it is one of addresses."""
+_LOCAL_SCOPE: Final = {False: "a pod of this cluster", True: "an address in this cluster or outside the mesh"}
+"""The text for what a selector of only the local cluster requires, by ``is_by_address``."""
 
 
 def differ_from_selector(selector: Selector, end: Party, criterion: Criterion) -> tuple[Mismatch, ...]:
-    """Return what keeps a selector, a rule's ``criterion``, from selecting a party."""
+    """Return the reasons why a rule's subject or peer selector does not match a party."""
     found = [_unmet(item, end, criterion) for item in selector.requirements if not item.admits(end.peer.labels)]
     if not reaches(selector, end.peer):
         return (
-            Mismatch(criterion, MismatchKind.CLUSTER, _OURS[selector.is_by_address], f"cluster={end.peer.cluster}"),
+            Mismatch(
+                criterion, MismatchKind.CLUSTER, _LOCAL_SCOPE[selector.is_by_address], f"cluster={end.peer.cluster}"
+            ),
             *found,
         )
     if not found and end.peer.is_unknown and not selector.is_by_address and not asks_only_cluster(selector):
@@ -66,7 +68,7 @@ def _unmet(item: Requirement, end: Party, criterion: Criterion) -> Mismatch:
     found = f"no {key}" if value is None else f"{key}={value}"
     if kind is MismatchKind.NAMESPACE and value is None and not end.namespace:
         found = _kind(end)
-    return Mismatch(criterion, kind, _wish(item, key), found)
+    return Mismatch(criterion, kind, _describe_requirement(item, key), found)
 
 
 def describe_selector(selector: Selector) -> str:
@@ -87,10 +89,10 @@ def _describe(item: Requirement) -> str:
     if item.source in (RESERVED, CIDR):
         return f"not {item.key}" if item.operator is Operator.ABSENT else item.key
     key = {NAMESPACE: "namespace", CLUSTER: "cluster"}.get(item.key, item.key.replace(NAMESPACE_LABELS, "namespace's "))
-    return _wish(item, key if item.source in ("any", "k8s") else f"{item.source}:{key}")
+    return _describe_requirement(item, key if item.source in ("any", "k8s") else f"{item.source}:{key}")
 
 
-def _wish(item: Requirement, key: str) -> str:
+def _describe_requirement(item: Requirement, key: str) -> str:
     match item.operator:
         case Operator.IN:
             return f"{key}={item.values[0]}" if len(item.values) == 1 else f"{key} in ({', '.join(item.values)})"
@@ -133,7 +135,7 @@ def _addresses(end: Party) -> str:
 
 
 def differ_from_peers(rule: Rule, peer: Party) -> tuple[Mismatch, ...]:
-    """Return what keeps the nearest of a rule's peers from being this one."""
+    """Return the reasons why the closest of a rule's peer selectors does not match a peer."""
     if rule.fqdns:
         if not peer.is_external:
             return (_other_name(f"an external address of {_some(rule.fqdns)}", _kind(peer)),)
@@ -178,7 +180,7 @@ def _some(names: Sequence[str]) -> str:
 
 
 def differ_from_ports(rule: Rule, packet: Packet, lookup: NameLookup) -> tuple[Mismatch, ...]:
-    """Return what keeps the nearest of a rule's ports from being this one."""
+    """Return the reason why the closest of a rule's ports does not match a packet."""
     if rule.ports is None:
         return ()
     ranked = [_port(port, packet, lookup, rule.deny) for port in rule.ports]

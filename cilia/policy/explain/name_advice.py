@@ -1,4 +1,6 @@
-"""Adds to an egress verdict how it depends on DNS: notes, and the DNS rule that is missing."""
+"""Adds DNS advice to the explanation of an egress verdict: why ``toFQDNs`` did not match, and which
+DNS rule is missing.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -48,7 +50,7 @@ def advise_on_names(
         if not judge.can_learn(subject, name):
             servers = _find_servers(judge, rules)
             lack = f"no DNS rule that allows {name}" if any(rule.dns for rule in rules) else "no DNS rule (rules.dns)"
-            notes.append(f"{subject.name} has {lack}; toFQDNs allows only addresses that were looked up under one")
+            notes.append(f"{subject.name} has {lack}; toFQDNs allows only addresses resolved through a DNS rule")
         if side.suggestion:
             home = judge.engine.home
             suggestion = allow_policy(
@@ -59,7 +61,7 @@ def advise_on_names(
                 notes.append("the suggested DNS rule trusts every server; add the pod's DNS server as its peer")
     needs_names = bool(patterns) and peer.is_external and peer.address is not None and not peer.names
     if needs_names:
-        notes.append(f"no name is known for {peer.name}, so toFQDNs does not apply; --fqdn NAME specifies one")
+        notes.append(f"no name is known for {peer.name}, so toFQDNs does not apply; use --fqdn NAME to give a name")
     return structs.replace(side, notes=tuple(notes), needs_names=needs_names)
 
 

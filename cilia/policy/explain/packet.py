@@ -10,7 +10,7 @@ from cilia.policy.explain.names import BadName, read_name
 
 
 class BadPort(PolicyError):
-    """A text is no port and protocol, or nothing that begins a flow."""
+    """A port argument is malformed, or names a kind of packet that cannot start a flow."""
 
     def __init__(self, text: str, reason: str = "must be a port/protocol, such as 80/TCP, 8/ICMP or GRE") -> None:
         super().__init__(f"port {text!r}: {reason}")
@@ -48,10 +48,10 @@ def read_query(text: str, protocol: int) -> str:
 
 
 def read_port(text: str) -> tuple[str, int]:
-    """Read ``port/protocol`` into the port, a number or a name, and the number of the protocol.
+    """Parse ``port/protocol``. Return the port's number or name, and the IP protocol number.
 
     Raises:
-        BadPort: It is not of that form, or no packet of that kind begins a flow.
+        BadPort: The text is malformed, or such a packet cannot start a flow.
     """
     port, _, protocol = ("0", "", text) if text in PORTLESS else text.partition("/")
     try:
@@ -62,10 +62,10 @@ def read_port(text: str) -> tuple[str, int]:
         raise BadPort(text)
     if number in EXTENSIONS:
         raise BadPort(text, "is an IPv6 extension header, not a protocol")
-    questions = ICMP_ANSWERS.get(number, {}).values()
-    if questions and (not port.isdigit() or int(port) not in questions):
-        types = ", ".join(map(str, sorted(questions)))
-        raise BadPort(text, f"cannot start a flow; use a request type ({types}): replies and errors follow it")
-    if not questions and number not in TRANSPORTS.values() and port != "0":
+    request_types = ICMP_ANSWERS.get(number, {}).values()
+    if request_types and (not port.isdigit() or int(port) not in request_types):
+        types = ", ".join(map(str, sorted(request_types)))
+        raise BadPort(text, f"cannot start a flow; use a request type ({types}); its replies and errors need no rule")
+    if not request_types and number not in TRANSPORTS.values() and port != "0":
         raise BadPort(text, f"protocol {protocol_name(number)} has no ports")
     return port, number

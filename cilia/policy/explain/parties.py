@@ -28,11 +28,11 @@ NOT_ALLOCATED: Final = Identity(0)
 
 
 class Owner(NamedTuple):
-    """Pod or node of the cluster that somebody asked for.
+    """The pod or node that has a given name or address.
 
     Attributes:
-        name: ``namespace/name`` of a pod; a node's name.
-        node: Name of the node that it is, or where it lives; empty: not known.
+        name: A pod's ``namespace/name``, or a node's name.
+        node: The name of the node itself, or of the pod's node; empty if unknown.
         host: A node's identity for its own pods.
     """
 
@@ -44,7 +44,7 @@ class Owner(NamedTuple):
 
 
 class Directory(Protocol):
-    """Lookup of who lives in the cluster."""
+    """Looks up the cluster's pods and nodes."""
 
     def pod(self, name: str) -> Owner | None:
         """Return a pod by ``namespace/name``."""
@@ -56,7 +56,7 @@ class Directory(Protocol):
 
 
 class UnknownParty(PolicyError):
-    """A name means nobody in this cluster."""
+    """A flow's source or destination cannot be resolved in this cluster."""
 
     def __init__(
         self, name: str, reason: str = "is not a pod, workload, node, identity, entity or address of this cluster"
@@ -67,12 +67,12 @@ class UnknownParty(PolicyError):
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """One end of a flow.
+    """The source or destination of a flow.
 
     Attributes:
-        is_subject: Policies are enforced for it.
-        address: Of an end outside of the cluster, if one is known.
-        owner: The pod or the node, where one of the cluster is meant.
+        is_subject: Policies are enforced for this party.
+        address: The address of an external party, if known.
+        owner: The pod or node, if the party is in the cluster.
         names: DNS names by which the source has looked up this destination.
         resolvers: The DNS servers of a source, with their ports; empty if they are unknown.
     """
@@ -92,13 +92,11 @@ class Party:
 
     @property
     def namespace(self) -> str:
-        """The workload's namespace; empty for everybody else."""
+        """The workload's namespace; empty if the party is not a workload."""
         return self.peer.labels.get(("k8s", NAMESPACE), "")
 
     def number(self, port: str, protocol: int) -> int | None:
-        """Return the number of a port that may go by a name; None if no pod, or more than one port,
-        has the name.
-        """
+        """Resolve a port number or name. Return None if the name is undefined or ambiguous."""
         if port.isdigit():
             return int(port)
         found = {item.port for item in self.peer.ports if (item.name, item.protocol) == (port, protocol)}
@@ -108,10 +106,10 @@ class Party:
 def find_parties(
     engine: Engine, source: PeerSelector, destination: PeerSelector, directory: Directory
 ) -> tuple[Party, Party]:
-    """Find both ends of a flow. A node is the host to the pods that live there.
+    """Resolve a flow's source and destination. For its own pods, a node resolves to ``host``.
 
     Raises:
-        UnknownParty: One is nobody.
+        UnknownParty: The source or the destination does not exist.
     """
     one = find_party(engine, source, directory)
     is_known = destination.labels or "." not in destination.name or _find_named(destination, directory)
@@ -128,10 +126,10 @@ def _as_seen_by(engine: Engine, party: Party, other: Party) -> Party:
 
 
 def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Party:
-    """Find an end of a flow; a node is another node than that of the other end.
+    """Resolve one end of a flow. A node resolves to a remote node.
 
     Raises:
-        UnknownParty: There is none of this name.
+        UnknownParty: Nothing has this name.
     """
     if party.labels:
         return _imagined(engine, party)
@@ -159,10 +157,10 @@ def _find_named(party: PeerSelector, directory: Directory) -> Owner | None:
 
 
 def find_unknown_pod(labels: Mapping[Identity, Labels], cluster: str) -> Owner:
-    """Return the pods of a remote cluster of which nothing more is known.
+    """Return the placeholder for a remote cluster's pods whose labels are unknown.
 
     Raises:
-        UnknownParty: No identity stands for them.
+        UnknownParty: The cluster has no such identity.
     """
     own = {cluster_label(cluster)}
     identity = next((identity for identity, each in labels.items() if each == own), None)
@@ -176,23 +174,21 @@ def _party_of(engine: Engine, owner: Owner) -> Party:
 
 
 def party_of_identity(engine: Engine, identity: Identity, name: str) -> Party:
-    """Return an identity as an end.
+    """Return the party for an identity.
 
     Raises:
-        UnknownParty: Nobody has it.
+        UnknownParty: The engine does not know the identity.
     """
     peer = engine.peer(identity)
     if peer is None:
-        raise UnknownParty(name, "has an identity that is not known yet")
+        raise UnknownParty(name, "has an identity that the policy engine does not know; if it is new, try again")
     if is_own_node(identity):
         peer = replace(peer, identity=Identity(Reserved.HOST))
     return Party(name, peer, identity in engine.subjects)
 
 
 def party_of_address(engine: Engine, address: Prefix, more_labels: Labels = frozenset()) -> Party:
-    """Return an address outside of the cluster, which goes by the longest prefix that policies name
-    for it.
-    """
+    """Return the party for an external address, labelled with its longest prefix in any policy."""
     covering = (address.supernet(new_prefix=length) for length in range(address.prefixlen, 0, -1))
     prefix = next((each for each in covering if each in engine.prefixes), address.supernet(new_prefix=0))
     dual_stack = engine.options.dual_stack
@@ -207,9 +203,7 @@ def party_of_name(engine: Engine, name: str) -> Party:
 
 
 def _imagined(engine: Engine, party: PeerSelector) -> Party:
-    """Return what a pod with these labels would be; its namespace has the labels that other pods of
-    it show.
-    """
+    """Return a hypothetical pod with the given labels. Namespace labels come from existing pods."""
     try:
         given = parse_labels(party.labels)
     except BadLabel as error:

@@ -10,16 +10,16 @@ from cilia.policy.engine.rules import Prefix
 from cilia.policy.explain.packet import Packet
 
 WRAPPING: Final = (IpProtocol.IPIP, IpProtocol.IPV6, IpProtocol.GRE)
-"""Protocols that carry a packet which a node with such a tunnel would take out, and believe."""
+"""Encapsulation protocols. A node with such a tunnel would unwrap and trust the inner packet."""
 TUNNEL: Final = Packet(IpProtocol.UDP, TUNNEL_PORT)
-"""Packets of the overlay; nodes speak it, and a cluster may have set another port."""
+"""Overlay packets, which only nodes may send. A cluster may be configured with another port."""
 
 
 def is_prohibited(peer: Identity, address: Prefix | None, packet: Packet, *, egress: bool) -> bool:
-    """Tell whether no policy lets a pod send a packet to a peer, or get it from one.
+    """Return True if a packet between a pod and a peer is dropped regardless of policy.
 
     Args:
-        address: The peer's, if it is known by one.
+        address: The peer's address, if known.
     """
     if address is not None and is_martian(address):
         return True
@@ -30,8 +30,9 @@ def is_prohibited(peer: Identity, address: Prefix | None, packet: Packet, *, egr
 
 
 def is_martian(address: Prefix) -> bool:
-    """Tell whether no single host has an address (RFC 1122, 3.2.1.3; RFC 4291, 2.4), or, of IPv6,
-    only one at the same link.
+    """Return True for an address that identifies no single host, or is IPv6 link-local.
+
+    See RFC 1122, 3.2.1.3 and RFC 4291, 2.4.
     """
     first = address.network_address
     if first.version == 4:

@@ -30,7 +30,7 @@ def differ_from_request(clause: Clause, request: HttpRequest, *, tls: bool) -> I
     if not request.method or not rule.http:
         return
     if request.method == "CONNECT" and not allows_tunnel(http):
-        yield _other(MismatchKind.METHOD, "another method, because it does not name only CONNECT", "CONNECT")
+        yield _other(MismatchKind.METHOD, "another method (CONNECT needs a rule for only that method)", "CONNECT")
     elif not matches(http.method, request.method):
         yield _other(MismatchKind.METHOD, http.method, request.method)
     if not matches(http.path, path := normalise_path(request.path)):
@@ -83,7 +83,7 @@ def request_notes(judged: SideVerdict, packet: Packet) -> Iterator[str]:
         yield verdict.reason
     if any(clause.rule.http for clause in verdict.clauses):
         if not request.method:
-            yield "HTTP rules limit the requests of this connection; --method and --path explain one"
+            yield "HTTP rules limit the requests of this connection; use --method and --path to explain a request"
         elif (normalised := normalise_path(request.path)) != request.path:
             yield f"the path is normalised to {normalised}"
     for clause in verdict.clauses[:1]:

@@ -1,4 +1,4 @@
-"""Validates the request in a policy query."""
+"""Validates the HTTP request or TLS server name for which a user wants a verdict explained."""
 
 import re
 from typing import Final

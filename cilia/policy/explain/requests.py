@@ -1,8 +1,8 @@
-"""Evaluates a request under the HTTP and TLS rules of one end, as far as it is known.
+"""Evaluates a request under the HTTP and TLS rules of its source or its destination.
 
-:mod:`cilia.proxy.matching` decides. This module adds all the clauses that match, and the request
-that the other end receives. If a verdict depends on a value that is unknown, the request is assumed
-to match, and the result says so.
+:mod:`cilia.proxy.matching` computes the verdict. This module also returns all matching rules, and
+the request as Envoy forwards it. If a verdict depends on an unknown value, the request is assumed
+to match, and the result states that assumption.
 """
 
 from collections.abc import Iterator, Sequence

@@ -15,11 +15,13 @@ from cilia.policy.engine.rules import Operator, Requirement, Selector
 
 MAX_ISOLATING: Final = 4
 MAX_COMPARED: Final = 200
-"""Identities whose labels are compared with a requirement."""
+"""Maximum number of identities whose labels are compared with a requirement."""
 
 
 def find_isolation(engine: Engine, subject: Identity, *, egress: bool) -> Isolation | None:
-    """Return by what a subject is denied by default in a direction; None if it isn't."""
+    """Return the cause of a subject's default deny in a direction, or None if it is not
+    isolated.
+    """
     specs = sorted((spec.audit, key) for key, spec in engine.specs_of(subject) if spec.isolates(egress))
     is_closed = engine.mode is Mode.ALWAYS or subject == INIT
     if engine.mode is Mode.NEVER or not (specs or is_closed):
@@ -30,8 +32,8 @@ def find_isolation(engine: Engine, subject: Identity, *, egress: bool) -> Isolat
 
 
 def guess_label(engine: Engine, selector: Selector, living: Container[Identity]) -> str:
-    """Return the label that, in place of one of its own, would have a selector select somebody of
-    the ``living``; empty if none is near.
+    """Suggest a correction for a misspelt label, with which a selector would match an identity in
+    ``living``. Return an empty string if no label is similar.
     """
     guesses = list[tuple[int, str]]()
     for wanted in selector.requirements:

@@ -69,7 +69,7 @@ def allow_policy(
         "enableDefaultDeny": {direction: False},
         direction: rules,
     }
-    # applied, it must not take the place of the one for another flow
+    # The checksum keeps this policy from overwriting the suggestion for another flow.
     metadata = {"name": f"{_name(direction, peer, packet)}-{zlib.crc32(repr(spec).encode()):08x}"}
     if subject.namespace:
         metadata["namespace"] = subject.namespace
@@ -120,7 +120,7 @@ def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | N
         return ("Nodes", [{"matchLabels": own}]) if own else ("Entities", ["remote-node"])
     if any(source == CIDR for source, _ in peer.peer.labels):
         return "CIDR", [str(next(iter(peer.peer.prefixes)))]
-    if not peer.namespace:  # nor for an unknown pod, which would be to let its whole cluster in
+    if not peer.namespace:  # includes unknown pods: a rule for them would allow their entire cluster
         return None
     selector = _select(peer)
     if peer.namespace != subject.namespace:

@@ -1,4 +1,4 @@
-"""Compares a clause with a recorded request, whose host, headers and query are unknown."""
+"""Matches an HTTP rule against a recorded request, whose host, headers and query are unknown."""
 
 import re
 from typing import Final

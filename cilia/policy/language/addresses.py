@@ -28,9 +28,10 @@ _LENGTH: Final = re.compile(r"[0-9]{1,3}")
 
 
 def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
-    """Read ``address/length``; bits behind the length are cut off.
+    """Read ``address/length``, and clear the host bits.
 
-    ``bare``: an address alone is allowed.
+    Args:
+        bare: Also accept an address without a length.
     """
     text = at.text()
     address, slash, length = text.partition("/")
@@ -65,7 +66,7 @@ def read_cidr_set(at: Field) -> Selector:
 
 
 GROUP: Final = "io.cilium.policy.cidrgroup"
-"""Key that prefixes of any group bear."""
+"""The label key that the prefixes of every CIDR group have."""
 
 
 def _items(at: Field | None) -> Iterable[Field]:
@@ -73,7 +74,7 @@ def _items(at: Field | None) -> Iterable[Field]:
 
 
 def _select_group(at: Field, *, by_name: bool, holes: tuple[Prefix, ...]) -> Selector:
-    """Return the selector of what lies in the groups of a name, or with the labels, but not in
+    """Return the selector for CIDR groups by name or by labels, except the prefixes in
     ``holes``.
     """
     if by_name:

@@ -1,4 +1,4 @@
-"""CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy (cilium.io/v2)."""
+"""Parses the specs of CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy (cilium.io/v2)."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -88,7 +88,7 @@ def _check_texts(body: Mapping) -> None:
 
 
 def _subject(body: Mapping, namespace: str) -> Selector | None:
-    """Return who the policy is for; None if that is the nodes, which have no endpoint yet."""
+    """Return the subject selector, or None for a ``nodeSelector``, which is not enforced yet."""
     endpoints, nodes = body.get("endpointSelector"), body.get("nodeSelector")
     if nodes is None:
         return read_subject(body.require("endpointSelector"), cilium_key, namespace)
@@ -137,7 +137,7 @@ def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
         ports = tuple(dict.fromkeys(port for part in parts for port in part.ports))
         return [Rule(egress, deny, None if deny else (), ports or None, rule.path)]
     if not present and not parts[0].ports:
-        rule = replace(rule, peers=())  # an empty rule isolates and says nothing else
+        rule = replace(rule, peers=())  # an empty rule only turns default deny on
     elif len(present) == 1 and (services := _section(body, "toServices")):
         rule = replace(rule, services=tuple(map(read_service, services)))
     elif len(present) == 1 and (fqdns := body.get("toFQDNs")) is not None:
@@ -190,7 +190,7 @@ def _nodes(at: Field, _: str) -> list[Selector]:
 
 def _services(at: Field, _: str) -> list[Selector]:
     read_each(at.items(), read_service)
-    return []  # the engine knows whom they stand for
+    return []  # the engine expands Services into peers
 
 
 def _fqdns(at: Field, _: str) -> list[Selector]:

@@ -15,7 +15,7 @@ _PLAIN_KEY: Final = re.compile(r"[A-Za-z][A-Za-z0-9]*")
 _RULE: Final = re.compile(r".*?\b(ingress|egress)(?P<deny>Deny)?\[\d+\]")
 _LAST_STEP: Final = re.compile(r"\[[^\[]*$|\.?[^.\[]*$")
 MAX_ERRORS: Final = 50
-"""Errors of an object after which no more are looked for."""
+"""Validation of an object stops after this many errors."""
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -32,7 +32,7 @@ class Document:
     name: str = ""
     places: Places = field(default_factory=dict)
     find_places: Callable[[], Places] = dict
-    """Finds them for a message, if they weren't noted when it was read."""
+    """Computes ``places`` for an error message, if the parser did not record them."""
     allow_unenforced: bool = False
     is_imported: bool = False
     """An API server of Kubernetes has accepted it."""
@@ -44,7 +44,7 @@ class Document:
     """Warnings about accepted fields that are left out of the stored object."""
 
     def place(self, path: str) -> tuple[int, int]:
-        """Return line and column of a field; of one that is missing, those of what lacks it."""
+        """Return a field's line and column. For a missing field, return those of its parent."""
         self.places = self.places or self.find_places() or {"": (0, 0)}
         while path and path not in self.places:
             path = _LAST_STEP.sub("", path, count=1)
@@ -52,7 +52,7 @@ class Document:
 
 
 class Field(Struct, frozen=True):
-    """Value and its path; the readers of types refuse what doesn't fit and name the path."""
+    """A value and its path. The typed readers reject an invalid value and name the path."""
 
     document: Document
     path: str
@@ -71,11 +71,11 @@ class Field(Struct, frozen=True):
         self.document.warnings.append(str(self._error(BadPolicy, reason)))
 
     def mark_unenforced(self, reason: str = "not enforced yet") -> None:
-        """Note that a valid value has no effect yet; whoever builds rules of it sees to it that
-        nothing opens.
+        """Record that a valid value has no effect yet. The caller must ensure that it allows no
+        traffic.
 
         Raises:
-            NotEnforced: Such values aren't allowed here.
+            NotEnforced: The document does not have ``allow_unenforced`` set.
         """
         if not self.document.allow_unenforced:
             advice = f"--allow-unenforced stores it, and then {describe_enforced_part(self.path)}"
@@ -111,7 +111,7 @@ class Field(Struct, frozen=True):
         return self.value
 
     def integer(self, low: int, high: int) -> int:
-        """Read a whole number of ``low``..``high``."""
+        """Read an integer from ``low`` to ``high``, inclusive."""
         if not isinstance(self.value, int) or isinstance(self.value, bool):
             self.refuse("must be a whole number")
         if not low <= self.value <= high:
@@ -119,7 +119,7 @@ class Field(Struct, frozen=True):
         return self.value
 
     def one_of(self, choices: Sequence[str]) -> str:
-        """Read one of a few texts."""
+        """Read a string that must be one of ``choices``."""
         text = self.text()
         if text not in choices:
             self.refuse(f"must be one of {', '.join(choices)}{suggest(text, choices)}")
@@ -127,10 +127,10 @@ class Field(Struct, frozen=True):
 
 
 def read_each(items: Iterable[T], read: Callable[[T], U]) -> list[U]:
-    """Read things that don't depend on each other; one that is wrong hides no other's error.
+    """Read independent items, and continue past invalid items to collect their errors.
 
     Raises:
-        BadPolicy: The first error, with the others.
+        BadPolicy: The first error, with the remaining errors in ``others``.
     """
     found, errors = [], list[BadPolicy]()
     for item in items:
@@ -147,7 +147,7 @@ def read_each(items: Iterable[T], read: Callable[[T], U]) -> list[U]:
 
 
 def read_both(one: Callable[[], T], other: Callable[[], U]) -> tuple[T, U]:
-    """Read two things of different kinds, as :func:`read_each` does."""
+    """Call two readers of different types, and collect their errors as :func:`read_each` does."""
     first, second = read_each((one, other), lambda read: read())
     return first, second  # type: ignore[return-value]
 
@@ -161,9 +161,7 @@ def describe_enforced_part(path: str) -> str:
 
 
 def path_in_object(at: Field) -> str:
-    """Return the path of a field of ``spec`` within its object, be that an element of a List or
-    not.
-    """
+    """Return a field's path from ``spec`` onwards, without the path of any enclosing List."""
     return at.path[at.path.index("spec") :]
 
 
@@ -181,7 +179,7 @@ class Mapping:
         return self._values.get(key) is not None
 
     def only(self, *known: str) -> "Mapping":
-        """Refuse fields that the language doesn't have."""
+        """Reject all fields other than ``known``."""
         if unknown := [key for key, item in self._values.items() if key not in known and item is not None]:
             read_each(unknown, lambda key: self.require(key).refuse(f"unknown field{suggest(key, known)}"))
         return self
@@ -213,7 +211,7 @@ class Mapping:
         return () if found is None else tuple(read_each(found.items(), read))
 
     def inner(self, key: str) -> "Mapping":
-        """Return a mapping that may be absent, and is empty then."""
+        """Return a nested mapping, or an empty mapping if the field is absent."""
         found = self._field(key, self._values.get(key))
         return Mapping(found, {}) if found.value is None else found.mapping()
 

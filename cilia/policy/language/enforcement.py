@@ -1,4 +1,4 @@
-"""Enforcement: the object that sets its mode, and the annotation that audits one policy.
+"""Parses the object that sets the cluster's enforcement mode, and a policy's audit annotation.
 
 ::
 
@@ -7,8 +7,8 @@
     metadata: {name: cluster}
     spec: {mode: default, audit: false, peerClusters: local}
 
-It is stored beside the policies, so it changes in their transactions, has their history, and is
-acknowledged as they are.
+The object is stored with the policies, so it shares their transactions, history and
+acknowledgements.
 """
 
 import json
@@ -25,7 +25,9 @@ ENFORCEMENT: Final = "CiliaEnforcement"
 NAME: Final = "cluster"
 KEY: Final = policy_object_key(ENFORCEMENT, "", NAME)
 AUDIT: Final = "cilia.io/audit"
-"""Annotation of a policy: ``"true"``, and what it alone would deny is let through and reported."""
+"""If this annotation is ``"true"``, traffic that only the policy denies is forwarded and
+reported.
+"""
 _MODES: Final = tuple(mode.value for mode in Mode)
 _CLUSTERS: Final = tuple(each.value for each in Clusters)
 
@@ -37,15 +39,15 @@ class Enforcement:
     mode: Mode = Mode.DEFAULT
     audit: bool = False
     peer_clusters: Clusters = Clusters.LOCAL
-    """Clusters of a mesh that a selector of peers means if it names none."""
+    """The clusters of a mesh that a peer selector covers if it names no cluster."""
 
     @property
     def event(self) -> ModeSet:
-        """The event that puts it in force."""
+        """The event that applies these settings to the engine."""
         return ModeSet(self.mode, self.audit, self.peer_clusters)
 
     def unaudited(self, options: Options) -> Options:
-        """Return the options of an engine that judges under it as if there were no audit."""
+        """Return engine options with this mode and cluster scope, but without audit mode."""
         return replace(options, mode=self.mode, peer_clusters=self.peer_clusters)
 
     @property
@@ -59,10 +61,10 @@ class Enforcement:
 
 
 def read_enforcement(body: Mapping) -> Enforcement:
-    """Read the object; there is one, and what it leaves out has its default.
+    """Read the cluster's only CiliaEnforcement. Omitted fields get their defaults.
 
     Raises:
-        BadPolicy: It has another name, an unknown field or value.
+        BadPolicy: The object has the wrong name, an unknown field or an invalid value.
     """
     name = body.require("metadata").mapping().require("name")
     if name.text() != NAME:
@@ -77,10 +79,10 @@ def read_enforcement(body: Mapping) -> Enforcement:
 
 
 def is_audited(body: Mapping) -> bool:
-    """Tell whether a policy's annotation has it audited.
+    """Return True if a policy's annotation turns audit mode on.
 
     Raises:
-        BadPolicy: The annotation says something else.
+        BadPolicy: The annotation is neither "true" nor "false".
     """
     annotations = body.require("metadata").mapping().get("annotations")
     wanted = annotations.mapping().get(AUDIT) if annotations is not None else None

@@ -7,7 +7,7 @@ from typing import Final
 from cilia.policy.language.documents import Field
 
 MAX_PROGRAM_SIZE: Final = 10_000
-"""Instructions of a compiled expression. Envoy's own limit must be higher."""
+"""Maximum number of instructions of a compiled expression. Envoy's own limit must be higher."""
 MAX_LENGTH: Final = 8192
 
 

@@ -19,7 +19,7 @@ from cilia.proxy.precedence import expects_tls
 _COMPARED_SUBJECTS: Final = 32
 _COMPARED_PAIRS: Final = 10_000
 _COMPARED_ITEMS: Final = 1000
-"""Bounds of the search, which holds up the engine."""
+"""Limits of the search for overlaps, because the search blocks the engine."""
 _WARNINGS: Final = 5
 _Placed = tuple[str, Rule]
 """A rule and its policy's key."""

@@ -45,8 +45,9 @@ def _items(body: Mapping, name: str) -> list[Field]:
 
 
 def read_types(body: Mapping) -> tuple[bool, bool]:
-    """Return whether the policy is for ingress and for egress; without ``policyTypes`` always for
-    ingress.
+    """Return whether the policy applies to ingress and to egress.
+
+    Without ``policyTypes``, it always applies to ingress, and to egress if it has egress rules.
     """
     names = [item.one_of(("Ingress", "Egress")) for item in _items(body, "policyTypes")]
     if not names:

@@ -1,6 +1,6 @@
-"""Validates the structure of groups, and of the fields of ``toPorts`` other than ``ports``.
+"""Validates the structure of ``fromGroups``, ``toGroups`` and the L7 fields of ``toPorts``.
 
-Stored policies have passed these checks, so they must not get stricter.
+Stored policies have passed these checks, so the checks must not get stricter.
 """
 
 from typing import Final
@@ -20,7 +20,7 @@ def check_group(at: Field) -> None:
 
 
 def check_port_rule(body: Mapping, *, egress: bool) -> None:
-    """Check what an element of ``toPorts`` says beyond its ports."""
+    """Validate the fields of a ``toPorts`` element other than ``ports``."""
     rules, listener, names = body.get("rules"), body.get("listener"), body.get("serverNames")
     if rules is not None:
         _check_rules(body, rules, egress=egress)

@@ -22,14 +22,14 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Manifests(ABC, Generic[T]):
-    """Objects of one language in the files that were read, and what else was found there.
+    """The objects of the supported kinds in a set of files, with all errors and warnings.
 
     Attributes:
-        noun: Word for such an object.
-        namespace: Namespace of objects that name none.
-        strict: Objects of foreign kinds are errors.
-        objects: By key; to be used only if there are no ``errors``.
-        skipped: Objects of foreign kinds, as ``file:line:column: kind``.
+        noun: The word for such an object in messages.
+        namespace: The default namespace.
+        strict: Objects of unrelated kinds are errors.
+        objects: The objects by key. Use them only if there are no ``errors``.
+        skipped: Objects of unrelated kinds, as ``file:line:column: kind``.
         warnings: Fields that have no effect and are not stored.
     """
 
@@ -50,7 +50,7 @@ class Manifests(ABC, Generic[T]):
 
     @abstractmethod
     def is_foreign(self, kind: str) -> bool:
-        """Tell whether an unknown kind is somebody else's, and no misspelling."""
+        """Return True if an unknown kind is unrelated, rather than a misspelt supported kind."""
 
     def read(self, source: str, text: str) -> None:
         """Read one more file."""
@@ -108,6 +108,6 @@ class PolicyManifests(Manifests[ParsedPolicy]):
         return policy.key, policy
 
     def is_foreign(self, kind: str) -> bool:
-        """Tell whether a kind is nothing like ours: to skip a misspelt policy leaves pods open."""
+        """Return True if a kind resembles no policy kind. Skipping a typo would leave pods open."""
         is_similar = get_close_matches(kind[:MAX_TEXT_LENGTH].lower(), map(str.lower, KINDS), 1, 0.65)
         return not is_similar and not kind.lower().endswith("networkpolicy")

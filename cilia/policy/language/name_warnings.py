@@ -1,4 +1,4 @@
-"""Warnings about rules by name that are valid, but do not allow what they seem to."""
+"""Warns about ``toFQDNs``, DNS and TLS rules that are valid but do not allow what they seem to."""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cache
@@ -110,7 +110,7 @@ def describe_idle_names(path: str, value: Value) -> Iterator[str]:
                 if reason := _why_idle(normalize_pattern(item), is_peer=".toFQDNs[" in path):
                     yield f"{inner}: {item!r} never matches, because {reason}"
             elif (key, item) in (("dns", []), ("rules", {})):
-                yield f"{inner} is empty, so it restricts nothing and is no DNS rule"
+                yield f"{inner} is empty, so it restricts nothing and does not count as a DNS rule"
             elif item == [] and key in ("http", "serverNames"):
                 yield f"{inner} is empty, so it restricts nothing"
             elif key == "ports" and isinstance(item, list) and any(map(value.get, _TLS_FIELDS)):
@@ -138,7 +138,7 @@ def _why_idle(pattern: str, *, is_peer: bool) -> str:
             f"; write {SUBDOMAINS}{pattern[1:]} for subdomains" if all(labels[1:]) else ""
         )
     if max(map(len, shortest)) > _LABEL_LENGTH or len(".".join(shortest)) > _NAME_LENGTH:
-        return f"a name has at most {_NAME_LENGTH} characters, and a label {_LABEL_LENGTH}"
+        return f"a name has at most {_NAME_LENGTH} characters, and each label at most {_LABEL_LENGTH}"
     if is_peer and len(labels) == 4 and all(map(str.isdecimal, labels)):
         return "addresses are not looked up; use toCIDR"
     return ""

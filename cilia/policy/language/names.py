@@ -33,7 +33,7 @@ def _read_pattern(at: Field) -> str:
 def read_dns_rule(body: Mapping, ports: Ports, *, has_fqdns: bool) -> tuple[Ports, tuple[str, ...]]:
     """Return the ports that an element of ``toPorts`` opens, and the patterns of its DNS rule.
 
-    As in Cilium, ``rules: {}`` and ``dns: []`` are no DNS rule. Under a DNS rule, the protocol ANY
+    As in Cilium, ``rules: {}`` and ``dns: []`` are not DNS rules. In a DNS rule, the protocol ANY
     means UDP and TCP. A rule that cannot work is marked as unenforced instead of being refused,
     because stored policies may have one.
 

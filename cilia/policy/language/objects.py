@@ -10,7 +10,7 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field, Mapping, Value
 
 MAX_CHARACTERS: Final = 1 << 19
-"""Characters of an object as it is stored, and sent to whoever hears of it."""
+"""Maximum length of an object as it is stored and sent to subscribers."""
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _METADATA: Final = (
     "name",
@@ -32,7 +32,7 @@ _METADATA: Final = (
 
 
 def check_namespace(namespace: str, source: str) -> None:
-    """Refuse a request's namespace that is none."""
+    """Reject a request's namespace if it is not a valid name."""
     if not is_label(namespace):
         reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
         raise BadPolicy(source=source or "the request", path="namespace", value=namespace, reason=reason)
@@ -54,12 +54,12 @@ def list_objects(document: Field, kinds: Container[str]) -> Iterator[Field]:
 
 
 def name_field(at: Field) -> Field:
-    """Return an object's name, at which errors of the whole object are told."""
+    """Return an object's name field, where errors about the entire object are reported."""
     return at.mapping().require("metadata").mapping().require("name")
 
 
 def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
-    """Check an object's metadata; return name and namespace, which errors tell from now on.
+    """Validate an object's metadata. Return its name and namespace, and add them to later errors.
 
     Args:
         default_namespace: Empty for a cluster-wide kind. Its namespace is ignored, as in
@@ -84,10 +84,10 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
 
 
 def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> str:
-    """Return an object as canonical JSON, without what an API server adds.
+    """Return an object as canonical JSON, without the fields that an API server adds.
 
     Raises:
-        BadPolicy: It is too big to store, or no Unicode.
+        BadPolicy: The object is too big to store, or contains invalid Unicode.
     """
     body = dict(at.value) if isinstance(at.value, dict) else {}
     if not keeps_status:
@@ -107,5 +107,5 @@ def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> st
 
 
 def write_json(body: object) -> str:
-    """Return JSON that is the same for the same value."""
+    """Return canonical JSON: equal values give the same text."""
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False)

@@ -29,9 +29,9 @@ KINDS: Final = {
 }
 CLUSTERWIDE: Final = (CCNP, CIDR_GROUP, ENFORCEMENT)
 SHADOW: Final = "cilia.io/shadow"
-"""Annotation of a policy that shall not be in force, only tell what it would do: ``"true"``."""
+"""If this annotation is ``"true"``, the policy's effect on flows is reported but not enforced."""
 MAX_RULES: Final = 5000
-"""Rules of an object."""
+"""Maximum number of rules in one object."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class ParsedPolicy:
     Attributes:
         document: The object as canonical JSON: the same object gives the same text.
         unenforced: Paths of its fields that have no effect yet; empty unless that was allowed.
-        enforcement: What the object of the enforcement mode says; its policy is empty.
+        enforcement: The settings of a CiliaEnforcement, whose ``policy`` is empty.
         problem: Why a stored object is unreadable; its policy then fails closed. Empty otherwise.
         warnings: Fields of the input that have no effect and are left out of ``document``.
     """
@@ -70,17 +70,16 @@ def parse_policies(
     allow_unenforced: bool = False,
     oversized: Collection[str] = (),
 ) -> list[ParsedPolicy]:
-    """Read YAML or JSON: one or many documents, each an object or a List of them.
+    """Parse one or more YAML or JSON documents, each an object or a List of objects.
 
     Args:
-        source: Where the text is from, for messages.
-        namespace: Of namespaced objects that name none.
-        allow_unenforced: Accept fields that have no effect yet. What they would allow stays closed.
+        source: The name of the input, for messages.
+        namespace: The default for namespaced objects.
+        allow_unenforced: Accept fields that have no effect yet. They allow no traffic.
         oversized: Keys to which admission limits do not apply (:func:`find_oversized`).
 
     Raises:
-        BadPolicy: Something is wrong, or an object comes twice; nothing of the text should be
-            applied.
+        BadPolicy: An object is invalid or is defined twice. No part of the text should be applied.
     """
     check_namespace(namespace, source)
     parsed: dict[str, ParsedPolicy] = {}
@@ -144,12 +143,12 @@ def decode_object(row: PolicyObject) -> ParsedPolicy:
 
 
 def enforcement_among(parsed: Iterable[ParsedPolicy]) -> Enforcement:
-    """Return the enforcement that one of some objects sets; the default if none does."""
+    """Return the settings of the CiliaEnforcement among the objects, or else the defaults."""
     return next((each.enforcement for each in parsed if each.enforcement is not None), Enforcement())
 
 
 def put_in_shadow(parsed: ParsedPolicy, shadow: bool) -> ParsedPolicy:
-    """Return a policy with the annotation that puts it in shadow, or without it."""
+    """Return a policy with the shadow annotation added or removed."""
     body = json.loads(parsed.document)
     annotations = body["metadata"].pop("annotations", {})
     annotations.pop(SHADOW, None)
@@ -164,7 +163,7 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
     """Read one object.
 
     Raises:
-        BadPolicy: It is wrong; the error has all others that could be found.
+        BadPolicy: The object is invalid. Further errors are in the exception's ``others``.
     """
     at.document.name = ""
     body, warned = at.mapping(), len(at.document.warnings)

@@ -94,7 +94,7 @@ def protocol_name(port: Field) -> str:
 
 
 def port_text(at: Field) -> str:
-    """Read ``port`` of Cilium's language, where 80 is as good as "80"."""
+    """Read the ``port`` of a Cilium policy. Both 80 and "80" are accepted."""
     return str(at.integer(0, LAST_PORT)) if type(at.value) is int else at.text()
 
 

@@ -61,7 +61,7 @@ def read_selector(at: Field, read_key: KeyReader, *, without: tuple[str, str] | 
 
 
 def _normalise(selector: Selector) -> Selector:
-    """Order the requirements, so that selectors that say the same are the same."""
+    """Sort the requirements, so that equivalent selectors compare equal."""
     ordered = sorted(
         set(selector.requirements), key=lambda item: (item.key, item.source, item.operator.value, item.values)
     )
@@ -111,18 +111,18 @@ def cilium_key(at: Field, text: str) -> tuple[str, str]:
     if source in ("cidrgroup", "fqdn"):
         at.mark_unenforced()
         return source, key
-    _check_key(at, key.removeprefix(NAMESPACE_LABELS))  # behind the prefix it is a key as long as any other
+    _check_key(at, key.removeprefix(NAMESPACE_LABELS))  # the prefix does not count towards the length limit
     return source, key
 
 
 def node_key(at: Field, text: str) -> tuple[str, str]:
-    """Read the key of a selector of nodes: ``[source:]key``, by default of their own labels."""
+    """Read a node selector's ``[source:]key``. The default source is ``node``."""
     source, key = cilium_key(at, text if ":" in text else f"{ANY_SOURCE}:{text}")
     return NODE if source == ANY_SOURCE else source, key
 
 
 def select_nodes(at: Field) -> Selector:
-    """Read a selector of nodes: other nodes than the subject's own, which is its host."""
+    """Read a node selector. It matches only remote nodes, because a pod's own node is ``host``."""
     return require(read_selector(at, node_key), Requirement(RESERVED, "remote-node", Operator.EXISTS))
 
 
@@ -144,13 +144,13 @@ def require(selector: Selector, *requirements: Requirement) -> Selector:
 
 
 def in_namespace(namespace: str) -> Requirement:
-    """Return what workloads of a namespace meet."""
+    """Return the requirement that a workload is in a namespace."""
     return Requirement("k8s", NAMESPACE, Operator.IN, (namespace,))
 
 
 def read_subject(at: Field, read_key: KeyReader, namespace: str) -> Selector:
-    """Read a subject selector, limited to its policy's namespace whichever one its ``matchLabels``
-    name.
+    """Read a subject selector, and limit it to the policy's namespace, even if its ``matchLabels``
+    name another namespace.
     """
     if not namespace:
         return read_selector(at, read_key)
@@ -160,9 +160,10 @@ def read_subject(at: Field, read_key: KeyReader, namespace: str) -> Selector:
 def scope_peer(selector: Selector, *, namespace: str) -> Selector:
     """Limit a peer selector as Cilium does (pkg/k8s/apis/cilium.io/utils).
 
-    A selector that names reserved labels has no limit. Otherwise one without a namespace is
-    limited to the policy's, and each to workloads: the world is in no namespace that ``NotIn``
-    names. Which clusters it means is the engine's to say (cilia/policy/engine/clusters.py).
+    A selector that names reserved labels is not limited. Any other selector is limited to the
+    policy's namespace, unless it selects namespaces itself. It is also limited to workloads,
+    because ``world`` would otherwise meet a ``NotIn`` of namespaces. The engine decides which
+    clusters the selector covers (cilia/policy/engine/clusters.py).
     """
     if any(item.source == RESERVED for item in selector.requirements):
         return replace(selector, clusters=Clusters.ALL)

@@ -1,4 +1,4 @@
-"""Elements of ``toServices``. One without a namespace means all namespaces, as in Cilium."""
+"""Parses ``toServices``. As in Cilium, a reference without a namespace matches all namespaces."""
 
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.policy.engine.rules import ANY_SOURCE, ServiceReference

@@ -18,11 +18,11 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Document, Field, Places, Value, join
 
 MAX_DOCUMENTS: Final = 5000
-"""Documents of one text."""
+"""Maximum number of documents in one input."""
 MAX_EXPANDED_LENGTH: Final = 1 << 19
-"""Characters that all aliases of a text stand for."""
+"""Maximum number of characters to which all YAML aliases of one input may expand."""
 MAX_PATH_LENGTH: Final = 1024
-"""Characters of the path of a field."""
+"""Maximum number of characters in a field's path."""
 MAX_DEPTH: Final = 64
 _DECIMAL: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,18})")
 _NESTING: Final = (dict, list)
@@ -48,7 +48,7 @@ def read_documents(text: str, source: str, *, is_stored: bool = False) -> list[F
 
 
 def _places_in_json(text: str) -> Places:
-    """Return the places of fields by the slower reader: JSON is YAML."""
+    """Return the positions of fields in JSON, by parsing it again with the slower YAML parser."""
     try:
         return next(_read_yaml(text, "")).document.places
     except BadPolicy as error:
@@ -128,17 +128,17 @@ def _merge(at: Field) -> dict[str, Value]:
 
 @dataclass(slots=True)
 class _Builder:
-    """Builder of one document's values, which notes the place of each field."""
+    """Builds the values of one YAML document, and records the position of each field."""
 
     document: Document
     loader: Any
     unfolded: int
-    """Characters that aliases stood for so far."""
+    """The number of characters to which aliases have expanded so far."""
     anchors: dict[str, tuple[Value, int]] = field(default_factory=dict)
-    """Values that aliases may mean, and the characters that each unfolds to."""
+    """The value of each anchor, with its expanded length in characters."""
 
     def build(self, path: str, depth: int) -> tuple[Value, int]:
-        """Return the next value, and the characters that it unfolds to."""
+        """Return the next value, with its expanded length in characters."""
         event: Any = self.loader.get_event()
         self.document.places.setdefault(path, _place(event.start_mark))
         if depth > MAX_DEPTH:

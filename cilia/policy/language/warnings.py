@@ -12,7 +12,7 @@ from cilia.policy.language.name_warnings import describe_idle_names
 from cilia.policy.language.parse import CCNP, CNP, NP, SHADOW
 
 MAX_WARNINGS: Final = 10
-"""Warnings about one object."""
+"""Maximum number of warnings about one object."""
 NO_EXEMPTION: Final = "is disabled, which does not exempt a flow from another rule that requires authentication"
 _CILIUM_PREFIX: Final = re.compile(r"([^/]+\.)?cili(um|a)\.io/|io\.cilium[./]")
 _MAY_WARN: Final = ("null", '"annotations"', '"namespace":""', '"cidrGroupRef":""', '"key":""', '"disabled"')

@@ -1,4 +1,4 @@
-"""Comparison of two sets of policies by the recorded flows whose verdict differs."""
+"""Finds the recorded flows whose verdict would differ between two sets of policies."""
 
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -18,8 +18,8 @@ class FlowChange(Message, frozen=True):
     """Recorded flows whose verdict changes.
 
     Attributes:
-        recorded: What became of them, when they were seen last.
-        rules: That decide after the change, if any does.
+        recorded: The latest recorded verdict.
+        rules: The deciding rules after the change, if any.
         isolated_by: Keys of the policies that deny by default after the change.
         count, first_ns, last_ns: As recorded.
         query: If set, the flows are DNS queries for this name.
@@ -64,13 +64,13 @@ class PolicyDiff(Message, frozen=True):
 
 
 def compare(flows: Sequence[ObservedFlow], before: FlowJudge | None, after: FlowJudge) -> PolicyDiff:
-    """Judge recorded flows before and after a change.
+    """Evaluate recorded flows before and after a policy change.
 
     Args:
-        before: None: what was recorded stands for it.
+        before: The previous policies. If None, the recorded verdicts are used instead.
 
     Raises:
-        BadFlows: An end of a flow is none.
+        BadFlows: A flow's source or destination is invalid.
     """
     denied: list[FlowChange] = []
     allowed: list[FlowChange] = []

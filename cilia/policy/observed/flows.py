@@ -49,7 +49,7 @@ class ObservedFlow:
 
     @property
     def edge(self) -> tuple[object, ...]:
-        """What a connection and its requests have in common."""
+        """The source, destination and port, which a connection shares with its requests."""
         server = self.destination.labels, self.destination.names or self.destination.address
         return self.source.labels, self.source.address, *server, self.packet.connection
 
@@ -59,12 +59,12 @@ class ObservedFlow:
 
     @property
     def passed(self) -> bool:
-        """Tell whether its packets passed."""
+        """Whether its packets passed."""
         return self.verdict is not PolicyVerdict.DENIED
 
 
 def name_of(end: RecordedPeer) -> str:
-    """Return how people call an end."""
+    """Return the display name of a flow's source or destination."""
     if cluster := cluster_in(end.labels):
         return in_cluster(cluster, end.workload) or POD_OF + cluster
     reserved = next((label.removeprefix("reserved:") for label in end.labels if label.startswith("reserved:")), "")
@@ -133,8 +133,8 @@ def _join(group: list[RecordedFlow]) -> ObservedFlow:
 
 
 def _verdict(group: list[RecordedFlow]) -> PolicyVerdict:
-    """Return the newest verdict: egress was asked first, so a later word of the other side means it
-    had allowed.
+    """Return the newest verdict. Egress is evaluated first, so a later ingress verdict implies that
+    egress allowed the flow.
     """
     egress = max((flow for flow in group if flow.egress), key=lambda flow: flow.last_ns, default=None)
     ingress = max((flow for flow in group if not flow.egress), key=lambda flow: flow.last_ns, default=None)
@@ -146,8 +146,8 @@ def _verdict(group: list[RecordedFlow]) -> PolicyVerdict:
 
 
 def _count(group: list[RecordedFlow]) -> int:
-    """Count each flow once: one between nodes is reported by the source's for egress, by the other
-    for ingress.
+    """Count each flow once, although both its source node and its destination node may report
+    it.
     """
     egress = sum(flow.count for flow in group if flow.egress)
     stopped = sum(flow.count for flow in group if flow.egress and flow.verdict is PolicyVerdict.DENIED)

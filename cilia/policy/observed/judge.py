@@ -19,7 +19,7 @@ from cilia.policy.observed.parties import RecordedParties
 
 
 class FlowJudge:
-    """Judges recorded flows under one set of policies, and the services that these name."""
+    """Evaluates recorded flows against one set of policies and the Services that they refer to."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class FlowJudge:
         """Return the verdict on a flow. A query has only an egress verdict, as in the record.
 
         Raises:
-            BadFlows: An end is none.
+            BadFlows: The source or the destination is invalid.
         """
         client, server = self._parties.find(source), self._parties.find(destination)
         if resolvers:

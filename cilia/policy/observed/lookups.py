@@ -1,6 +1,8 @@
-"""Decides which recorded flows a generated policy allows by name, and which queries that needs.
+"""Decides which recorded flows a generated policy allows by ``toFQDNs``, and which DNS queries it
+must allow for that.
 
-The result is again a list of flows, so that the proposal and its proof share one goal.
+The result is again a list of flows, so that policies are generated from and verified against the
+same input.
 """
 
 from collections.abc import Iterator, Sequence

@@ -16,10 +16,10 @@ from cilia.policy.observed.record import BadFlows
 
 
 class RecordedParties:
-    """Parties of recorded flows under one set of policies, each made once.
+    """A cache of the sources and destinations of recorded flows, for one set of policies.
 
-    An address belongs to the longest prefix that these policies name, so the parties of one set are
-    of no use for another.
+    An address is labelled with its longest prefix in these policies, so the cache cannot be reused
+    for other policies.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -30,7 +30,7 @@ class RecordedParties:
         """Return the party that an end of a recorded flow stands for.
 
         Raises:
-            BadFlows: Its labels or its address are none.
+            BadFlows: Its labels or its address are invalid.
         """
         key = (end.labels, end.address, end.ports, end.prefixes, end.workload, end.names)
         found = self._known.get(key)

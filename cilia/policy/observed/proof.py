@@ -39,7 +39,7 @@ Side = tuple[RecordedPeer, RecordedPeer, Packet, bool]
 
 
 class ProbedFlow(Message, frozen=True):
-    """A flow by the names of its ends."""
+    """A tested flow, with the display names of its source and destination."""
 
     source: str
     destination: str
@@ -51,15 +51,15 @@ class ProbedFlow(Message, frozen=True):
 
 
 class Proof(Message, frozen=True):
-    """Proof of proposed policies by the engine.
+    """The result of verifying generated policies. A flow's egress and ingress count separately.
 
     Attributes:
-        kept: Sides of recorded allowed flows that they allow.
-        lost: Those that they deny: the language can't name the port, or the flow crosses what can't
-            be told apart.
-        refused: Sides of flows that were denied, or that nobody recorded, and that they deny.
-        opened: Some of those that they allow.
-        opened_count: How many these are.
+        kept: The number of recorded allowed flows that the policies allow.
+        lost: The recorded allowed flows that the policies deny, because no rule can name the port
+            or distinguish the peers.
+        refused: The number of denied or unrecorded flows that the policies deny.
+        opened: A sample of the denied or unrecorded flows that the policies allow.
+        opened_count: The total number of such flows.
     """
 
     kept: int
@@ -70,12 +70,12 @@ class Proof(Message, frozen=True):
 
     @property
     def is_exact(self) -> bool:
-        """Tell whether the policies allow what was allowed, and nothing else that was tried."""
+        """Whether the policies allow all recorded allowed flows, and no other tested flow."""
         return not self.lost and not self.opened_count
 
 
 class Proposal(Message, frozen=True):
-    """Policies as objects of their language, and what is proven of them."""
+    """Generated policy objects, and the result of their verification."""
 
     policies: tuple[dict[str, Any], ...]
     proof: Proof
@@ -91,12 +91,13 @@ def generate(
     home: Home = NAMELESS,
     dns: DnsRules = DnsRules.RECORDED,
 ) -> Proposal:
-    """Propose policies and prove them; labels that tell copies apart are used only where it isn't
-    exact without.
+    """Generate policies from recorded flows, and verify them.
+
+    Labels that vary between replicas or versions are used only if they give a more exact result.
 
     Raises:
-        BadPolicy: The language refuses what is proposed; that is a fault of ours.
-        BadFlows: An end of a flow is none.
+        BadPolicy: A generated policy is invalid, which is a bug in Cilia.
+        BadFlows: A flow's source or destination is invalid.
     """
     flows = plan_lookups(plan_requests(flows), wanted, dns)
     by_meaningful_labels, by_all_labels = (
@@ -203,7 +204,7 @@ def _sample(items: Sequence[T], limit: int) -> Sequence[T]:
 
 
 def _party_key(end: RecordedPeer) -> tuple[tuple[str, ...], str]:
-    """Return what policies can tell apart of an end."""
+    """Return the properties by which policies distinguish a source or destination."""
     return end.labels, end.address
 
 

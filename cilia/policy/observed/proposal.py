@@ -41,15 +41,15 @@ COPY_LABELS: Final = frozenset(
         "helm.sh/chart",
     }
 )
-"""Keys of labels that tell copies or versions of one workload apart."""
+"""Keys of labels that vary between the replicas or versions of one workload."""
 WORLD_ENTITIES: Final = ("world", "world-ipv4", "world-ipv6")
 _NO_NAME_CHARACTERS: Final = re.compile(r"[^a-z0-9]+")
 
 Json = dict[str, Any]
 Selection = tuple[str, tuple[tuple[str, str], ...]]
-"""Namespace, and the labels that select in it, by key as policies write it."""
+"""A namespace, and the ``matchLabels`` that select a workload in it."""
 PeerKey = tuple[str, Any]
-"""``Endpoints``, ``Entities``, ``FQDNs`` or ``CIDR``, and which."""
+"""The kind of a peer (``Endpoints``, ``Entities``, ``FQDNs`` or ``CIDR``) and its value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class WorkloadFilter:
     labels: frozenset[Label] = frozenset()
 
     def admits(self, end: RecordedPeer) -> bool:
-        """Tell whether an end is such a workload."""
+        """Return True if a source or destination matches the filter."""
         return (
             is_workload(end)
             and self.namespace in ("", _namespace(end))
@@ -81,7 +81,7 @@ class WorkloadTraffic:
 
 
 def is_workload(end: RecordedPeer) -> bool:
-    """Tell whether an end is a pod of our cluster in a namespace."""
+    """Return True if a source or destination is a namespaced pod of the local cluster."""
     return not end.address and bool(_namespace(end)) and not _reserved(end) and not _remote(end)
 
 
@@ -93,13 +93,12 @@ def propose(
     every_label: bool = False,
     home: Home = NAMELESS,
 ) -> list[Json]:
-    """Return policies that allow what was allowed to and from the workloads.
+    """Return policies that allow the workloads' recorded allowed flows.
 
     Args:
-        max_prefixes: Prefixes outside of the cluster that a peer's list may have; more become an
-            entity.
-        every_label: Select by all labels, also by those that only tell copies apart.
-        home: The cluster that they are for.
+        max_prefixes: Maximum number of CIDRs in one rule. More are replaced by ``world``.
+        every_label: Also select by the labels that vary between replicas or versions.
+        home: The cluster that the policies are for.
     """
     traffic_of: dict[Selection, WorkloadTraffic] = {}
 
@@ -126,8 +125,9 @@ def propose(
 
 
 def can_express(packet: Packet) -> bool:
-    """Tell whether a rule can name the port: a port or type 0 means every one, and not all
-    protocols have a name.
+    """Return True if a rule can match exactly this packet.
+
+    In a rule, port 0 and ICMP type 0 are wildcards, and only some IP protocols have a name.
     """
     if isinstance(packet.request, RequestSummary) and not can_name(packet.request):
         return False
@@ -152,7 +152,7 @@ def _policy(selection: Selection, traffic: WorkloadTraffic, name: str, max_prefi
 
 
 def _rules(peers: Mapping[PeerKey, set[Packet]], field: str, namespace: str, max_prefixes: int) -> Iterator[Json]:
-    """Yield rules; peers of one kind with the same ports share one."""
+    """Yield rules. Peers of the same kind with the same ports share a rule."""
     peers_by_packets: dict[tuple[str, tuple[Packet, ...]], list[Any]] = {}
     for (kind, peer), seen in _share_requests(peers, max_prefixes).items():
         peers_by_packets.setdefault((kind, tuple(sorted(seen, key=_sort_key))), []).append(peer)
@@ -200,7 +200,7 @@ def collapse(addresses: Iterable[str]) -> list[Prefix]:
 def _endpoint_selector(selection: Selection, namespace: str) -> Json:
     target, labels = selection
     wanted = dict(labels)
-    if not target:  # an unknown pod of a remote cluster: nothing less than all of its pods has it
+    if not target:  # an unknown pod of a remote cluster: only a selector of all its pods matches
         return {"matchLabels": wanted, "matchExpressions": [{"key": f"k8s:{NAMESPACE}", "operator": "Exists"}]}
     if target != namespace or not labels:
         wanted[f"k8s:{NAMESPACE}"] = target
@@ -296,7 +296,7 @@ def _reserved(end: RecordedPeer) -> str:
 
 
 def _behind(prefix: str, end: RecordedPeer) -> str:
-    """Return what follows a prefix in the label that has it; empty if none has."""
+    """Return the rest of the first label that starts with a prefix, or an empty string."""
     return next((label.removeprefix(prefix) for label in end.labels if label.startswith(prefix)), "")
 
 

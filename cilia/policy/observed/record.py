@@ -21,14 +21,14 @@ _FLOWS: Final = msgspec.json.Decoder(list[RecordedFlow])
 
 
 class _Times(msgspec.Struct):
-    """Times of a flow as commands print them; messages have them as numbers."""
+    """A flow's timestamps as the CLI prints them. Messages on the bus have them as integers."""
 
     first: str | None = None
     last: str | None = None
 
 
 class BadFlows(PolicyError):
-    """A record of flows can't be used; says where and why."""
+    """Recorded flows are invalid. The message has the location and the reason."""
 
     def __init__(self, source: str, reason: str) -> None:
         super().__init__(f"{source}: {reason}")
@@ -38,7 +38,7 @@ def read_flows(text: str, source: str) -> list[RecordedFlow]:
     """Read recorded flows as ``cilia flows -o json`` prints them.
 
     Raises:
-        BadFlows: It is something else, or a value makes no sense; names the flow and the field.
+        BadFlows: The format or a value is invalid. The message names the flow and the field.
     """
     try:
         flows, times = _FLOWS.decode(text), msgspec.json.decode(text, type=list[_Times])
@@ -57,7 +57,7 @@ def read_flows(text: str, source: str) -> list[RecordedFlow]:
 
 
 def _describe(error: msgspec.DecodeError) -> str:
-    """Return what is wrong, with an unknown verdict named as other wrong fields of a flow are."""
+    """Describe a decoding error. An unknown verdict is reported like the other invalid fields."""
     verdict = _BAD_VERDICT.fullmatch(str(error))
     if verdict is None:
         return str(error)

@@ -87,7 +87,7 @@ def describe_limits(flows: Sequence[ObservedFlow]) -> Iterator[str]:
         return
     yield (
         "hosts, headers, queries and secrets are not recorded, so the rules have none; "
-        "ports that were not proxied are allowed as a whole"
+        "on ports that were not proxied, all requests are allowed"
     )
     yield "a busy pod's requests are sampled, so apply the policies in audit mode first"
     if any(each.path_pattern and not each.is_tls for each in requests):
@@ -95,4 +95,4 @@ def describe_limits(flows: Sequence[ObservedFlow]) -> Iterator[str]:
     if any(each.is_tls and each.method for each in requests):
         yield "decrypted requests are allowed only by their server name; add terminatingTLS to limit their paths"
     if mixed := [flow.request for flow in flows if flow.is_mixed]:
-        yield f"{mixed[0]} was both allowed and denied, as by a header; the latest verdict of such requests counts"
+        yield f"{mixed[0]} was both allowed and denied, perhaps because of a header; the latest verdict is used"

@@ -19,8 +19,8 @@ Known = tuple[bool, bool, tuple[str, ...], str]
 
 
 class Shadows:
-    """Judges flows with and without the policies in shadow; what it found about a flow it
-    remembers, bounded.
+    """Evaluates flows with and without the shadow policies, and caches up to ``remember``
+    results.
     """
 
     def __init__(
@@ -42,10 +42,10 @@ class Shadows:
         return bool(self._keys)
 
     def judge(self, flow: RecordedFlow) -> ShadowVerdict | None:
-        """Return what would become of a flow; None if no policy in shadow has a say in it.
+        """Return a flow's verdict under the shadow policies, or None if none of them decides it.
 
         Raises:
-            BadFlows: An end is none.
+            BadFlows: The flow's source or destination is invalid.
         """
         if not self._keys:
             return None
@@ -70,7 +70,7 @@ class Shadows:
         return ShadowVerdict(flow, allowed, would_be, policies, uncertainty) if policies else None
 
     def judge_all(self, flows: Iterable[RecordedFlow]) -> tuple[ShadowVerdict, ...]:
-        """Return the verdicts on those flows in which a policy in shadow has a say."""
+        """Return the verdicts on the flows that a shadow policy decides."""
         found = (self.judge(flow) for flow in flows)
         return tuple(verdict for verdict in found if verdict is not None)
 

@@ -1,4 +1,6 @@
-"""Finds out when the record does not show what HTTP and TLS rules would do to a flow."""
+"""Detects when a recorded flow has too little detail to predict its verdict under HTTP or TLS
+rules.
+"""
 
 from typing import Final
 
@@ -11,7 +13,7 @@ from cilia.policy.explain.summaries import matches
 from cilia.proxy.path_patterns import ANY_QUERY
 
 NOT_RECORDED: Final = "HTTP or TLS rules apply, but its requests are not recorded"
-TOO_MANY_NAMES: Final = "its server names were too many to record"
+TOO_MANY_NAMES: Final = "the flow had too many TLS server names to record them all"
 
 
 def find_uncertainty(before: Judgement | None, after: Judgement, packet: Packet) -> str:

@@ -1,4 +1,4 @@
-"""Counts the recorded flows that each rule decides, and finds the time of the latest."""
+"""Counts the recorded flows that each policy rule decides, so that unused rules can be found."""
 
 from collections.abc import Iterable, Iterator
 
@@ -35,11 +35,11 @@ class RuleUse(Message, frozen=True):
 def use_rules(judge: FlowJudge, flows: Iterable[ObservedFlow]) -> list[RuleUse]:
     """Return the use of every rule, by policy and path.
 
-    A rule that allows is not used where a deny rule overrules it, nor a rule of ingress where
-    egress denies.
+    A flow does not count for an allow rule that a deny rule overrules. It does not count for an
+    ingress rule if egress denies it.
 
     Raises:
-        BadFlows: An end of a flow is none.
+        BadFlows: A flow's source or destination is invalid.
     """
     hits: dict[RulePath | Clause, list[ObservedFlow]] = {rule: [] for rule in judge.rules}
     hits |= {clause: [] for clause in judge.clauses if clause.path in hits}

@@ -20,8 +20,9 @@ from cilia.policy.simulate.description import BadDescription, Expectation, Expec
 
 
 class Broken(Struct, frozen=True):
-    """A flow that is not treated as a case wants it; ``explained`` tells why, None if it has no
-    port of the name.
+    """A flow whose verdict is not the expected one.
+
+    ``explained`` has the reason. It is None if the destination lacks the named port.
     """
 
     case: str
@@ -34,12 +35,12 @@ class Broken(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Results:
-    """Results of a run.
+    """The results of a test run.
 
     Attributes:
-        flows: How many were judged.
+        flows: The number of evaluated flows.
         rules: All rules of the policies.
-        hit: Those that decided a flow of a case.
+        hit: The rules that decided at least one flow.
         notes: What the verdicts of passing cases assume or leave open.
     """
 
@@ -51,20 +52,20 @@ class Results:
 
     @property
     def missed(self) -> tuple[RulePath, ...]:
-        """Rules that no case touches."""
+        """The rules that no test case covers."""
         return tuple(rule for rule in self.rules if rule not in self.hit)
 
     @property
     def coverage_percent(self) -> float:
-        """Share of the rules that a case touches."""
+        """The percentage of rules that the test cases cover."""
         return 100.0 * (1 - len(self.missed) / len(self.rules)) if self.rules else 100.0
 
 
 def run_cases(cluster: DescribedCluster) -> Results:
-    """Judge every flow of every case.
+    """Evaluate every flow of every test case.
 
     Raises:
-        BadDescription, BadPort: A case names nobody, or no port.
+        BadDescription, BadPort: A case has an unknown source or destination, or an invalid port.
     """
     flows, judge = 0, Judge(cluster.engine)
     broken: list[Broken] = []
@@ -101,8 +102,8 @@ def _flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[Descr
 
 
 def _find(cluster: DescribedCluster, name: str, find_one: Callable[[str], DescribedParty]) -> list[DescribedParty]:
-    """Return whom a name means; ``shop/*`` means all pods of a namespace of ours, ``*/*/*`` all
-    pods of remote clusters.
+    """Return the parties that a name matches. ``shop/*`` matches all pods of a local namespace, and
+    ``*/*/*`` all pods of remote clusters.
     """
     if "*" not in name:
         return [find_one(name)]

@@ -38,11 +38,11 @@ from cilia.policy.simulate.description import (
 
 @dataclass(frozen=True, slots=True)
 class DescribedParty:
-    """Someone that talks or is talked to.
+    """A source or destination in a described cluster.
 
     Attributes:
-        ports: The ports that it names.
-        address: Of someone outside of the cluster who goes by it.
+        ports: Its named ports.
+        address: The address of an external party.
         node: Name of the node that it is or runs on; empty if none is described.
         host: A node's identity for its own pods; None if it is not a node.
         is_fqdn: It is an external destination, and ``name`` is its DNS name.
@@ -57,7 +57,7 @@ class DescribedParty:
     is_fqdn: bool = False
 
     def number(self, port: str, protocol: int) -> int | None:
-        """Return the number of a port that may go by a name; None if it has none of that name."""
+        """Resolve a port number or name. Return None if the name is undefined."""
         if port.isdigit():
             return int(port)
         return next((item.port for item in self.ports if (item.name, item.protocol) == (port, protocol)), None)
@@ -65,19 +65,19 @@ class DescribedParty:
 
 @dataclass(frozen=True, slots=True)
 class FlowVerdict:
-    """Verdicts of both sides of a flow; None where no policy is enforced: outside."""
+    """A flow's egress and ingress verdicts. A side where no policy is enforced has None."""
 
     egress: Verdict | None
     ingress: Verdict | None
 
     @property
     def allowed(self) -> bool:
-        """Tell whether both sides let it pass."""
+        """Whether both sides allow the flow."""
         return all(side is None or side.allowed for side in (self.egress, self.ingress))
 
 
 class DescribedCluster:
-    """A described cluster. The engine in it is the one of the policy service."""
+    """A cluster description, loaded into the same engine that the policy component uses."""
 
     def __init__(self, description: Description, policies: Sequence[ParsedPolicy]) -> None:
         self.description = description
@@ -87,7 +87,7 @@ class DescribedCluster:
         self.policies = {item.key: with_peers(item.policy, self.engine.services) for item in policies}
         self._labels: dict[Labels, Identity] = {}
         self._numberings = {"": Numbering()}
-        """Numberings by remote cluster; the first of them has the id 2."""
+        """The identity numbering of each cluster. The first remote cluster has the ID 2."""
         self._members: dict[Identity, tuple[set[str], set[ContainerPort]]] = {}
         self._servers = {*map(_read_server, description.kube_apiserver_addresses)}
         named = _prefixes(self.policies.values()) | self._servers
@@ -115,14 +115,14 @@ class DescribedCluster:
         return _owner(self.parties[name]) if name in self.pods else None
 
     def at(self, address: str) -> Owner | None:
-        """Return who of the cluster has an address, likewise."""
+        """Return the pod, node or API server that has an address."""
         return _owner(self._at[address]) if address in self._at else None
 
     def find(self, name: str) -> DescribedParty:
-        """Return a party by name: a pod, an identity's number, an entity, an address.
+        """Return the party for a pod name, an identity ID, an entity or an address.
 
         Raises:
-            BadDescription, UnknownParty: There is none.
+            BadDescription, UnknownParty: There is no such party.
         """
         if name in self.parties:
             return self.parties[name]
@@ -152,16 +152,14 @@ class DescribedCluster:
         return DescribedParty(name, party_of_name(self.engine, name).peer.identity, is_fqdn=True)
 
     def identity_of(self, address: Prefix) -> Identity:
-        """Return the identity of an address outside: that of the longest prefix that a policy
-        names, or the world.
-        """
+        """Return an external address's identity: its longest prefix in any policy, or the world."""
         covering = [prefix for prefix in self._prefixes if within(address, prefix)]
         if covering:
             return Identity(self._prefixes[max(covering, key=lambda prefix: prefix.prefixlen)])
         return world_of(address, dual_stack=self.description.dual_stack)
 
     def judge(self, source: DescribedParty, destination: DescribedParty, *, protocol: int, port: int) -> FlowVerdict:
-        """Return the verdicts on a flow, by the map states that the kernel would hold."""
+        """Return the verdicts on a flow, from the policy map entries that the kernel would have."""
 
         def side(subject: DescribedParty, peer: DescribedParty, egress: bool) -> Verdict | None:
             state = self._state(subject.identity)
@@ -259,10 +257,10 @@ class DescribedCluster:
 
 
 def build_cluster(description: Description, *, source: str = "", more_policies: str = "") -> DescribedCluster:
-    """Read the policies of a description, and those of a text beside it.
+    """Build a cluster with the policies in a description and in ``more_policies``.
 
     Raises:
-        BadPolicy: A policy is wrong.
+        BadPolicy: A policy is invalid.
         BadDescription: The description contradicts itself.
     """
     texts = [text for text in (description.policies_text, more_policies) if text.strip()]

@@ -21,7 +21,7 @@ Protocol = Literal["TCP", "UDP", "SCTP"]
 
 
 class BadDescription(PolicyError):
-    """A description can't be used; says where and why."""
+    """A cluster description is invalid. The message has the location and the reason."""
 
     def __init__(self, source: str, reason: str) -> None:
         super().__init__(f"{source}: {reason}")
@@ -40,9 +40,7 @@ class DescribedPort(Described, frozen=True, kw_only=True):
 
 
 class DescribedPod(Described, frozen=True, kw_only=True):
-    """A pod; those with the same labels in one namespace share an identity, as they do in a
-    cluster.
-    """
+    """A pod. As in a real cluster, pods with the same labels in one namespace share an identity."""
 
     name: str
     namespace: str = "default"
@@ -50,13 +48,13 @@ class DescribedPod(Described, frozen=True, kw_only=True):
     addresses: tuple[str, ...] = ()
     ports: tuple[DescribedPort, ...] = ()
     cluster: str = ""
-    """Cluster of the mesh that it lives in; empty: the one that is described."""
+    """The pod's cluster in the mesh; empty for the described cluster."""
     node: str = ""
     """Name of the described node that it runs on; empty: none of them."""
 
 
 class DescribedIdentity(Described, frozen=True, kw_only=True):
-    """An identity with all of its security labels (``k8s:app=web``); goes by its number."""
+    """An identity with all its security labels (``k8s:app=web``). Test cases refer to it by ID."""
 
     id: int
     labels: tuple[str, ...]
@@ -73,7 +71,7 @@ class DescribedNode(Described, frozen=True, kw_only=True):
 
 
 class DescribedService(Described, frozen=True, kw_only=True):
-    """Service as ``toServices`` sees it; ``backends`` are addresses."""
+    """The fields of a Service that ``toServices`` uses. ``backends`` are addresses."""
 
     name: str
     namespace: str = "default"
@@ -91,11 +89,11 @@ class Expected(StrEnum):
 
 
 class Expectation(Described, frozen=True, kw_only=True):
-    """Expected verdict on flows: every one of sources x destinations x ports.
+    """The expected verdict for every combination of ``sources``, ``destinations`` and ``ports``.
 
-    A source or destination is ``namespace/name`` of a pod, ``cluster/namespace/name`` of a remote
-    cluster's, the number of an identity, an address, or an entity. A destination can also be a DNS
-    name.
+    A source or destination is a pod's ``namespace/name``, a remote pod's
+    ``cluster/namespace/name``, an identity ID, an address or an entity. A destination can also be a
+    DNS name.
     """
 
     sources: tuple[str, ...]
@@ -124,17 +122,17 @@ class Expectation(Described, frozen=True, kw_only=True):
 
 
 class Description(Described, frozen=True, kw_only=True):
-    """A cluster, its policies, and what is asked.
+    """A cluster, its policies, and the flows to evaluate.
 
     Attributes:
-        namespaces: Name -> labels. The label ``kubernetes.io/metadata.name`` is there by itself.
-        addresses, entities: Outside addresses and reserved identities to judge beside the pods.
-        fqdns: DNS names of external destinations to evaluate beside the pods.
+        namespaces: Name -> labels. The label ``kubernetes.io/metadata.name`` is always added.
+        addresses, entities: External addresses and reserved identities to evaluate with the pods.
+        fqdns: DNS names of external destinations to evaluate with the pods.
         policies: Objects as users write them.
-        probes: Ports to judge, as in :class:`Expectation`.
-        cluster: Its name, by which selectors may mean its pods.
+        probes: The ports to evaluate, written as in :class:`Expectation`.
+        cluster: The cluster's name, which selectors can use.
         kube_apiserver_addresses, policy_cidr_match_mode: As the identity component's settings.
-        cases: What ``cilia policy test`` asserts.
+        cases: The assertions of ``cilia policy test``.
     """
 
     namespaces: dict[str, dict[str, str]] = {}
@@ -156,21 +154,21 @@ class Description(Described, frozen=True, kw_only=True):
     cases: tuple[Expectation, ...] = ()
 
     def name_of(self, pod: DescribedPod) -> str:
-        """Return ``namespace/name`` of a pod, and before them its cluster if that is another."""
+        """Return a pod's ``namespace/name``, or ``cluster/namespace/name`` for a remote pod."""
         name = f"{pod.namespace}/{pod.name}"
         return name if pod.cluster in ("", self.cluster) else f"{pod.cluster}/{name}"
 
     @property
     def policies_text(self) -> str:
-        """The policies as a text for the language's reader."""
+        """The policies as input for the policy parser."""
         return "\n---\n".join(map(json.dumps, self.policies))
 
 
 def read_description(text: str, source: str) -> Description:
-    """Read YAML or JSON.
+    """Read a description from YAML or JSON.
 
     Raises:
-        BadDescription: It is neither, or a field is unknown, missing or of another type.
+        BadDescription: The text is malformed, or a field is unknown, missing or of the wrong type.
     """
     try:
         documents = read_documents(text, source)

@@ -1,4 +1,4 @@
-"""The verdicts of a described cluster as rows: each source, destination, protocol and port."""
+"""Computes the verdict matrix of a simulated cluster: one row per source, destination and port."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
@@ -17,11 +17,11 @@ class SideOutcome(StrEnum):
     ALLOWED = "allowed"
     DENIED = "denied"
     AUDITED = "audited"
-    """Let through and reported."""
+    """The flow is denied, but audit mode forwards and reports it."""
     PROXIED = "proxied"
     """The connection is allowed, and HTTP or TLS rules apply to its content."""
     NOT_ENFORCED = "not-enforced"
-    """No policy is enforced there: outside of the cluster, also in another of the mesh."""
+    """This cluster enforces no policy on that side, which is external or in a remote cluster."""
 
 
 class SideVerdict(Struct, frozen=True):
@@ -45,11 +45,10 @@ class VerdictRow(Struct, frozen=True):
 
 
 def judge_all(cluster: DescribedCluster, probes: Sequence[str]) -> Iterator[VerdictRow]:
-    """Yield the verdict of every flow between parties of the description; nobody is judged against
-    itself.
+    """Yield the verdict for each probe and each pair of different parties in the description.
 
     Raises:
-        BadPort: A probe is no port and protocol.
+        BadPort: A probe is not a valid port and protocol.
     """
     keys = {policy.cookie: key for key, policy in cluster.policies.items()}
     for probe in probes:

@@ -19,7 +19,7 @@ from cilia.policy.explain.parties import Owner, UnknownParty, find_unknown_pod
 
 
 class RemoteRows(NamedTuple):
-    """Some of what is known of remote clusters."""
+    """A subset of the endpoints, nodes and pod networks of remote clusters."""
 
     endpoints: list[Endpoint]
     nodes: list[Node]
@@ -27,7 +27,7 @@ class RemoteRows(NamedTuple):
 
 
 def has_address(networks: Iterable[str], text: str) -> bool:
-    """Tell whether a text is an address in one of some networks."""
+    """Return True if a text is an address in one of some networks."""
     try:
         return any(ip_address(text) in ip_network(each) for each in networks)
     except ValueError:
@@ -43,7 +43,7 @@ class ClusterDirectory:
     labels: Mapping[Identity, Labels]
     """Labels of all identities."""
     cluster: str = ""
-    """Our cluster's name."""
+    """The local cluster's name."""
     pod_networks: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Networks of remote clusters' pods, by cluster."""
     addresses: Mapping[str, AddressLabels] = field(default_factory=dict)
@@ -52,11 +52,12 @@ class ClusterDirectory:
     """Finds further endpoints: at least those with a given node, namespace or address."""
 
     def pod(self, name: str) -> Owner | None:
-        """Return a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node. The
-        name of a cluster may stand before the two.
+        """Find a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node.
+
+        A name with two parts can be prefixed with ``cluster/``.
 
         Raises:
-            UnknownParty: Several go by the name, and policy tells them apart.
+            UnknownParty: The name matches pods with different identities.
         """
         place, slash, own = name.rpartition("/")
         cluster, _, scope = place.rpartition("/")

@@ -25,7 +25,7 @@ _unpack: Final = msgspec.msgpack.Decoder(dict[EndpointId, bytes]).decode
 
 
 class EndpointEvent(msgspec.Struct, frozen=True, gc=False):
-    """An endpoint appeared or changed (``row``), or went (None)."""
+    """An endpoint was added or changed, or was deleted (``row`` is None)."""
 
     key: EndpointKey
     row: Endpoint | None
@@ -81,7 +81,7 @@ class _Held:
 
 
 class IdentityEndpoints:
-    """Endpoints by key, and what they add up to by identity."""
+    """All endpoints, and the addresses and named ports that they contribute to each identity."""
 
     def __init__(self) -> None:
         self._packed: dict[NodeName, bytes] = {}

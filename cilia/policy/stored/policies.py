@@ -1,4 +1,6 @@
-"""Stored policies as events of the engine."""
+"""Converts stored policies into engine events, and extracts the CIDRs and Services that they
+name.
+"""
 
 import logging
 from collections.abc import Callable
@@ -15,7 +17,7 @@ log = logging.getLogger(__name__)
 
 
 def put_policy(key: str, row: PolicyObject, read: Callable[[PolicyObject], ParsedPolicy]) -> PolicyPut | ModeSet:
-    """Return the event that puts a row in force."""
+    """Return the event that applies a stored policy to the engine."""
     parsed = load_policy(row, read)
     if parsed.problem:
         log.error("failed to read stored policy %s, so it fails closed: %s", key, parsed.problem)
@@ -31,9 +33,9 @@ def unreadable_row(key: str) -> PolicyObject:
 
 
 def prefixes_of(policy: Policy) -> tuple[str, ...]:
-    """Return the prefixes that need an identity while a policy is in force.
+    """Return the prefixes that need an identity while a policy is enforced.
 
-    All of a family is the world, which has one.
+    A /0 prefix needs none, because it has the identity ``world``.
     """
     if policy.shadow:
         return ()
@@ -70,12 +72,12 @@ def node_criteria_of(row: PolicyObject) -> set[Criterion]:
 
 
 def may_name_services(row: PolicyObject | None) -> bool:
-    """Tell, without parsing it, whether a row may refer to services."""
+    """Return True if a row may contain ``toServices``, without parsing it."""
     return row is not None and '"toServices"' in row.document
 
 
 def services_of(row: PolicyObject | None) -> frozenset[ServiceReference]:
-    """Return the references to services of a row; only one that may have some is parsed."""
+    """Return a row's ``toServices`` references. The row is parsed only if it may have any."""
     if row is None or not may_name_services(row):
         return frozenset()
     return load_policy(row).policy.services

@@ -23,10 +23,13 @@ from cilia.policy.stored.policies import put_policy
 
 
 class ServicesUnknown(PolicyError):
-    """A verdict depends on services, of which a stored state has nothing."""
+    """A verdict depends on Services, which a :class:`StoredState` does not include."""
 
     def __init__(self, rule: RulePath) -> None:
-        super().__init__(f"the verdict depends on toServices of {rule.policy} {rule.rule}: past Services are not kept")
+        super().__init__(
+            f"the verdict depends on toServices of {rule.policy} {rule.rule}: "
+            "the Services of that time are not available, so it cannot be computed"
+        )
 
 
 class StoredState(NamedTuple):
@@ -39,10 +42,11 @@ class StoredState(NamedTuple):
     prefixes: Mapping[str, PrefixRow] = {}
 
     def explain(self, request: ExplainFlow, options: Options) -> Explained:
-        """Explain a flow by an engine that is made for it.
+        """Explain a flow with a new engine that is loaded from this state.
 
         Raises:
-            PolicyError: An end or the port is unknown, or the verdict depends on services.
+            PolicyError: An end of the flow or its port is unknown, or the verdict depends on
+                Services.
         """
         engine = Engine(options)
         engine.apply(self._events())
@@ -75,7 +79,9 @@ def _passes(explained: Explained) -> bool:
 
 
 def _with_any_backend(policy: Policy, *, deny: bool) -> Policy:
-    """Return a policy as if everybody served the services that it denies, or that it allows."""
+    """Return a policy in which ``toServices`` matches every peer, in its deny or its allow
+    rules.
+    """
     return policy.with_rules(
         lambda rule: replace(rule, peers=(ANYBODY,), services=()) if rule.services and rule.deny == deny else rule
     )
