@@ -13,7 +13,7 @@ from services.policy.resolution.resolver import EngineResolver
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it receives a stop signal."""
     cache = ParseCache()
     barred = frozenset(map(ip_network, config.barred))
     options = Options(
@@ -26,7 +26,7 @@ async def run(config: Config) -> None:
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("policy", Config, run)
 
 

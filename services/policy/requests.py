@@ -32,12 +32,10 @@ from services.policy.history.blame import blame
 from services.policy.realisation.waiter import RevisionWaiter
 
 Parse = Callable[[ApplyPolicies, Sequence[PolicyObject]], ReadPolicies]
-"""Reads all policies of a request; raises Refused for the first that is wrong, with field and
-value.
-"""
+"""Parses a request's policies. Raises Refused, with field and value, for the first invalid one."""
 
 Explain = Callable[[ExplainFlow], Awaitable[Explained]]
-"""Tells why a flow is allowed or denied."""
+"""Explains why a flow is allowed or denied."""
 
 CheckTogether = Callable[[Sequence[Policy], PoliciesChanged, bool], Awaitable[Mapping[str, str]]]
 """Takes a request's policies, its result, and whether it is a dry run. Returns, by key, a warning
@@ -47,7 +45,7 @@ that depends on the cluster's other policies.
 
 @dataclass(frozen=True, slots=True)
 class Requests:
-    """Calls that the service answers."""
+    """The policy component's request handlers."""
 
     store: Store
     parse: Parse
@@ -80,14 +78,14 @@ class Requests:
         }
 
     async def apply(self, request: ApplyPolicies) -> PoliciesChanged:
-        """Store policies: all of the text or none of it; they are in etcd before the answer."""
+        """Store all policies of a request atomically, and respond once they are in etcd."""
         read = await self._read(request)
         changed = with_warnings(await self.store.apply(read.rows, request), read.warnings)
         changed = await self._check_together(read.policies, changed, request.dry_run)
         return with_unenforced(changed, read.rows) if request.allow_unenforced else changed
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
-        """Make an owner's policies what its files say."""
+        """Make an owner's stored policies match its files."""
         if not request.owner:
             raise Refused(Problem(ProblemCode.INVALID, "the owner must not be empty", "owner", ""))
         check_text("owner", request.owner)
@@ -124,7 +122,7 @@ class Requests:
         return with_warnings(changed, {key: (text,) for key, text in found.items()})
 
     async def _read(self, request: ApplyPolicies) -> ReadPolicies:
-        """Read policies beside the loop: a megabyte of YAML takes seconds."""
+        """Parse and check policies. Parsing uses a thread, because 1 MB of YAML takes seconds."""
         edited = [self.store.known[key].row for key in request.based_on if key in self.store.known]
         read = await asyncio.to_thread(self.parse, request, edited)
         found = await check_encryption(self.store, read, is_forced=request.allow_unenforced)
@@ -137,13 +135,13 @@ class Requests:
         return await self.store.delete(request)
 
     async def names(self, request: NamePolicies) -> PoliciesNamed:
-        """Tell which policies stand behind cookies."""
+        """Return the policy key for each requested cookie."""
         asked = set(request.cookies)
         found = ((policy_cookie(key), key) for key in self.stored)
         return PoliciesNamed(tuple((cookie, key) for cookie, key in found if cookie in asked))
 
     async def blame(self, request: ExplainFlow) -> Blamed:
-        """Explain a flow, and say who is behind the rules that decide it."""
+        """Explain a flow, and return the last change and author of each deciding rule."""
         return await blame(self.history, self.explain, request)
 
 
@@ -156,7 +154,7 @@ def with_warnings(changed: PoliciesChanged, warnings: Mapping[str, tuple[str, ..
 
 
 def with_unenforced(changed: PoliciesChanged, objects: Sequence[PolicyObject]) -> PoliciesChanged:
-    """Say of each policy which of its fields have no effect yet."""
+    """Add to each change the policy's fields that have no effect yet."""
     paths = {object_key(row): decode_object(row).unenforced for row in objects}
     changes = tuple(structs.replace(change, unenforced=paths.get(change.key, ())) for change in changed.changes)
     return structs.replace(changed, changes=changes)

@@ -1,7 +1,8 @@
 """Assembles the policy component around a policy engine and a policy parser.
 
-It writes the tables policies and resolved. All state is in etcd, so any number of replicas can run,
-and each can be killed at any time.
+The component publishes two tables: ``policies`` with the documents, and ``resolved`` with the
+policy map entries. All state is in etcd, so any number of replicas can run, and each can be killed
+at any time.
 """
 
 import time
@@ -30,7 +31,7 @@ from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.changes.store import Store
 from services.policy.config import Config
 from services.policy.inspection.inspector import Inspector
-from services.policy.realisation.acknowledgements import hear_acknowledgements
+from services.policy.realisation.acknowledgements import receive_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.realisation.metrics import NewestRevision, Propagation, measure
 from services.policy.realisation.waiter import RevisionWaiter
@@ -44,7 +45,7 @@ from services.policy.secrets.requests import SecretRequests
 
 
 async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
-    """Serve until told to stop."""
+    """Run the component until it receives a stop signal."""
     keys, metrics, nodes = Keys(config.cluster), Metrics(), IdentityNodes()
     ledger, progressed, turns = RealisationLedger(nodes), Broadcast(), Turns()
     async with open_resources("policy", config) as resources:
@@ -87,7 +88,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
             },
             loops={
                 "informer": informer.run,
-                "acknowledgements": lambda: hear_acknowledgements(bus, ledger, capacities.learn, progressed),
+                "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),
                 "inspection": inspector.read_ahead,
                 "newest revision": newest.follow,
                 "secrets": lambda: run_while_elected(resources.election, secrets.announce),

@@ -42,12 +42,12 @@ POLICY_MAP: Final = "cilia_policy"
 
 @dataclass(frozen=True, slots=True)
 class EntriesNeeded:
-    """Entries of a node's policy map that a change needs.
+    """The number of entries that a node's policy map needs for a change.
 
     Attributes:
-        before: Until the change is made.
-        afterwards: Once the change is made.
-        peak: While it is made.
+        before: Entries before the change.
+        afterwards: Entries after the change.
+        peak: Entries during the update, while old and new entries coexist.
     """
 
     before: int
@@ -55,7 +55,7 @@ class EntriesNeeded:
     peak: int
 
     def fits(self, capacity: int) -> bool:
-        """Tell whether the change has room in a map, or ends its overflow."""
+        """Return True if the change fits into a map, or ends the map's overflow."""
         return self.peak <= capacity or self.afterwards <= capacity < self.before
 
 
@@ -65,10 +65,10 @@ Tried = tuple[Sizes, Mapping[NodeName, EntriesNeeded], Mapping[NodeName, NodeNam
 def needs_of(
     identity_nodes: IdentityNodes, sizes: Sizes, size: Callable[[Identity], int]
 ) -> dict[NodeName, EntriesNeeded]:
-    """Add up what each node that has changed subjects needs.
+    """Return the entries needed on each node that has a changed subject.
 
     Args:
-        size: Gives the entries of a subject once the change is made.
+        size: Returns a subject's number of entries after the change.
     """
     nodes = set[NodeName]()
     for subject in sizes.after:
@@ -99,18 +99,18 @@ def needs_of(
 
 @dataclass(slots=True)
 class MapCapacities:
-    """Capacity of each node's policy map; its agent is asked once if it hasn't said yet."""
+    """The capacity of each node's policy map. An agent is queried if it has not reported it yet."""
 
     bus: Bus
     known: dict[NodeName, int] = field(default_factory=dict)
 
     def learn(self, node: NodeName, capacity: int) -> None:
-        """Take note of what an agent says; 0: it doesn't."""
+        """Record the capacity that an agent reports. 0 means that it reports none."""
         if capacity:
             self.known[node] = capacity
 
     async def of(self, nodes: set[NodeName]) -> dict[NodeName, int]:
-        """Return the capacity of nodes; for one that doesn't answer, what it is by default."""
+        """Return the nodes' capacities. The default is assumed for a node that does not respond."""
         await Fanout(self.bus, "map-list", Empty(), MapList).stream(nodes - self.known.keys(), ASK_SECONDS, self._note)
         return {node: self.known.get(node, int(PolicyLimit.ENTRIES)) for node in nodes}
 
@@ -125,10 +125,10 @@ class MapCapacities:
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """Admission of changes that fit on every node.
+    """Admits only the policy changes that fit on every node.
 
     Attributes:
-        turns: Turns at ``trials`` and ``nodes``.
+        turns: Gives exclusive access to ``trials`` and ``nodes``.
     """
 
     trials: Trials
@@ -138,11 +138,12 @@ class Admission:
     names: NameCapacity = field(default_factory=NameCapacity)
 
     async def admit(self, desired: DesiredPolicies) -> tuple[NodeForecast, ...]:
-        """Forecast a change that is to be made, on the nodes that it concerns, the fullest first.
-        Its trial stays until it is made, or withdrawn.
+        """Check a change that will be stored. Return the affected nodes' usage, fullest first.
+
+        The change stays in the engine as a trial until it is stored or withdrawn.
 
         Raises:
-            TooManyEntries: It doesn't fit; names policy, subject, node and the numbers.
+            TooManyEntries: The change does not fit into a node's policy map.
             TooManyNames: Its name patterns do not fit.
             TooManyHttpRules: Its HTTP and TLS rules do not fit.
         """
@@ -153,18 +154,18 @@ class Admission:
             raise
 
     async def forecast(self, desired: DesiredPolicies) -> tuple[NodeForecast, ...]:
-        """Forecast a change likewise, and leave no trial of it.
+        """Check a change as :meth:`admit` does, but roll its trial back afterwards.
 
         Raises:
-            TooManyEntries, TooManyNames: It doesn't fit.
+            TooManyEntries, TooManyNames, TooManyHttpRules: The change does not fit.
         """
         try:
             return await self._compare(desired, *await self.turns.run(partial(self._forecast, desired)))
         finally:
-            self.withdraw(desired)  # a refusal tries it again
+            self.withdraw(desired)  # building the error starts another trial
 
     def withdraw(self, desired: DesiredPolicies) -> None:
-        """Take note that an admitted change isn't made."""
+        """Schedule the rollback of an admitted change that will not be stored."""
         self.turns.leave(partial(self.trials.drop_trial, desired))
 
     def _try(self, desired: DesiredPolicies) -> Tried:

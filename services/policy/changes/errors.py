@@ -24,21 +24,24 @@ from cilia.kvstore import TransactionTooLarge
 
 MAX_POLICIES: Final = 50_000
 ATTEMPTS: Final = 40
-"""Transactions that are tried before a change is refused as contended: some seconds. Only other
-replicas are in the way, since requests to one queue up.
+"""Maximum number of transactions for one change, which takes a few seconds. Only other replicas
+cause conflicts, because each replica serialises its own requests.
 """
 
 
 class TooManyPolicies(Refused):
-    """A request names more policies than one transaction takes."""
+    """A request has more policies than fit into one etcd transaction."""
 
-    def __init__(self, count: int, most: int) -> None:
-        text = f"{count:,} policies in one request; an etcd transaction allows at most {most:,} (max-txn-ops)"
+    def __init__(self, count: int, limit: int) -> None:
+        text = (
+            f"cannot change {count:,} policies in one request; an etcd transaction allows at most {limit:,} "
+            "(max-txn-ops), so split the request"
+        )
         super().__init__(Problem(ProblemCode.INVALID, text, field="text", value=str(count)))
 
 
 class TooManyStored(Refused):
-    """There would be more policies than every agent can keep the names of."""
+    """The cluster would exceed its policy limit, which lets every agent keep all policy names."""
 
     def __init__(self, count: int) -> None:
         text = f"there would be {count:,} policies; the limit per cluster is {MAX_POLICIES:,}"
@@ -46,17 +49,17 @@ class TooManyStored(Refused):
 
 
 class ChangeTooLarge(Refused):
-    """A change, with the documents before and after that its revision keeps, has too many bytes for
-    one transaction.
+    """A change is too large for one transaction, including its old and new documents for the
+    history.
     """
 
     def __init__(self, count: int, error: TransactionTooLarge) -> None:
-        text = f"a change of {count:,} policies needs {error}; nothing was changed"
+        text = f"a change of {count:,} policies needs {error}; nothing was changed, so split it into smaller changes"
         super().__init__(Problem(ProblemCode.INVALID, text, field="text", value=str(count)))
 
 
 class NoSuchPolicies(Refused):
-    """A request deletes what isn't there."""
+    """A request deletes a policy that does not exist."""
 
     def __init__(self, keys: Sequence[str]) -> None:
         text = f"there is no policy {', '.join(keys)}; nothing was deleted"
@@ -64,7 +67,7 @@ class NoSuchPolicies(Refused):
 
 
 class OwnedByOthers(Refused):
-    """An owner's source names a policy that somebody else keeps or applied."""
+    """A sync includes a policy that belongs to another owner, or was applied without an owner."""
 
     def __init__(self, key: str, row: PolicyObject) -> None:
         whose = f"is owned by {row.owner}" if row.owner else f"was applied by {row.author or 'an unknown author'}"
@@ -73,7 +76,7 @@ class OwnedByOthers(Refused):
 
 
 class ChangedMeanwhile(Refused):
-    """A policy was changed, or deleted, while somebody edited it."""
+    """A policy was changed or deleted after the client read it."""
 
     def __init__(self, key: str) -> None:
         text = f"{key} was changed by another request in the meantime; nothing was stored"
@@ -81,10 +84,11 @@ class ChangedMeanwhile(Refused):
 
 
 class PoliciesContended(Refused):
-    """Others changed the same policies at the same time, time and again."""
+    """Every attempt to store a change conflicted with another change of the same policies."""
 
     def __init__(self) -> None:
-        super().__init__(Problem(ProblemCode.BUSY, f"conflicted with other changes {ATTEMPTS} times; try again"))
+        text = f"the change conflicted with other changes of the same policies {ATTEMPTS} times; try again"
+        super().__init__(Problem(ProblemCode.BUSY, text))
 
 
 class TooManyNames(Refused):

@@ -1,4 +1,4 @@
-"""Refuses HTTP and TLS rules that lack Envoy or name a secret of another namespace.
+"""Rejects HTTP and TLS rules if their nodes lack Envoy, or if they use another namespace's secret.
 
 The checks only guard against an outage. If such a rule is stored anyway, it allows nothing.
 """
@@ -25,7 +25,7 @@ from services.policy.resolution.informer import PolicyInformer
 
 _NODE: Final = msgspec.json.Decoder(Node)
 _READ_SINGLY: Final = 64
-"""Most nodes that are read by their keys instead of as a range."""
+"""Up to this many nodes are read by key, instead of with a range request."""
 _NAMED_NODES: Final = 3
 Warnings = Mapping[str, tuple[str, ...]]
 
@@ -74,7 +74,7 @@ async def stored_layer7_warnings(informer: PolicyInformer, keys: Collection[str]
 
 @dataclass(slots=True)
 class _Findings:
-    """What is known about one policy."""
+    """The results of the checks for one policy."""
 
     path: str
     """Its first rule with HTTP or TLS rules; empty if there is none."""
@@ -132,7 +132,7 @@ async def _check_nodes(informer: PolicyInformer, findings: Collection[_Findings]
             text = (
                 f"{each.path}.toPorts: HTTP and TLS rules need Envoy, and allow nothing without it on "
                 f"{', '.join(missing[:_NAMED_NODES])}{more}; install Envoy there, and put it in the agent's PATH or "
-                "its setting proxy.envoy (docs/http.md); if that is done, upgrade the agent and ipam"
+                "its setting proxy.envoy (docs/http.md); if Envoy is already set up, upgrade the agent and ipam"
             )
             each.problems.append(Problem(ProblemCode.INVALID, text, f"{each.path}.toPorts", missing[0]))
 

@@ -1,8 +1,8 @@
-"""Checks that the name patterns of a change fit into their automata, and those into every node.
+"""Checks that the DNS name patterns of a policy change fit into the BPF maps of every node.
 
-An agent compiles one automaton for each distinct value of ``PolicyEntry.names``. It writes the new
-automata before it removes the old ones. A compilation can take seconds, so the check needs no
-access to the engine, runs in a thread, and keeps the sizes that it has computed.
+An agent compiles one matching automaton for each distinct value of ``PolicyEntry.names``. It writes
+the new automata before it removes the old ones. A compilation can take seconds, so the check needs
+no access to the engine, runs in a thread, and caches the sizes that it has computed.
 """
 
 from collections import Counter
@@ -45,7 +45,7 @@ class NameUsage(NamedTuple):
 
     @property
     def share(self) -> float:
-        """The used share of a node's fuller map."""
+        """The used fraction of a node's state map or pattern map, whichever is fuller."""
         return max(self.states / MAX_NODE_STATES, self.patterns / MAX_NODE_PATTERNS)
 
 
@@ -144,7 +144,7 @@ def _check(node: str, keys: Mapping[int, str], before: Set[_Automaton], after: S
     if peak.share > 1 and not (old.share > 1 and new.share <= old.share):
         reason = (
             f"{node} would need {peak.patterns:,} name patterns and {peak.states:,} automaton states during the "
-            f"update, but has room for {MAX_NODE_PATTERNS:,} and {MAX_NODE_STATES:,}; use fewer patterns"
+            f"update, but the limits are {MAX_NODE_PATTERNS:,} and {MAX_NODE_STATES:,}; use fewer patterns"
         )
         raise TooManyNames(_blame(keys, added), reason, peak.patterns)
     return new

@@ -32,15 +32,15 @@ class ChangeCause:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeRequest:
-    """A request as policies by key, before it is known what etcd has of them.
+    """The desired policies of a request, before they are compared with etcd.
 
     Attributes:
-        must_exist: What it removes has to be there.
-        owner: The owner whose policies these are, for a sync; empty: nobody's in particular.
-        adopt: The owner takes over what nobody owns.
-        based_on: Key -> ``applied_ns`` that the stored policy must have; 0: there must be none.
-        left: Key -> document that the stored policy must have; empty: there must be none.
-        spares_others: Policies of the other origin are left out, where they would be refused.
+        must_exist: It is an error if a policy to delete does not exist.
+        owner: The owner of the policies in a sync; otherwise empty.
+        adopt: The owner takes over policies that have no owner.
+        based_on: Key -> ``applied_ns`` that the stored policy must have; 0 if it must not exist.
+        left: Key -> document that the stored policy must have; empty if it must not exist.
+        spares_others: Skip the policies of the other origin instead of rejecting the request.
     """
 
     desired: DesiredPolicies
@@ -55,19 +55,19 @@ class ChangeRequest:
 
     @property
     def needs_reading(self) -> bool:
-        """Tell whether its answer depends on what is stored, so that no cache will do."""
+        """Whether the response depends on the stored policies, so that etcd must be read first."""
         return bool(self.dry_run or self.must_exist or self.owner or self.based_on or self.left)
 
     def of_other_origin(self, stored: Mapping[str, StoredPolicy]) -> list[str]:
-        """Return the keys of those of its policies that the other origin has stored."""
+        """Return the keys that were stored from the other origin: Kubernetes or Cilia's own API."""
         own = is_imported(self.cause.author)
         return [key for key in self.desired if key in stored and is_imported(stored[key].row.author) != own]
 
     def plan(self, stored: Mapping[str, StoredPolicy]) -> "ChangePlan":
-        """Plan the change of what is stored.
+        """Compare the request with the stored policies, and return the plan.
 
         Raises:
-            NoSuchPolicies, OwnedByOthers, ChangedMeanwhile, OtherOrigin: It must not be made.
+            NoSuchPolicies, OwnedByOthers, ChangedMeanwhile, OtherOrigin: The change is not allowed.
         """
         others = self.of_other_origin(stored)
         if others and not self.spares_others:
@@ -92,12 +92,12 @@ class ChangeRequest:
 
 @dataclass(frozen=True)
 class ChangePlan:
-    """A change of policies that builds on what is stored.
+    """A policy change, with the stored policies that it is based on.
 
     Attributes:
-        rows: Policies by key as they shall be; None for one that goes.
-        stored: Those of them that there are.
-        owner: The owner whose change it is, for a sync.
+        rows: The desired policies by key; None deletes a policy.
+        stored: The current versions of those policies that exist.
+        owner: The owner of the policies in a sync.
     """
 
     rows: DesiredPolicies
@@ -138,7 +138,7 @@ class ChangePlan:
 
 
 def plan_apply(desired: DesiredPolicies, stored: Mapping[str, StoredPolicy]) -> tuple[PolicyChange, ...]:
-    """Return what becomes of each policy, by its document and owner; None: it shall go."""
+    """Return the action for each policy, by comparing document, owner and file. None deletes."""
 
     def action(key: str, row: PolicyObject | None) -> ChangeAction:
         if row is None:
@@ -155,7 +155,9 @@ def plan_apply(desired: DesiredPolicies, stored: Mapping[str, StoredPolicy]) -> 
 def plan_sync(
     request: SyncPolicies, rows: Mapping[str, PolicyObject], stored: Mapping[str, StoredPolicy]
 ) -> tuple[PolicyChange, ...]:
-    """Plan an owner's policies: those of no file go, unless the file can't be read now."""
+    """Plan a sync. An owner's policy that is in no file is deleted, unless its file is
+    unreadable.
+    """
     gone = {
         key: None
         for key, found in stored.items()
@@ -167,10 +169,11 @@ def plan_sync(
 def check_owners(
     desired: DesiredPolicies, stored: Mapping[str, StoredPolicy], owner: str, *, adopt: bool
 ) -> dict[str, PolicyObject | None]:
-    """Return what an owner may change; what became another's meanwhile stays.
+    """Return the changes that an owner may make. A policy that now has another owner is not
+    deleted.
 
     Raises:
-        OwnedByOthers: It names a policy of somebody else.
+        OwnedByOthers: The change would overwrite a policy that this owner does not own.
     """
     others = {key: stored[key].row for key in desired if key in stored and stored[key].row.owner != owner}
     for key, row in others.items():
@@ -180,7 +183,7 @@ def check_owners(
 
 
 def keep_owners(desired: DesiredPolicies, stored: Mapping[str, StoredPolicy]) -> dict[str, PolicyObject | None]:
-    """Return what is applied by itself, under the owner that it has."""
+    """Return the desired policies with their stored owner and file, for a change outside a sync."""
     owners = {key: (stored[key].row.owner, stored[key].row.file) for key in desired if key in stored}
     return {
         key: replace(row, owner=owners[key][0], file=owners[key][1]) if row and key in owners else row
@@ -189,7 +192,7 @@ def keep_owners(desired: DesiredPolicies, stored: Mapping[str, StoredPolicy]) ->
 
 
 def restore(documents: Mapping[str, str], cause: ChangeCause) -> DesiredPolicies:
-    """Return policies as their documents of a former revision say; an empty one: it shall go."""
+    """Convert documents from the history into desired policies. An empty document is a deletion."""
     return {key: _restore(key, document, cause) if document else None for key, document in documents.items()}
 
 

@@ -32,10 +32,10 @@ MAX_LOGGED_NODES: Final = 20
 
 @dataclass(slots=True)
 class PrefixReservation:
-    """Reservation of identities for prefixes that are about to be named.
+    """Reserves identities for the CIDRs of a policy that is about to be stored.
 
     Attributes:
-        named: Gives the prefixes that stored policies name.
+        named: Returns the prefixes that stored policies name.
         reach: Waits until this replica has resolved a revision.
     """
 
@@ -47,11 +47,10 @@ class PrefixReservation:
     """Revision of the node labels for which the agents were last awaited."""
 
     async def reserve(self, prefixes: Iterable[str]) -> None:
-        """Have identities for prefixes that are about to be named, and every node tell the new ones
-        apart.
+        """Allocate identities for prefixes, and wait until the nodes have applied the new ones.
 
         Raises:
-            Refused, Unavailable: The identity service makes none; nothing may name them yet.
+            Refused, Unavailable: The allocation failed, so the policy must not be stored.
         """
         wanted = tuple(sorted(set(prefixes)))
         if not wanted:
@@ -64,10 +63,10 @@ class PrefixReservation:
             await self._spread(new, made.revision)
 
     async def distinguish_nodes(self, desired: DesiredPolicies, prefixes: Iterable[str]) -> None:
-        """Have the nodes labelled as a change needs it, and wait until the agents have the labels.
+        """Request the node identities that a change needs, and wait until the agents have them.
 
         Raises:
-            Refused, Unavailable: The identity component does not do it; the change must wait.
+            Refused, Unavailable: The request to identity failed, so the change must not be stored.
         """
         criteria = {Criterion(CriterionKind.CIDR, prefix) for prefix in prefixes}
         for row in filter(None, desired.values()):
@@ -88,7 +87,11 @@ class PrefixReservation:
             async with asyncio.timeout(WAIT_SECONDS):
                 await self.reach(revision)
         except TimeoutError:
-            log.warning("revision %d is not resolved after %g s", revision, WAIT_SECONDS)
+            log.warning(
+                "the new CIDR identities of revision %d are not resolved after %g s; continuing anyway",
+                revision,
+                WAIT_SECONDS,
+            )
         request = AwaitPrefixes(prefixes, WAIT_SECONDS)
         await self._ask_all("prefixes-wait", request)
 
@@ -98,4 +101,4 @@ class PrefixReservation:
         for node, error in failed[:MAX_LOGGED_NODES]:
             log.warning("failed to confirm that node %s has applied the new CIDR prefixes: %s", node, error)
         if len(failed) > MAX_LOGGED_NODES:
-            log.warning("failed to confirm the new CIDR prefixes on %d nodes in all", len(failed))
+            log.warning("failed to confirm the new CIDR prefixes on %d nodes in total", len(failed))

@@ -10,19 +10,19 @@ from weakref import WeakValueDictionary
 
 
 class KeyQueues:
-    """Queues by key of a policy; there is one while somebody is in it."""
+    """One lock per policy key. A lock exists only while a request holds or awaits it."""
 
     def __init__(self) -> None:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     @asynccontextmanager
     async def take(self, keys: Iterable[str]) -> AsyncIterator[bool]:
-        """Wait until nobody else changes any of these policies, and keep it so.
+        """Lock these policies for the duration of the block.
 
         Yields:
-            Whether there was somebody else: what is known of the policies may be old.
+            True if another request held a lock, in which case the cached policies may be outdated.
         """
-        locks = [self._locks.setdefault(key, asyncio.Lock()) for key in sorted(set(keys))]  # always in one order
+        locks = [self._locks.setdefault(key, asyncio.Lock()) for key in sorted(set(keys))]  # sorted, to avoid deadlock
         waited = any(lock.locked() for lock in locks)
         async with AsyncExitStack() as stack:
             for lock in locks:

@@ -20,10 +20,10 @@ from services.policy.resolution.parse_cache import ParseCache
 
 
 def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause:
-    """Return what the history will say of a request.
+    """Return a request's author, cause and message for the history.
 
     Raises:
-        Refused: A text is not fit for it; names the field.
+        Refused: One of these texts is invalid. The error names the field.
     """
     for field, text in (("author", author), ("cause", request.cause), ("message", request.message)):
         check_text(field, text)
@@ -41,18 +41,20 @@ class ReadPolicies:
 
 @dataclass(frozen=True, slots=True)
 class PolicyReader:
-    """Reader of policies; what it reads is kept, so that it isn't read again from etcd."""
+    """Parses policies and caches them, so that they are not parsed again when etcd delivers
+    them.
+    """
 
     cache: ParseCache
 
     def read(self, request: ApplyPolicies, edited: Sequence[PolicyObject] = ()) -> ReadPolicies:
-        """Read all policies of a request.
+        """Parse all policies of a request.
 
         Args:
             edited: The stored policies that the request is based on.
 
         Raises:
-            Refused: One is wrong; names document, field and value.
+            Refused: A policy is invalid. The error names the document, field and value.
         """
         check_text("source", request.source)
         check_text("author", request.author)

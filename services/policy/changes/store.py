@@ -43,23 +43,25 @@ from services.policy.resolution.trial import DesiredPolicies
 
 FIRST_PAUSE_SECONDS: Final = 0.005
 MAX_PAUSE_SECONDS: Final = 0.1
-"""Pauses after a transaction that was lost to another replica."""
+"""The bounds of the backoff after a transaction has conflicted with another replica's."""
 PLAINLY: Final = ApplyPolicies("")
 
 
 class Admits(Protocol):
-    """Admission of changes, as :class:`services.policy.changes.capacity.Admission` gives it."""
+    """The interface of :class:`services.policy.changes.capacity.Admission`."""
 
     async def admit(self, desired: DesiredPolicies) -> tuple[NodeForecast, ...]:
-        """Forecast a change that is to be made; raise Refused if it has no room."""
+        """Forecast the map usage of a change that will be stored. Raise Refused if it does not
+        fit.
+        """
         ...
 
     async def forecast(self, desired: DesiredPolicies) -> tuple[NodeForecast, ...]:
-        """Forecast a change that isn't made; raise likewise."""
+        """Forecast the map usage of a dry run. Raise Refused if the change does not fit."""
         ...
 
     def withdraw(self, desired: DesiredPolicies) -> None:
-        """Take note that an admitted change isn't made."""
+        """Roll back an admitted change that will not be stored."""
         ...
 
 
@@ -69,12 +71,12 @@ Reserve = Callable[[Iterable[str]], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """Reader and writer of policies.
+    """Reads and writes the policies in etcd.
 
     Attributes:
-        known: Policies of which this replica has heard; etcd may be ahead. Enough to begin with: a
-            transaction says what it builds on.
-        listed: Gives the prefixes that a change names by way of services.
+        known: This replica's cache of the policies. It may lag behind etcd, which is safe for a
+            first attempt because each transaction compares the revisions that it is based on.
+        listed: Returns the prefixes that a change refers to through ``toServices``.
         distinguish_nodes: Labels the nodes for a change and its prefixes, before it is stored.
     """
 
@@ -88,14 +90,14 @@ class Store:
     queues: KeyQueues = field(default_factory=KeyQueues)
 
     async def apply(self, objects: Sequence[PolicyObject], request: ApplyPolicies = PLAINLY) -> PoliciesChanged:
-        """Store the policies of a request; those that are stored already stay as they are.
+        """Store the policies of a request. Unchanged policies are not rewritten.
 
         Returns:
-            The revision from which on all of them hold, and what became of each.
+            The revision that contains all the policies, and the action for each policy.
 
         Raises:
             TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended, Unavailable: Nothing
-            was stored.
+                was stored.
         """
         author = objects[0].author if objects else ""
         cause = read_cause(request, "apply", author)
@@ -104,11 +106,11 @@ class Store:
         )
 
     async def sync(self, request: SyncPolicies, rows: Mapping[str, PolicyObject]) -> PoliciesChanged:
-        """Make the policies of an owner these, but for those from files that it can't read now.
+        """Replace an owner's policies with ``rows``, but keep those from its unreadable files.
 
         Raises:
-            OwnedByOthers, TooManyPolicies, ChangeTooLarge, TooManyEntries: Nothing was changed.
-            PoliciesContended, Unavailable: Likewise.
+            OwnedByOthers, TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended,
+                Unavailable: Nothing was changed.
         """
         records, revision = await self.etcd.range(self.keys.policies)
         planned = plan_sync(request, rows, read_stored(self.keys, records))
@@ -135,11 +137,11 @@ class Store:
         return await self._change(ChangeRequest(desired=dict.fromkeys(request.keys), cause=cause, must_exist=True))
 
     async def rollback(self, request: RollbackPolicies) -> PoliciesChanged:
-        """Make all policies what they were at a revision, but for those from Kubernetes.
+        """Restore all policies to their state at a revision, except those from Kubernetes.
 
         Raises:
-            HistoryTooShort, TooManyPolicies, ChangeTooLarge, TooManyEntries: Nothing was changed.
-            PoliciesContended, Unavailable: Likewise.
+            HistoryTooShort, TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended,
+                Unavailable: Nothing was changed.
         """
         rows = await History(self.etcd, self.keys.policy_revisions).since(request.revision)
         cause = read_cause(request, f"rollback to {request.revision}", request.author)
@@ -149,10 +151,11 @@ class Store:
         return await self._change(change)
 
     async def revert(self, request: RevertPolicies) -> PoliciesChanged:
-        """Make the policies of one revision what they were before it.
+        """Undo the changes of one revision.
 
         Raises:
-            ChangedMeanwhile: One is no longer as that left it. The others as :meth:`rollback`.
+            ChangedMeanwhile: A policy has changed again since that revision. For other errors, see
+                :meth:`rollback`.
         """
         history = await History(self.etcd, self.keys.policy_revisions).list(HistoryQuery(revision=request.revision))
         steps = [step for row in history.rows if row.revision == request.revision for step in row.change.steps]
@@ -163,17 +166,17 @@ class Store:
         )
 
     async def _change(self, request: ChangeRequest) -> PoliciesChanged:
-        most = self.etcd.limits.operations - OVERHEAD
-        if len(request.desired) > most:
-            raise TooManyPolicies(len(request.desired), most)
+        limit = self.etcd.limits.operations - OVERHEAD
+        if len(request.desired) > limit:
+            raise TooManyPolicies(len(request.desired), limit)
         async with self.queues.take(request.desired) as waited:
             return await self._change_alone(request, is_old=waited)
 
     async def _change_alone(self, request: ChangeRequest, *, is_old: bool) -> PoliciesChanged:
-        """Make a change, and write its revision in the same transaction.
+        """Store a change and its history entry in one transaction.
 
         Args:
-            is_old: What this replica knows of the policies may be old.
+            is_old: The cached policies may be outdated, so etcd is read first.
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         fence = fence_of(self.keys, request.cause)
@@ -190,7 +193,7 @@ class Store:
             if request.dry_run:
                 return PoliciesChanged(now, plan.shown, await self.admission.forecast(plan.changed))
             prefixes = (*plan.prefixes, *await self.listed(plan.changed))
-            await self.reserve(prefixes)  # before it is tried: what is tried, is what comes
+            await self.reserve(prefixes)  # before the trial, so that its result can be reused
             if self.distinguish_nodes is not None:
                 await self.distinguish_nodes(plan.changed, prefixes)
             outcome = await self._make(plan.changed, txn)
@@ -216,7 +219,7 @@ class Store:
 
         Raises:
             TooManyStored: There would be too many policies.
-            ChangeTooLarge: etcd would not take it.
+            ChangeTooLarge: The transaction exceeds etcd's limits.
         """
         created = sum(each.action is ChangeAction.CREATED for each in plan.changes)
         if created and len(self.known) + created > MAX_POLICIES:

@@ -19,23 +19,23 @@ from services.policy.changes.plan import ChangeCause, ChangePlan
 from services.policy.resolution.stored import StoredPolicy
 
 OVERHEAD: Final = 2
-"""Operations of a change's transaction that are no policy: its cause, and its revision."""
+"""The number of extra operations in each transaction: the change's cause and its history entry."""
 
 _OBJECT: Final = msgspec.json.Decoder(PolicyObject)
 
 
 def write_change(keys: Keys, plan: ChangePlan) -> Txn:
-    """Return the transaction that makes a change if the policies are as they were read."""
+    """Return the transaction that stores a change if no policy has changed since it was read."""
     return Txn(
         [*fence_of(keys, plan.cause), *(_as_read(keys, plan, key) for key in plan.rows)], _operations(keys, plan)
     )
 
 
 def fence_of(keys: Keys, cause: ChangeCause) -> list[Compare]:
-    """Return the conditions that a change has for its author.
+    """Return the fencing conditions for a change's author.
 
     Raises:
-        Fenced: It poses as Kubernetes' watcher.
+        Fenced: The request falsely claims to come from the kubernetes component.
     """
     return fence_conditions(keys, Role.POLICY, cause.author, cause.fence)
 
@@ -59,13 +59,15 @@ def _operations(keys: Keys, plan: ChangePlan) -> list[Op]:
 
 
 def read_stored(keys: Keys, records: Iterable[Record]) -> dict[str, StoredPolicy]:
-    """Return policies of etcd by their keys."""
+    """Decode etcd records into policies, by key."""
     names = ((record, record.key.removeprefix(keys.policies)) for record in records)
     return {name: StoredPolicy(_read(name, record.value), Revision(record.mod_revision)) for record, name in names}
 
 
 def _read(key: str, value: bytes) -> PolicyObject:
-    """Return a policy; one that can't be read has no document, and can be replaced and deleted."""
+    """Decode a policy. An undecodable value gets an empty document, so it can still be replaced or
+    deleted.
+    """
     try:
         return _OBJECT.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError):

@@ -11,9 +11,7 @@ from services.policy.history.revisions import find_origin
 async def blame(
     history: History, explain: Callable[[ExplainFlow], Awaitable[Explained]], request: ExplainFlow
 ) -> Blamed:
-    """Answer ``policy.blame``: explain a flow, and find the origin of each rule and policy that
-    decides it.
-    """
+    """Handle ``policy.blame``: explain a flow, and find the last change of each deciding rule."""
     explained = await explain(request)
     rows = await history.read()
     deciding = [

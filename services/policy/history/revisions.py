@@ -12,11 +12,12 @@ _STEP: Final = re.compile(r"([^.\[\]]+)|\[([^\]]*)\]")
 
 
 def documents_at(rows: Sequence[HistoryRow], revision: Revision) -> dict[str, str]:
-    """Return the documents at a revision of all policies that changed since; empty where there was
-    none.
+    """Return the documents, as of a revision, of all policies that have changed since then.
+
+    A policy that did not exist at that revision has an empty document.
 
     Args:
-        rows: The history, in any order; it reaches back to ``revision``.
+        rows: The history, in any order. It must reach back to ``revision``.
     """
     documents: dict[str, str] = {}
     for row in sorted(rows, key=lambda row: (-row.revision, -row.change.applied_ns)):
@@ -26,11 +27,10 @@ def documents_at(rows: Sequence[HistoryRow], revision: Revision) -> dict[str, st
 
 
 def find_origin(rows: Sequence[HistoryRow], key: str, path: str) -> HistoryRow | None:
-    """Return the newest revision that changed what stands at a path of a policy, such as
-    ``spec.ingress[0]``.
+    """Return the newest revision that changed a field of a policy.
 
     Args:
-        path: Of a field; empty for the whole document.
+        path: The field, such as ``spec.ingress[0]``; empty for the entire document.
     """
     for row in sorted(rows, key=lambda row: (-row.revision, -row.change.applied_ns)):
         for step in row.change.steps:
@@ -40,7 +40,7 @@ def find_origin(rows: Sequence[HistoryRow], key: str, path: str) -> HistoryRow |
 
 
 def _look_up(document: str, path: str) -> Any:
-    """Return what stands at a path of a JSON document; None where nothing does."""
+    """Return the value at a path of a JSON document, or None if there is none."""
     value = decode_document(document) if document else None
     for name, index in _STEP.findall(path):
         if isinstance(value, dict):

@@ -52,9 +52,9 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 AT_ONCE: Final = 64
-"""Policies, or identities, that are looked at in one turn."""
+"""The number of policies or identities that are examined before the engine is released."""
 PROOF_SECONDS: Final = 0.8
-"""Time in which a node that seems late is asked: its acknowledgement may have been lost."""
+"""Timeout for polling nodes that appear to lag, because an acknowledgement may have been lost."""
 READ_AHEAD_SECONDS: Final = 2.0
 """Delay after a change, so that reading ahead does not compete with enforcing it."""
 MAX_STRAGGLERS: Final = 3
@@ -63,7 +63,7 @@ _NAMES_API_SERVER: Final = re.compile(r'Entities":\s*\[[^\]]*"kube-apiserver"')
 
 
 class Inspector:
-    """Answers about the policies that the informer has heard of."""
+    """Handles queries about the policies in the informer's cache."""
 
     def __init__(self, informer: PolicyInformer, waiter: RevisionWaiter) -> None:
         self._informer = informer
@@ -93,7 +93,7 @@ class Inspector:
             await asyncio.sleep(READ_AHEAD_SECONDS)
 
     async def states(self, request: InspectPolicies) -> PolicyStates:
-        """Tell the states of some policies."""
+        """Return the states of the requested policies."""
         policies, late = await self._read(request), set(await self._stragglers())
         spreads = await self._spreads(policies, late) if request.counts_nodes else {}
         states, current = await self._states(policies, late), self._informer.resolver.current
@@ -103,7 +103,7 @@ class Inspector:
         return PolicyStates(states, spreads)
 
     async def summary(self, _: Empty) -> PolicySummary:
-        """Tell the state of all policies together."""
+        """Return a summary of the state of all policies."""
         policies = await self._read(InspectPolicies(tuple(self._informer.stored)))
         if ENFORCEMENT_KEY in policies and Condition.UNREADABLE not in policies[ENFORCEMENT_KEY].conditions:
             del policies[ENFORCEMENT_KEY]
@@ -120,7 +120,9 @@ class Inspector:
         )
 
     async def idle(self, request: InspectPolicies) -> IdlePolicies:
-        """Tell which of some policies select no endpoint, and of the first what they may mean."""
+        """Return the requested policies that select no endpoint, with label hints for the first
+        few.
+        """
         policies = await self._read(request)
         states = await self._states(policies, late=set())
         hints = {key: "" for key, state in states.items() if Condition.IDLE in state.conditions}
@@ -136,7 +138,9 @@ class Inspector:
         return IdlePolicies(hints, conditions, lacks_api_server)
 
     async def selectors(self, request: InspectPolicies) -> SelectorUses:
-        """Tell how many each selector of some policies selects."""
+        """Return how many identities and endpoints each selector of the requested policies
+        matches.
+        """
         policies = (await self._read(request)).values()
         rows = [each.row for each in policies if each.subjects is not None]
         found = await asyncio.to_thread(lambda: [each for row in rows for each in _selectors_of(row)])
@@ -148,7 +152,7 @@ class Inspector:
         return SelectorUses(tuple(uses))
 
     async def isolation(self, request: FindIsolation) -> Isolations:
-        """Tell which policies isolate some subjects."""
+        """Return the policies that isolate each of the requested identities."""
         current = self._informer.resolver.current
 
         async def find(*, egress: bool) -> dict[Identity, Isolation]:
@@ -196,13 +200,17 @@ class Inspector:
         return spreads
 
     def _select(self, selectors: Iterable[Selector]) -> tuple[Set[Identity], int]:
-        """Return the identities that one of some selectors selects, and how many endpoints."""
+        """Return the identities that any of the selectors matches, and their number of
+        endpoints.
+        """
         engine, counts = self._informer.resolver.current(), self._informer.nodes.counts
         identities = {identity for selector in selectors for identity in engine.select(selector)}
         return identities, sum(sum(counts[identity].values()) for identity in identities if identity in counts)
 
     def _peers(self, named: Selector | ServiceReference) -> list[Selector]:
-        """Return a selector, or those that select a backend of some services."""
+        """Return a selector unchanged, or the selectors of a ``toServices`` reference's
+        backends.
+        """
         if isinstance(named, Selector):
             return [named]
         services = self._informer.resolver.current().services
@@ -250,7 +258,9 @@ class Inspector:
         return {key: found[key] for key in rows}
 
     async def _in_turns(self, items: Sequence[T], look: Callable[[T], R]) -> AsyncIterator[tuple[T, R]]:
-        """Yield each item with what is found of it at the engine."""
+        """Yield each item with the result of ``look``, holding the engine for one batch at a
+        time.
+        """
         left = iter(items)
         for _ in range(0, len(items), AT_ONCE):
             for pair in await self._informer.turns.run(lambda: [(each, look(each)) for each in islice(left, AT_ONCE)]):

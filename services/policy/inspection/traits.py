@@ -13,13 +13,13 @@ from cilia.policy.stored.recovery import load_policy
 
 @dataclass(frozen=True, slots=True)
 class Traits:
-    """The little of a policy that its state depends on; it is kept, since reading takes long."""
+    """The parts of a policy that determine its state. They are cached, because parsing is slow."""
 
     row: PolicyObject
     conditions: frozenset[Condition]
-    """Conditions that the document itself gives."""
+    """The conditions that follow from the document alone."""
     subjects: tuple[Selector, ...] | None = None
-    """None: objects of its kind have none."""
+    """The subject selectors; None for a kind without subjects, such as a CIDR group."""
     unenforced: tuple[str, ...] = ()
     enforcement: Enforcement | None = None
     warnings: tuple[str, ...] = ()
@@ -47,7 +47,7 @@ def read_traits(row: PolicyObject) -> Traits:
 
 
 def find_conditions(traits: Traits, cluster: Enforcement, *, endpoints: int, is_late: bool) -> tuple[Condition, ...]:
-    """Return why a policy that selects so many endpoints doesn't do all that it says."""
+    """Return the reasons why a policy is not fully effective, given its number of endpoints."""
     has_subjects = traits.subjects is not None
     decides = has_subjects and Condition.SHADOW not in traits.conditions
     holding = {

@@ -17,17 +17,21 @@ from services.policy.realisation.ledger import RealisationLedger
 log = logging.getLogger(__name__)
 
 
-async def hear_acknowledgements(
+async def receive_acknowledgements(
     bus: Bus, ledger: RealisationLedger, learn_capacity: Callable[[NodeName, int], None], progressed: Broadcast
 ) -> None:
-    """Take note of what agents have in force and how much their maps hold, until cancelled."""
+    """Record the agents' enforced revisions and policy map capacities until cancelled."""
     decoder, pace = msgspec.json.Decoder(Acknowledgement), Pace()
 
     async def deliver(message: Msg) -> None:
         try:
             acknowledgement = decoder.decode(message.data)
             if message.subject != bus.subjects.ack(acknowledgement.node):
-                log.warning("acknowledgement on %s is for another node, %r", message.subject, acknowledgement.node)
+                log.warning(
+                    "ignoring an acknowledgement on %s that is for another node, %r",
+                    message.subject,
+                    acknowledgement.node,
+                )
                 return
             ledger.acknowledge(acknowledgement)
         except (msgspec.DecodeError, OverflowError) as error:

@@ -22,12 +22,14 @@ from services.policy.realisation.shared_sets import SetHolders
 
 REMEMBERED_CHANGES: Final = 4096
 REMEMBERED_IDENTITIES: Final = 1024
-"""Identities whose last change is kept: agents wait for it when a pod is to be ready."""
+"""The number of identities whose last change is kept. Agents wait for it before a pod is ready."""
 TIMED_CHANGES: Final = 16
-"""Newest changes of which it is known when each node had them in force."""
+"""The number of recent changes for which each node's enforcement time is kept."""
 
 MAX_LATE: Final = 256
-"""Changes of one subject that may be late and are told apart: the first, and the newest."""
+"""Maximum number of unacknowledged changes kept per subject: the oldest and the most recent
+ones.
+"""
 
 FEW_SUBJECTS: Final = 32
 """Up to this many subjects are looked up, instead of scanning all the endpoints of a node."""
@@ -35,7 +37,7 @@ NOTHING: Final = Sequences()
 
 
 class Places(Protocol):
-    """Places where endpoints live now."""
+    """An index of the nodes on which each identity has endpoints."""
 
     @property
     def counts(self) -> Mapping[Identity, Mapping[NodeName, int]]:
@@ -57,9 +59,9 @@ class Changed:
 
     subjects: Subjects
     accepted_ns: int
-    """Unix time in ns."""
+    """The Unix time at which the change was accepted."""
     stored_ns: int = 0
-    """Unix time at which this replica heard of it from the kvstore; 0: not known."""
+    """The Unix time at which this replica received the change from etcd; 0 if unknown."""
     traceparent: str = ""
 
 
@@ -75,27 +77,27 @@ class RealisationLedger:
         self._changes: OrderedDict[Revision, Changed] = OrderedDict()
         self._identities: OrderedDict[Identity, tuple[Revision, Changed]] = OrderedDict()
         self._unsettled: dict[Identity, list[Revision]] = {}
-        """Changes by subject, in order, that aren't known to be in force on all of its nodes."""
+        """Each subject's changes, in order, that some of its nodes may not enforce yet."""
         self._unproven: set[NodeName] = set()
         self._nodes: dict[NodeName, Sequences] = {}
         self._times: OrderedDict[Revision, dict[NodeName, int]] = OrderedDict()
-        """Unix times in ns at which nodes had the last of their subjects in force, by change."""
+        """For each recent change, the Unix time in ns at which each node had fully enforced it."""
         self._timed_subjects: dict[Revision, frozenset[Identity]] = {}
         self._started = Revision(0)
         self._newest = Revision(0)
 
     @property
     def start_revision(self) -> Revision:
-        """Revision as of which this replica began to take note of changes."""
+        """The revision at which this replica started to record changes."""
         return self._started
 
     @property
     def unproven(self) -> frozenset[NodeName]:
-        """Nodes of which it isn't known whether they have in force what there was at the start."""
+        """The nodes that have not confirmed that they enforce :attr:`start_revision`."""
         return frozenset(self._unproven)
 
     def prove(self, node: NodeName, revision: Revision, realised_ns: int) -> None:
-        """Note that a node has all policy up to a revision in force."""
+        """Record that a node enforces all policy up to a revision."""
         here = dict.fromkeys(self._places.on(node) & self._unsettled.keys(), revision)
         self.acknowledge(Acknowledgement(node, here, 0, realised_ns))
         self.set_holders.prove(node, revision)
@@ -108,11 +110,11 @@ class RealisationLedger:
         return next(reversed(self._changes), self._newest)
 
     def start(self, revision: Revision, newest: Revision, nodes: Set[NodeName]) -> None:
-        """Forget all changes: this replica resolved everything anew as of ``revision``.
+        """Forget all changes, because this replica has reloaded its state at ``revision``.
 
         Args:
-            newest: Revision of the last change of the policies that there are.
-            nodes: Nodes that have endpoints; acknowledgements of others go.
+            newest: The revision of the last change to any existing policy.
+            nodes: The nodes that have endpoints. Acknowledgements of other nodes are dropped.
         """
         for node in self._nodes.keys() - nodes:
             self.forget_node(node)
@@ -134,7 +136,7 @@ class RealisationLedger:
         stored_ns: int = 0,
         traceparent: str = "",
     ) -> None:
-        """Take note of the subjects whose resolved policy ``revision`` changed."""
+        """Record the subjects whose resolved policy ``revision`` changed."""
         changed = self._changes[revision] = Changed(Subjects(subjects), accepted_ns, stored_ns, traceparent)
         for subject in changed.subjects:
             unsettled = self._unsettled.setdefault(subject, [])
@@ -153,7 +155,7 @@ class RealisationLedger:
     def change_identities(
         self, revision: Revision, identities: Iterable[Identity], subjects: frozenset[Identity], stored_ns: int
     ) -> None:
-        """Take note of the subjects whose resolved policy changed with some identities."""
+        """Record the subjects whose resolved policy changed because these identities changed."""
         changed = Changed(Subjects(subjects), stored_ns, stored_ns)
         for identity in identities:
             self._identities[identity] = (revision, changed)
@@ -162,10 +164,10 @@ class RealisationLedger:
             self._identities.popitem(last=False)
 
     def acknowledge(self, ack: Acknowledgement) -> None:
-        """Take note of what a node has in force; late and repeated messages do no harm.
+        """Record a node's acknowledgement. Late and duplicate messages are harmless.
 
         Raises:
-            OverflowError: A subject or a sequence is no number that there can be.
+            OverflowError: An identity or a sequence number is out of range.
         """
         node = self._nodes.setdefault(ack.node, Sequences())
         node.latest_ns = max(node.latest_ns, ack.realised_ns)
@@ -189,26 +191,29 @@ class RealisationLedger:
             times.pop(node, None)
 
     def progress(self, revision: Revision) -> Steps[Realised]:
-        """Return how far the nodes are with ``revision`` and all before it; where it is forgotten
-        whom it concerned, all are.
+        """Return which nodes enforce ``revision`` and all earlier revisions, and which lag.
+
+        If the revision is no longer in the ledger, all nodes count as affected.
         """
         late = yield from self.find_late(revision)
         changed = self._changes.get(revision) or Changed(Subjects(self._places.counts), 0)
         return (yield from self._progress(revision, changed, late))
 
     def has_realised(self, node: NodeName, revision: Revision) -> bool:
-        """Tell whether a node lacks no change up to ``revision``."""
+        """Return True if a node has acknowledged all recorded changes up to ``revision``."""
         behind = self._behind(node, self._unsettled.keys(), revision).items()
         return all(sequence >= _newest_until(revision, self._unsettled[subject]) for subject, sequence in behind)
 
     def is_proven(self, node: NodeName, revision: Revision) -> bool:
-        """Tell whether a node is known to have all up to ``revision``, also of before the start."""
+        """Return True if a node enforces all changes up to ``revision``, including those before
+        this replica started.
+        """
         return node not in self._unproven and self.has_realised(node, revision)
 
     def progress_of_identity(self, identity: Identity) -> Steps[Realised]:
-        """Return how far the nodes are whose policy the last change of an identity concerns.
+        """Return the progress of the nodes whose policy an identity's last change affects.
 
-        One that isn't remembered has not changed for long, or not since this replica started.
+        An identity that is not in the ledger changed long ago, or before this replica started.
         """
         revision, changed = self._identities.get(identity, UNCHANGED)
         subjects, holders = frozenset(changed.subjects), self.set_holders
@@ -221,7 +226,7 @@ class RealisationLedger:
         return (yield from self._progress(revision, changed, late))
 
     def knows_identity(self, node: NodeName, identity: Identity) -> bool:
-        """Tell whether a node's policy is that of after the last change of an identity."""
+        """Return True if a node's enforced policy includes an identity's last change."""
         revision, changed = self._identities.get(identity, UNCHANGED)
         if self.set_holders.is_behind(node, changed.subjects, revision):
             return False
@@ -237,7 +242,9 @@ class RealisationLedger:
         return Realised(revision, not late, tuple(nodes), tuple(sorted(late)), storing)
 
     def find_late(self, revision: Revision) -> Steps[set[NodeName]]:
-        """Return the nodes that lack a change up to ``revision``, and forget what is settled."""
+        """Return the nodes that lack a change up to ``revision``. Drop fully acknowledged
+        changes.
+        """
         due = {subject: _newest_until(revision, changes) for subject, changes in self._unsettled.items()}
         late, lagging = set[NodeName](), set[Identity]()
         for node in (yield from self._nodes_of(due)):
@@ -261,7 +268,7 @@ class RealisationLedger:
         return nodes
 
     def _behind(self, node: NodeName, subjects: Set[Identity], revision: Revision) -> dict[Identity, int]:
-        """Return those of some subjects whose sequence on a node is below a revision, with it."""
+        """Return the given subjects that lag behind a revision on a node, with their sequences."""
         if len(subjects) <= FEW_SUBJECTS:
             sequences, counts = self._nodes.get(node, NOTHING), self._places.counts
             here = (each for each in subjects if node in counts.get(each, ()))
@@ -271,12 +278,12 @@ class RealisationLedger:
         return {each: known.get(each, 0) for each in older if each in subjects}
 
     def _realised_ns(self, node: NodeName, revision: Revision) -> int:
-        """Return when the last of a node's subjects came into force; 0 if that is forgotten."""
+        """Return when a node had fully enforced a revision; 0 if that time is no longer kept."""
         times = self._times.get(revision)
         return times.get(node, self._nodes.get(node, NOTHING).latest_ns) if times is not None else 0
 
 
 def _newest_until(revision: Revision, changes: Sequence[Revision]) -> Revision:
-    """Return the newest of some changes, in order, up to a revision; 0 if there is none."""
+    """Return the newest of the sorted changes up to a revision; 0 if there is none."""
     at = bisect_right(changes, revision)
     return changes[at - 1] if at else Revision(0)

@@ -12,21 +12,22 @@ from cilia.diagnostics.metrics import Histogram, Metrics
 
 PAUSE_SECONDS: Final = 1.0
 MAX_TIME_FRACTION: Final = 0.05
-"""Share of the time in which the nodes are looked at."""
+"""Maximum fraction of the time that is spent on computing the nodes' progress."""
 
 
 class NewestRevision:
-    """Progress of the newest revision, looked at when there is news and not for each asking: it may
-    concern a million pods.
+    """Caches the nodes' progress with the newest revision.
+
+    It is recomputed after changes instead of on each scrape, because it may cover a million pods.
 
     Args:
         number: Returns the newest revision.
-        find: Finds how far the nodes are with a revision.
-        progressed: News of revisions and acknowledgements.
-        found: Takes the result of each look.
+        find: Computes the nodes' progress with a revision.
+        progressed: Notified on new revisions and acknowledgements.
+        found: Called with each result.
 
     Attributes:
-        progress: What was found last.
+        progress: The latest result.
     """
 
     def __init__(
@@ -43,7 +44,7 @@ class NewestRevision:
         self.progress = Realised(Revision(0), complete=True)
 
     async def follow(self) -> None:
-        """Look at the nodes until cancelled."""
+        """Keep ``progress`` up to date until cancelled."""
         while True:
             await self._progressed.wait_until(self._may_differ)
             started = time.monotonic()
@@ -56,11 +57,12 @@ class NewestRevision:
 
 
 class Propagation:
-    """Histogram of the times from the acceptance of a revision until a node had it in force.
+    """A histogram of the time from accepting a revision until a node enforces it.
 
     Args:
-        traceparent: Gives the trace context of a revision, for exemplars.
-        is_leading: Tells whether this replica observes: all hear the same nodes.
+        traceparent: Returns the trace context of a revision, for exemplars.
+        is_leading: Returns True on the leader. Only the leader records samples, because all
+            replicas receive the same acknowledgements.
     """
 
     def __init__(self, traceparent: Callable[[Revision], str], is_leading: Callable[[], bool]) -> None:
@@ -71,8 +73,8 @@ class Propagation:
         self.histogram = Histogram()
 
     def note(self, progress: Realised) -> None:
-        """Observe each node once, of those that a revision concerned at first; a time of 0 is not
-        known.
+        """Record one sample for each node that a revision initially affected. Skip unknown times
+        (0).
         """
         if progress.revision != self._revision:
             self._revision = progress.revision
@@ -84,7 +86,7 @@ class Propagation:
 
 
 def measure(metrics: Metrics, newest: Callable[[], Realised], propagation: Propagation) -> None:
-    """Show nodes and stragglers of what ``newest`` gives at each asking, and times."""
+    """Register the gauges of up-to-date and lagging nodes, and the propagation histogram."""
     text = "affected nodes that enforce the newest policy revision"
     metrics.gauge("policy_realised_nodes", text, lambda: len(newest().nodes))
     text = "affected nodes that do not enforce the newest policy revision yet"

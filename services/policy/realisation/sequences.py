@@ -1,6 +1,6 @@
-"""Stores sequence numbers per subject in compact arrays.
+"""Stores the policy revision that a node has acknowledged for each identity, in compact arrays.
 
-500,000 pairs of node and subject take a few megabytes instead of hundreds.
+500,000 pairs of node and identity take a few megabytes instead of hundreds.
 """
 
 from array import array
@@ -16,7 +16,7 @@ SPARE_SUBJECTS: Final = 32
 
 
 class Subjects:
-    """Set of subject identities that never changes: four bytes each."""
+    """An immutable set of subject identities, in four bytes each."""
 
     def __init__(self, subjects: Iterable[Identity] = ()) -> None:
         self._sorted = array("I", sorted(subjects))
@@ -35,10 +35,10 @@ class Subjects:
 
 
 class Sequences:
-    """Sequences that one node has in force, by subject: twelve bytes each.
+    """The sequence that one node enforces for each subject, in twelve bytes each.
 
     Attributes:
-        latest_ns: Unix time in ns at which something came into force there last.
+        latest_ns: The Unix time at which the node last enforced a change.
     """
 
     def __init__(self) -> None:
@@ -73,5 +73,5 @@ class Sequences:
             return 0
 
     def by_subject(self) -> dict[Identity, Revision]:
-        """Return all sequences; a subject of which nothing was ever in force is not there."""
+        """Return the sequences of all subjects that the node has acknowledged."""
         return cast("dict[Identity, Revision]", dict(zip(self._subjects, self._sequences, strict=True)))

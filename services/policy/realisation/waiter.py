@@ -31,31 +31,29 @@ log = logging.getLogger(__name__)
 
 MAX_SECONDS: Final = 60.0
 ASK_AFTER_SECONDS: Final = 0.5
-"""A node that did not acknowledge for so long is asked."""
+"""A node is polled if it has not acknowledged within this time."""
 ASK_TIMEOUT_SECONDS: Final = 2.0
 MANY_NODES: Final = 64
-"""More late nodes than this are asked only once their acknowledgements stop arriving."""
+"""If more nodes than this are late, they are polled only once acknowledgements stop arriving."""
 RESTORED_PAUSE_SECONDS: Final = 0.1
-"""Pause between two looks while this replica finds out that etcd was restored."""
+"""Delay between two checks while this replica recovers from an etcd restore."""
 
 
 @dataclass(frozen=True, slots=True)
 class RevisionWaiter:
-    """Answers to ``policy.wait`` and ``policy.known``."""
+    """Handles ``policy.wait`` and ``policy.known``."""
 
     bus: Bus
     ledger: RealisationLedger
     reach: Callable[[Revision], Awaitable[None]]
     """Waits until this replica has resolved a revision."""
     confirm: Callable[[], Awaitable[object]]
-    """Makes sure that etcd is still the one whose revisions this replica knows."""
+    """Checks that etcd has not been restored from a backup since this replica read it."""
     progressed: Broadcast
-    """News of resolved revisions and of acknowledgements."""
+    """Notified on resolved revisions and on acknowledgements."""
 
     async def wait(self, request: WaitRealised) -> Realised:
-        """Answer once every concerned node has the revision in force, or the time is up: then with
-        the stragglers.
-        """
+        """Wait until all affected nodes enforce a revision. On timeout, return the stragglers."""
         revision = request.revision or self.ledger.newest
         has_realised = partial(self.ledger.has_realised, revision=revision)
         try:
@@ -84,7 +82,7 @@ class RevisionWaiter:
         return tuple(late)
 
     async def _is_current(self) -> bool:
-        """Tell whether what this replica knows is of the etcd that there is."""
+        """Return False if etcd was restored, so that this replica's revisions are invalid."""
         try:
             await self.confirm()
         except Restored as error:
@@ -94,8 +92,9 @@ class RevisionWaiter:
         return True
 
     async def known(self, request: WaitKnown) -> Realised:
-        """Answer once every node whose policy names an identity has its last change in force, or
-        the time is up: then with the stragglers.
+        """Wait until all nodes whose policy selects an identity have applied its last change.
+
+        On timeout, return the stragglers.
         """
         knows_identity = partial(self.ledger.knows_identity, identity=request.identity)
         try:
@@ -112,7 +111,7 @@ class RevisionWaiter:
         return progress
 
     async def progress(self, revision: Revision) -> Realised:
-        """Return how far the nodes are; those that have to prove what was before are stragglers."""
+        """Return the nodes' progress. A node is a straggler until it confirms its initial state."""
         found = await in_steps(self.ledger.progress(revision))
         unproven = self.ledger.unproven
         if not unproven:
@@ -125,17 +124,17 @@ class RevisionWaiter:
         return await in_steps(self.ledger.progress_of_identity(identity))
 
     async def _some_progress(
-        self, late: list[NodeName], is_done: Callable[[NodeName], bool], patience_seconds: float | None = None
+        self, late: list[NodeName], is_done: Callable[[NodeName], bool], timeout_seconds: float | None = None
     ) -> bool:
         """Wait for nodes, and take those that are done off the list. Return True if all are done.
 
-        Other news does not extend the patience, because a large cluster always has some.
+        Unrelated updates do not extend the timeout, because a large cluster always has some.
         """
         pace = Pace()
         while True:
             count = len(late)
             with suppress(TimeoutError):
-                async with asyncio.timeout(patience_seconds):
+                async with asyncio.timeout(timeout_seconds):
                     while late:
                         await self.progressed.wait_until(lambda: is_done(late[-1]))
                         late.pop()

@@ -1,4 +1,4 @@
-"""Events of etcd that resolution depends on: policies, identities, endpoints, services. Pure."""
+"""Decodes etcd changes of policies, identities, endpoints and Services into events. No I/O."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -38,7 +38,7 @@ class PolicyEvent:
 
 @dataclass(frozen=True, slots=True)
 class IdentityEvent:
-    """An identity appeared (``labels``) or went (None)."""
+    """An identity was added, or was deleted (``labels`` is None)."""
 
     identity: Identity
     labels: Labels | None
@@ -68,7 +68,7 @@ Event = LayoutEvent | PolicyEvent | AddressEvent | IdentityEvent | EndpointEvent
 
 
 def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
-    """Read a change of a key (None: deleted); None where policy doesn't depend on it."""
+    """Decode a changed or deleted (None) key. Return None if policy does not depend on it."""
     if key.startswith(prefix := keys.endpoints):
         node, _, text = key.removeprefix(prefix).rpartition("/")
         number, row = int(text), None if value is None else _ENDPOINT.decode(value)
@@ -108,7 +108,7 @@ def _read_labels(value: bytes) -> Labels:
 
 
 def _read_remote_identity(name: str, value: bytes | None) -> IdentityEvent:
-    """Read ``<cluster>/<number>``; whose it is the key says, whatever the labels do."""
+    """Read ``<cluster>/<number>``. The cluster in the key overrides any cluster in the labels."""
     cluster, number = name.split("/")
     if not cluster or not FIRST_ALLOCATED <= int(number) < PREFIX_SCOPE:
         raise ValueError(f"{name} is not a valid remote-cluster pod identity")
@@ -117,7 +117,7 @@ def _read_remote_identity(name: str, value: bytes | None) -> IdentityEvent:
 
 
 def identities_of(events: Iterable[Event]) -> Iterator[Identity]:
-    """Yield the identities that came, changed, or have endpoints that did."""
+    """Yield the identities that changed, or that have a new or changed endpoint."""
     for event in events:
         match event:
             case IdentityEvent(identity, _):

@@ -62,11 +62,13 @@ REACH_SECONDS: Final = 5.0
 _NODE: Final = msgspec.json.Decoder(Node)
 
 REVISIONS_AT_ONCE: Final = 256
-"""Revisions that are resolved in one turn: others wait no longer."""
+"""Maximum number of revisions that are resolved before the engine is released for other work."""
 
 
 class Resolver(Trials, Protocol):
-    """The engine: events of one revision in, difference of resolved policy out."""
+    """The engine's interface: it takes one revision's events, and returns the policy map
+    changes.
+    """
 
     @property
     def counters(self) -> Counters:
@@ -75,11 +77,11 @@ class Resolver(Trials, Protocol):
 
     @property
     def rows(self) -> Mapping[str, Mapping[SubjectKey, PolicyEntry]]:
-        """Resolved policy of now, by shard."""
+        """The current resolved policy, by shard."""
         ...
 
     def current(self) -> Engine:
-        """Return the engine, to look at."""
+        """Return the engine for read-only use."""
         ...
 
     def has_api_server(self) -> bool:
@@ -87,44 +89,44 @@ class Resolver(Trials, Protocol):
         ...
 
     def load(self, events: Iterable[Event]) -> None:
-        """Fold in all that there is, after ``clear``."""
+        """Load the complete state, after :meth:`clear`."""
         ...
 
     def take(self, events: Sequence[Event]) -> ResolvedChanges:
-        """Fold the events in; return what that changes."""
+        """Apply events, and return the changes to resolved policy."""
         ...
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state, before :meth:`load`."""
         ...
 
     def explain(self, request: ExplainFlow, nodes: Sequence[Node], remote: RemoteRows) -> Explained:
-        """Explain why a flow is allowed or denied in the state of now."""
+        """Explain why a flow is currently allowed or denied."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyInformer:
-    """Informer that feeds the engine, and from it the tables and the ledger of each revision."""
+    """Feeds etcd's changes to the engine, and the engine's results to the tables and the ledger."""
 
     etcd: Etcd
     keys: Keys
     mirror: Mirror
     resolver: Resolver
     turns: Turns
-    """Turns at the resolver, and at all that is written with it: ``nodes`` and ``resolved``."""
+    """Gives exclusive access to ``resolver``, ``nodes`` and ``resolved``, which change together."""
     nodes: IdentityNodes
     ledger: RealisationLedger
     policies: TablePublisher[str, PolicyObject]
     resolved: TablePublisher[SubjectKey, PolicyEntry]
     progressed: Broadcast
-    """Is told of each revision that is resolved."""
+    """Notified whenever revisions have been resolved."""
     stored: dict[str, StoredPolicy] = field(default_factory=dict)
-    """The policies that it has heard of, by key; one object, which changes."""
+    """The policies received from etcd, by key. The dictionary is updated in place."""
     journal: Journal = field(default_factory=Journal)
     unreadable: Unreadable = field(default_factory=Unreadable)
     ready: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set once the whole state is here."""
+    """Set once the complete state has been loaded."""
 
     async def run(self) -> None:
         """Follow etcd until cancelled."""
@@ -153,14 +155,14 @@ class PolicyInformer:
         return frozenset(prefix for row in rows for prefix in row.prefixes)
 
     async def reach(self, revision: Revision) -> None:
-        """Wait until ``revision`` is resolved; bound it with a timeout."""
+        """Wait until ``revision`` is resolved. The caller must set a timeout."""
         await self.progressed.wait_until(lambda: self.resolved.changelog.sequence >= revision)
 
     async def reach_in_time(self, revision: Revision) -> None:
         """Wait until ``revision`` is resolved.
 
         Raises:
-            Unavailable: This replica doesn't reach it.
+            Unavailable: The wait timed out.
         """
         try:
             async with asyncio.timeout(REACH_SECONDS):
@@ -169,10 +171,10 @@ class PolicyInformer:
             raise Unavailable("policy", f"revision {revision} is not resolved yet") from None
 
     async def explain(self, request: ExplainFlow) -> Explained:
-        """Answer ``policy.explain``.
+        """Handle ``policy.explain``.
 
         Raises:
-            Unavailable: This replica doesn't reach the revision that is asked for.
+            Unavailable: This replica did not reach the requested revision in time.
         """
         await self.reach_in_time(request.at_least)
         nodes = await self._nodes() if _may_mean_node(request) else ()
@@ -293,7 +295,7 @@ class PolicyInformer:
         self.policies.commit(revision, upserts, policies.keys() - upserts.keys(), traceparent=traceparent)
 
     def _note(self, events: Iterable[Event]) -> dict[str, PolicyObject | None]:
-        """Take note of places; return what became of policies."""
+        """Update the index of endpoints by node, and return the changed policies."""
         policies: dict[str, PolicyObject | None] = {}
         for event in events:
             match event:
@@ -306,11 +308,11 @@ class PolicyInformer:
 
 
 def _may_mean_node(request: ExplainFlow) -> bool:
-    """Tell whether an end is an address or a plain name, which may be a node's."""
+    """Return True if the source or destination is an address or bare name, which may be a node."""
     names = (request.source.name, request.destination.name)
     return any(name and "/" not in name and not name.isdigit() and name not in ENTITIES for name in names)
 
 
 def _is_outside(event: Event) -> bool:
-    """Return True if the prefixes table changes: agents wait for resolved policy to get as far."""
+    """Return True if the prefixes table changes. Agents then wait for that revision's policy."""
     return isinstance(event, AddressEvent) or (isinstance(event, IdentityEvent) and event.identity >= PREFIX_SCOPE)

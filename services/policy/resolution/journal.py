@@ -1,4 +1,7 @@
-"""Keeps the latest changes of policies in memory, because agents receive only resolved entries."""
+"""Keeps a list of the latest policy updates and deletions in memory, for ``policy.edits``.
+
+Agents cannot report these changes, because they receive only resolved policy map entries.
+"""
 
 from collections import deque
 from collections.abc import Collection, Mapping

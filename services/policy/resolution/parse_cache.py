@@ -10,13 +10,13 @@ from cilia.contracts.tables import PolicyObject
 from cilia.policy.language.parse import ParsedPolicy, decode_object
 
 LIMIT: Final = 4 << 20
-"""Characters of all documents: what is tried out is, as a rule, what comes next, and that may be a
-whole directory.
-"""
+"""Maximum total length of the cached documents. One request can contain an entire directory."""
 
 
 class ParseCache:
-    """Cache of the newest policies; requests and the engine use it from threads of their own."""
+    """A cache of the most recent policies. Requests and the engine use it from different
+    threads.
+    """
 
     def __init__(self) -> None:
         self._known: dict[PolicyObject, ParsedPolicy] = {}
@@ -35,10 +35,10 @@ class ParseCache:
                 self._characters -= len(oldest.document)
 
     def read(self, row: PolicyObject) -> ParsedPolicy:
-        """Return the policy that a row holds.
+        """Return a row's parsed policy.
 
         Raises:
-            BadPolicy: The stored text is not what this version accepts.
+            BadPolicy: This version cannot parse the stored text.
         """
         parsed = self._known.get(row)
         if parsed is None:

@@ -19,14 +19,14 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RemoteReader:
-    """Reader of what the mesh has stored."""
+    """Reads the rows that the mesh component has stored."""
 
     etcd: Etcd
     keys: Keys
     unreadable: Unreadable
 
     async def rows_for(self, names: Iterable[str]) -> RemoteRows:
-        """Return the rows that the ends of a flow may mean; nothing is read for our own pods."""
+        """Return the remote rows that a flow's ends may refer to. Local pod names need no read."""
         rows = RemoteRows([], [], {})
         for name in names:
             if name.count("/") == 2:
@@ -37,7 +37,9 @@ class RemoteReader:
         return rows
 
     async def _read_around(self, address: str, rows: RemoteRows) -> None:
-        """Add the nodes that may have an address, and the pods of the one whose block it is in."""
+        """Add the remote nodes that may have an address, and the pods of the node with its
+        block.
+        """
         for remote in await self._read(self.keys.remotes, Remote):
             claims = remote.membership
             if not has_address((*claims.pod_networks, *claims.node_networks), address):
@@ -49,7 +51,7 @@ class RemoteReader:
                 rows.endpoints.extend(await self._read(f"{self.keys.remote_endpoints}{node.name}/", Endpoint))
 
     async def _read(self, prefix: str, kind: type[T], word: str = "") -> Sequence[T]:
-        """Return the rows below a prefix that have a word; others aren't worth decoding."""
+        """Decode the rows under a prefix whose value contains ``word``."""
         records, _ = await self.etcd.range(prefix)
         decode, wanted = partial(msgspec.json.decode, type=kind), word.encode()
         near = (each for each in records if wanted in each.value)

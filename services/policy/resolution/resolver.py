@@ -46,7 +46,7 @@ from services.policy.resolution.trial import DesiredPolicies, Sizes
 
 @dataclass(slots=True)
 class ResolverCounters:
-    """Work of the engine on changes of policies."""
+    """Metrics of the engine's work on policy changes."""
 
     resolutions: int = counter("policy changes that the engine resolved, in a dry run or for enforcement")
     trials_adopted: int = counter("policy changes enforced from their dry run, without a second resolution")
@@ -55,13 +55,13 @@ class ResolverCounters:
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """A change that the engine has taken, although it isn't stored (yet).
+    """A change that has been applied to the engine, but is not stored yet.
 
     Attributes:
-        undo: Events that bring the state before the trial back.
-        differences: Of the change, by subject.
-        sizes: Entries of these subjects.
-        provisional: It has prefixes without an identity of their own.
+        undo: The events that roll the trial back.
+        differences: The policy map changes, by subject.
+        sizes: The numbers of entries of those subjects.
+        provisional: The trial uses provisional identities for some prefixes.
     """
 
     desired: DesiredPolicies
@@ -104,9 +104,7 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
 
 
 class EngineResolver:
-    """Resolver of policy by an :class:`~cilia.policy.engine.engine.Engine`; see
-    :class:`services.policy.resolution.informer.Resolver`.
-    """
+    """Implements :class:`services.policy.resolution.informer.Resolver` with the policy engine."""
 
     def __init__(self, parsed: ParseCache, options: Options) -> None:
         self._options = options
@@ -116,7 +114,7 @@ class EngineResolver:
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything; the whole state follows."""
+        """Discard all state, before :meth:`load`."""
         old, self._engine = self._engine, Engine(self._options)
         old.discard()
         self._trials: list[Trial] = []
@@ -128,22 +126,20 @@ class EngineResolver:
         return any(API_SERVER in from_canonical(each.labels) for each in set(self._addresses.values()))
 
     def load(self, events: Iterable[Event]) -> None:
-        """Fold in all that there is, in one pass that keeps no event."""
+        """Load the complete state in one pass, without keeping the events in memory."""
         self._engine.load(self._translate(events))
 
     @property
     def rows(self) -> Rows:
-        """Resolved policy by shard, made when it is asked for: subjects under the same rules share
-        what it is of.
-        """
+        """Resolved policy by shard. Rows are built on demand from state that subjects share."""
         return Rows(self.current, lambda: self._trials)
 
     def current(self) -> Engine:
-        """Return the engine, to look at; changes that are about to be stored are in it."""
+        """Return the engine for read-only use. It includes the changes of pending trials."""
         return self._engine
 
     def take(self, events: Sequence[Event]) -> ResolvedChanges:
-        """Fold the events of one revision in; return what that changes."""
+        """Apply one revision's events, and return the changes to resolved policy."""
         facts = [event for event in events if not isinstance(event, CauseEvent)]
         return resolved_changes(self._resolve(facts)) if facts else NO_CHANGES
 
@@ -161,9 +157,10 @@ class EngineResolver:
         return self._engine.apply(changes)
 
     def _may_decide(self, change: engine.Event) -> bool:
-        """Tell whether a change may alter resolved policy, with what is on trial or without it.
+        """Return True if an event may alter resolved policy, with or without the pending trials.
 
-        As a rule, pods that come and go don't: their identity is known. Nor do services.
+        Most changes of Services do not. Most pod churn does not either, because the pods'
+        identities already exist.
         """
         before = (event.policy for trial in self._trials for event in trial.undo if isinstance(event, engine.PolicyPut))
         if isinstance(change, engine.ServiceChanged):
@@ -176,20 +173,20 @@ class EngineResolver:
 
     @property
     def on_trial(self) -> list[DesiredPolicies]:
-        """Changes that the engine has taken and that aren't stored (yet), the newest last."""
+        """The changes of all pending trials, oldest first."""
         return [trial.desired for trial in self._trials]
 
     def size(self, subject: Identity) -> int:
-        """Return how many entries a subject has once all that is on trial is made."""
+        """Return a subject's number of entries, including all pending trials."""
         return self._engine.size(subject)
 
     def names_of(self, subject: Identity) -> NameLists:
-        """Return a subject's lists of name patterns, with all changes that are on trial."""
+        """Return a subject's lists of name patterns, including all pending trials."""
         return self._engine.names_of(subject)
 
     def try_sizes(self, desired: DesiredPolicies) -> Sizes:
-        """Return what a change would do to the number of entries; what is tried stays for
-        :meth:`take`.
+        """Apply a change as a trial, which :meth:`take` can reuse. Return its effect on map
+        sizes.
         """
         return self._try(desired).sizes
 
@@ -199,7 +196,7 @@ class EngineResolver:
         return Counter(entry.cookie for entry in self._engine.map_state(subject).values())
 
     def drop_trial(self, desired: DesiredPolicies) -> None:
-        """Take the trial of a change back, and those on top of it, if there is one."""
+        """Roll back a change's trial, if it has one, and all later trials."""
         place = self._find_trial(desired)
         if place is not None:
             self._take_back(place)
@@ -268,12 +265,12 @@ class EngineResolver:
             yield from map(engine.IdentityPut, map(Identity, count(PROVISIONAL_SCOPE)), missing)
 
     def _settle(self) -> Engine:
-        """Return the engine as etcd has it: what is on trial is taken back."""
+        """Roll back all trials, and return the engine, which then matches etcd."""
         self._take_back(0)
         return self._engine
 
     def _take_back(self, first: int) -> None:
-        """Take trials back, from the newest to the one at a place."""
+        """Roll back the trials from the newest down to the index ``first``."""
         while len(self._trials) > first:
             self._engine.apply(self._trials.pop().undo)
             self.counters.trials_dropped += 1
@@ -282,11 +279,11 @@ class EngineResolver:
         """Explain why a flow is allowed or denied.
 
         Args:
-            nodes: Rows of all nodes; needed only where an address is asked about.
-            remote: Rows of remote clusters that an end may mean.
+            nodes: All nodes. They are needed only if an end of the flow may be a node.
+            remote: The rows of remote clusters that an end of the flow may refer to.
 
         Raises:
-            Refused: An end or the port is unknown.
+            Refused: The source, the destination or the port is unknown.
         """
         engine = self._settle()
         pods, machines, networks = remote or RemoteRows([], [], {})

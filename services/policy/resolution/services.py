@@ -19,15 +19,15 @@ PAGE_BYTES: Final = 256 << 10
 
 @dataclass(frozen=True, slots=True)
 class ResolvedServices:
-    """Reader of the engine's services, in turns."""
+    """Reads the engine's Services under the engine's lock."""
 
     informer: PolicyInformer
 
     async def prefixes_of(self, desired: DesiredPolicies) -> Set[str]:
-        """Return the listed backends of the services that a change names, as etcd has them now.
+        """Return the current backend addresses that a change's ``toServices`` need identities for.
 
         Raises:
-            Unavailable: This replica doesn't get that far.
+            Unavailable: This replica did not catch up with etcd in time.
         """
         informer, rows = self.informer, [*filter(may_name_services, desired.values())]
         if not rows:
@@ -37,17 +37,17 @@ class ResolvedServices:
         return await informer.turns.run(lambda: prefixes_behind(references, informer.resolver.current().services))
 
     async def list_parts(self, request: ListServiceParts) -> ServiceParts:
-        """Answer ``policy.services``."""
+        """Handle ``policy.services``."""
         current = self.informer.resolver.current
         return await self.informer.turns.run(lambda: page_of(current().services.parts, request.after))
 
 
 def page_of(parts: Mapping[str, ServicePart], after: str) -> ServiceParts:
-    """Return the parts behind a key that fit into an answer; one at least, if there is one."""
-    page, room = dict[str, ServicePart](), PAGE_BYTES
+    """Return the parts after a key that fit into a response, but at least one if any is left."""
+    page, bytes_left = dict[str, ServicePart](), PAGE_BYTES
     for key in sorted(key for key in parts if key > after):
-        room -= len(key) + len(msgspec.json.encode(parts[key]))
-        if page and room < 0:
+        bytes_left -= len(key) + len(msgspec.json.encode(parts[key]))
+        if page and bytes_left < 0:
             break
         page[key] = parts[key]
     return ServiceParts(page)

@@ -18,23 +18,23 @@ from cilia.table.changelog import MANY_SHARDS
 from cilia.table.wire import BLOCK_ROWS, EMPTY, Block, Packed, encode, merge
 
 ANYBODY: Final = Identity(0xF1E2D3C4B5A69788)
-"""Number that no other field of a row can hold: it marks where a peer's stands."""
+"""The placeholder for the peer in a row's byte template. No other field can have this value."""
 
 
 MANY: Final = 16_384
-"""Rows of one revision from which on they are encoded without being made."""
+"""If a revision changes at least this many rows, they are encoded from templates."""
 
 Differences = Mapping[Identity, Difference]
-"""Differences by subject; subjects under the same rules share theirs."""
+"""Differences by subject. Subjects with the same rules share one object."""
 
 
 @dataclass(frozen=True, slots=True)
 class ResolvedChanges:
-    """Changes of resolved policy by one revision: rows, or else by shard what they are made from.
+    """One revision's changes to resolved policy, either as ``rows`` or ``packed`` by shard.
 
     Attributes:
-        subjects: The subjects that they concern.
-        rows: Entries by key; None for one that is gone.
+        subjects: The affected subjects.
+        rows: The new entries by key. A removed key maps to None.
     """
 
     subjects: frozenset[Identity] = frozenset()
@@ -43,7 +43,7 @@ class ResolvedChanges:
 
     @property
     def count(self) -> int:
-        """Number of rows, at most."""
+        """An upper bound of the number of rows."""
         return len(self.rows) + sum(each.difference.count for each in self.packed.values())
 
 
@@ -65,7 +65,7 @@ class SubjectChanges(Packed[tuple[SubjectKey, PolicyEntry | None]]):
             yield SubjectKey(self.subject, key), entry
 
     def pack(self) -> Iterator[tuple[Block, Block]]:
-        """Yield upserts and removes, as many of each as one message takes."""
+        """Yield blocks of upserts and removes, each of which fits into one message."""
         upserts: list[Block] = []
         removes: list[Block] = []
         for peers, match, entry in self.difference.matches():
@@ -87,7 +87,7 @@ def _encode_numbers(peers: tuple[Identity, ...]) -> list[tuple[bytes, ...]]:
 
 
 def resolved_changes(differences: Differences) -> ResolvedChanges:
-    """Return differences in the form that is the smaller."""
+    """Return a small change as rows, and a large change in packed form."""
     subjects = frozenset(differences)
     shared = {id(each): each for each in differences.values()}
     counts = {name: each.count for name, each in shared.items()}

@@ -10,12 +10,12 @@ from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.names import NameLists
 
 DesiredPolicies = Mapping[str, PolicyObject | None]
-"""Policies by key as they shall be; None for one that is to go."""
+"""The desired policies by key; None deletes a policy."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """Entries of the subjects that a change concerns, before and after."""
+    """The numbers of entries of the affected subjects, before and after a change."""
 
     before: Mapping[Identity, int]
     after: Mapping[Identity, int]
@@ -30,20 +30,18 @@ class Sizes:
 
 
 class Trials(Protocol):
-    """The engine, as far as changes are tried on it."""
+    """The engine's interface for trials: changes that are applied before they are stored."""
 
     def size(self, subject: Identity) -> int:
-        """Return how many entries a subject has once all that is on trial is made."""
+        """Return a subject's number of entries, including all pending trials."""
         ...
 
     def names_of(self, subject: Identity) -> NameLists:
-        """Return a subject's lists of name patterns, with all changes that are on trial."""
+        """Return a subject's lists of name patterns, including all pending trials."""
         ...
 
     def try_sizes(self, desired: DesiredPolicies) -> Sizes:
-        """Try a change on top of those on trial; return what it would do to the number of
-        entries.
-        """
+        """Apply a change on top of the pending trials, and return its effect on map sizes."""
         ...
 
     def try_cookies(self, desired: DesiredPolicies, subject: Identity) -> Counter[int]:
@@ -51,5 +49,5 @@ class Trials(Protocol):
         ...
 
     def drop_trial(self, desired: DesiredPolicies) -> None:
-        """Take a trial back: the change will not be made."""
+        """Roll back the trial of a change that will not be stored."""
         ...

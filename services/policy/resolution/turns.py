@@ -14,24 +14,24 @@ T = TypeVar("T")
 
 
 class Execute(Protocol):
-    """Executor of work that takes long, as :func:`asyncio.to_thread` is."""
+    """An executor for slow work, such as :func:`asyncio.to_thread`."""
 
     def __call__(self, work: Callable[[], T], /) -> Coroutine[Any, Any, T]:
-        """Do the work beside the loop; return what it does."""
+        """Run the work outside the event loop, and return its result."""
         ...
 
 
 async def execute_here(work: Callable[[], T]) -> T:
-    """Do work at once, where time is not real."""
+    """Run work directly on the event loop, for tests with a simulated clock."""
     return work()
 
 
 class Turns:
-    """Turns in the order in which they were asked for.
+    """Gives exclusive access to the engine, in FIFO order.
 
     Attributes:
-        lock: Held by whoever has the turn. Who has more to do than one piece of work, or needs no
-            thread, takes it for a block.
+        lock: The engine's lock. A caller takes it directly if it has several steps to run, or needs
+            no thread.
     """
 
     def __init__(self, execute: Execute = asyncio.to_thread) -> None:
@@ -40,25 +40,25 @@ class Turns:
         self._left: deque[Callable[[], object]] = deque()
 
     def leave(self, work: Callable[[], object]) -> None:
-        """Leave work for whoever has the next turn, to be done first."""
+        """Queue work that runs before the next lock holder's work."""
         self._left.append(work)
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Do work as a turn; who is cancelled meanwhile leaves it to end by itself."""
+        """Take the lock and run work in a thread. Cancellation waits for the work to finish."""
         async with self.lock:
             return await self.work(work)
 
     async def run_beside(self, work: Callable[[], T]) -> T:
-        """Do long work that does not touch the engine, without taking a turn."""
+        """Run slow work that does not touch the engine, without taking the lock."""
         return await self._execute(work)
 
     async def work(self, work: Callable[[], T]) -> T:
-        """Do work of the turn that the caller has."""
+        """Run work in a thread. The caller must hold the lock."""
         running = asyncio.ensure_future(self._execute(partial(self._work, work)))
         try:
             return await asyncio.shield(running)
         finally:
-            while not running.done():  # the turn ends with the work
+            while not running.done():  # keep the lock until the thread has finished
                 try:
                     await asyncio.wait((running,))
                 except asyncio.CancelledError:

@@ -1,4 +1,8 @@
-"""Serves the calls of :mod:`cilia.contracts.secrets`, and sends the beacon."""
+"""Handles requests to store, list and fetch the secrets of HTTP and TLS rules.
+
+It also publishes a heartbeat (*beacon*) with the version of the secrets, so that subscribers notice
+changes. The messages are defined in :mod:`cilia.contracts.secrets`.
+"""
 
 import asyncio
 import logging
@@ -102,7 +106,11 @@ class SecretRequests:
         snapshot = await self._store.read()
         old, warnings = snapshot.rows.get(name), tuple(describe_expiry(row, time.time()))
         if old is None and len(snapshot.rows) >= MAX_SECRETS:
-            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a cluster has at most {MAX_SECRETS:,} secrets"))
+            raise Refused(
+                Problem(
+                    ProblemCode.EXHAUSTED, f"cannot store secret {name}: a cluster has at most {MAX_SECRETS:,} secrets"
+                )
+            )
         if old is not None:
             _require_same_origin(old, request.author)
             if request.must_be_new:
@@ -167,7 +175,9 @@ def _validate(secret: Secret) -> int | None:
 def _require_same_origin(row: StoredSecret, author: str) -> None:
     if is_imported(row.author) != is_imported(author):
         tool = "kubectl" if is_imported(row.author) else "'cilia secret'"
-        raise Refused(Problem(ProblemCode.CONFLICT, f"secret {row.secret.name} is managed with {tool}"))
+        raise Refused(
+            Problem(ProblemCode.CONFLICT, f"secret {row.secret.name} is managed with {tool}; change it there")
+        )
 
 
 def _summarise(name: str, row: StoredSecret | None, users: Sequence[str]) -> SecretSummary:

@@ -100,4 +100,4 @@ def _translating_errors() -> Iterator[None]:
         yield
     except KvstoreError as error:
         remedy = "; run 'cilia pki authorize' to update etcd's roles" if isinstance(error, NotAuthorised) else ""
-        raise Unavailable("the store of secrets", f"{error}{remedy}") from error
+        raise Unavailable("the secret store", f"{error}{remedy}") from error

@@ -1,4 +1,4 @@
-"""Words the warnings about missing and expiring secrets. No I/O."""
+"""Builds the warnings about missing secrets and expiring certificates in policies. No I/O."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime

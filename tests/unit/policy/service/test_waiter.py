@@ -10,7 +10,7 @@ from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.realisation import Acknowledgement, WaitKnown, WaitRealised
 from cilia.kvstore import Restored
-from services.policy.realisation.acknowledgements import hear_acknowledgements
+from services.policy.realisation.acknowledgements import receive_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.realisation.waiter import MAX_SECONDS, RevisionWaiter
 from tests.fakes.bus import Broker, FakeBus
@@ -152,7 +152,7 @@ async def test_acknowledgements_are_heard_with_the_capacity_of_their_node() -> N
     waits = Waits(N1)
     learnt: list[tuple[NodeName, int]] = []
     loop = asyncio.create_task(
-        hear_acknowledgements(waits.bus, waits.ledger, lambda *told: learnt.append(told), waits.progressed)
+        receive_acknowledgements(waits.bus, waits.ledger, lambda *told: learnt.append(told), waits.progressed)
     )
     await settle()
     subject = waits.bus.subjects.ack(N1)
