@@ -34,7 +34,7 @@ from services.kubernetes.workloads.subsystem import Workloads
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the component until it receives a stop signal."""
     metrics, ready = Metrics(), asyncio.Event()
     async with connect_api(config.api) as client:
         watches = Watches(client, metrics)
@@ -70,7 +70,7 @@ async def run(config: Config) -> None:
 def _subsystems(
     config: Config, bus: Bus, watches: Watches, metrics: Metrics
 ) -> tuple[dict[str, Loop], dict[str, Work]]:
-    """Build the subsystems; return the loops of every replica, and the work of the elected one."""
+    """Build the subsystems. Return the loops that every replica runs, and the leader's work."""
     nodes = watches.watch(NODES, read_node)
     workloads = Workloads(bus, watches, nodes, metrics)
     members = Nodes(bus, nodes, retaint=config.retaint)
@@ -88,18 +88,18 @@ def _subsystems(
         following |= exports.loops()
         elected["exports"] = exports.keep
     if config.flow_events:
-        elected["flow events"] = FlowEvents(workloads.pods.objects).tell
+        elected["flow events"] = FlowEvents(workloads.pods.objects).run
     return following, elected
 
 
 async def _follow_etcd(resources: Resources, ready: asyncio.Event) -> None:
-    """Hear etcd, for its vital sign and its restores."""
+    """Watch etcd without any keys, to check its health and to detect a restore from backup."""
     async for _ in resources.mirror.follow(()):
         ready.set()
 
 
 def main() -> NoReturn:
-    """Run the service as a process."""
+    """Run the component as a process."""
     run_service("kubernetes", Config, run)
 
 

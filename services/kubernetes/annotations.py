@@ -1,4 +1,4 @@
-"""Warnings about Cilium's annotations on pods, namespaces and nodes, where none has an effect."""
+"""Warns about Cilium annotations on pods, namespaces and nodes that have no effect in Cilia."""
 
 import logging
 from collections.abc import Iterable

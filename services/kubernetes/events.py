@@ -19,15 +19,15 @@ log = logging.getLogger(__name__)
 MAX_WAITING: Final = 1024
 MAX_MESSAGE_LENGTH: Final = 1024
 MAX_NAME_LENGTH: Final = 200
-"""Characters of an object's name that stand in its Event's, which has 253 at most."""
+"""Maximum length of the object's name within an Event's name, which is limited to 253."""
 AWAY_SECONDS: Final = 2.0
 
 
 class Events:
-    """Warnings on their way to the API server. Each room has its own, and crowds out no other.
+    """A queue of warning Events. Each subsystem has its own, so that none can starve another.
 
-    An Event is named after its object, reason and occasion, so that the server refuses the same a
-    second time, from whichever replica.
+    An Event's name is derived from its object, reason and occasion. The API server therefore
+    rejects a duplicate, even from another replica.
     """
 
     def __init__(self, api: Writer, *, per_second: float = 10.0) -> None:
@@ -36,14 +36,14 @@ class Events:
         self._waiting: dict[tuple[str, str], dict[str, object]] = {}
         self._wakeup = Wakeup()
         self.dropped = 0
-        """Events that found no room."""
+        """The number of Events that were dropped because the queue was full."""
 
     def warn(self, resource: Resource, about: Metadata, reason: str, message: str, *, occasion: object) -> None:
-        """Have a warning written.
+        """Queue a warning Event.
 
         Args:
             reason: One word in CamelCase.
-            occasion: Tells it from other warnings of that reason, such as the object's generation.
+            occasion: Distinguishes warnings with the same reason, such as the object's generation.
         """
         digest = hashlib.sha256(f"{about.uid}/{reason}/{occasion}".encode()).hexdigest()[:16]
         name, namespace = f"{about.name[:MAX_NAME_LENGTH].rstrip('.-')}.{digest}", about.namespace or "default"
@@ -66,7 +66,7 @@ class Events:
         self._wakeup.set()
 
     async def run(self) -> None:
-        """Write what waits, the oldest first, until cancelled."""
+        """Write the queued Events, oldest first, until cancelled."""
         while True:
             while not self._waiting:
                 await self._wakeup.wait()

@@ -16,15 +16,17 @@ from cilia.contracts.permissions import is_inbox
 from cilia.errors import Refused, Unavailable
 
 PAUSE_SECONDS: Final = 1.0
-PATIENCE_ROUNDS: Final = 3
-"""Rounds for which a replica may be behind: a watch that is made anew is no reason to yield."""
+MAX_LAGGING_CHECKS: Final = 3
+"""The number of checks for which a replica may lag, so that a restarted watch causes no
+failover.
+"""
 
 
 class Fitness:
-    """Fitness of one replica. ``run`` goes to the supervisor.
+    """Decides whether this replica is eligible to lead. The supervisor must run :meth:`run`.
 
     Args:
-        behind: Returns why it is behind the API server, or an empty text.
+        behind: Returns why the replica's watches are out of date, or an empty string.
     """
 
     def __init__(self, behind: Callable[[], str]) -> None:
@@ -36,7 +38,9 @@ class Fitness:
         return self._behind() if self._is_outdone else ""
 
     async def run(self, bus: Bus) -> None:
-        """Answer while up to date, and ask while not, until cancelled."""
+        """Respond to other replicas while up to date, and poll them while lagging, until
+        cancelled.
+        """
         subject, rounds = bus.subjects.request("kubernetes", "up-to-date"), 0
 
         async def answer(message: Msg) -> None:
@@ -47,7 +51,7 @@ class Fitness:
         try:
             while True:
                 rounds = rounds + 1 if self._behind() else 0
-                self._is_outdone = rounds > PATIENCE_ROUNDS and await _is_answered(bus, subject)
+                self._is_outdone = rounds > MAX_LAGGING_CHECKS and await _is_answered(bus, subject)
                 await asyncio.sleep(PAUSE_SECONDS)
         finally:
             await bus.unsubscribe(subscription)

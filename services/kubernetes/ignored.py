@@ -19,7 +19,7 @@ from services.kubernetes.api.resources import Resource
 
 INTERVAL_SECONDS: Final = 60.0
 MAX_NAMES: Final = 5
-"""Objects that are named for each kind."""
+"""Maximum number of object names that are listed per kind."""
 
 
 class _Version(Part, frozen=True):

@@ -19,7 +19,7 @@ class NodeSpec(Part, frozen=True):
 
     pod_cidrs: tuple[str, ...] = msgspec.field(default=(), name="podCIDRs")
     taints: tuple[dict[str, Any], ...] = ()
-    """Taints with all their fields: they are written back as a whole."""
+    """Taints with all their fields, because a patch replaces the entire list."""
 
 
 class NodeCondition(Part, frozen=True):

@@ -1,8 +1,8 @@
 """Copies the Secrets that policies name to the policy component, which gives them to the nodes.
 
 Each Secret has its own watch, restricted to its name. This component therefore never receives
-another Secret, and RBAC can grant single names. It does nothing until the policy component sends a
-beacon about secrets.
+another Secret, and RBAC can grant single names. It does nothing until the policy component
+announces that secrets are in use.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ from services.kubernetes.api.resources import SECRETS
 log = logging.getLogger(__name__)
 
 MAX_WATCHED: Final = 256
-"""Secrets that are imported. Each takes a connection to the API server."""
+"""Maximum number of imported Secrets. Each needs a connection to the API server."""
 MAX_WARNINGS: Final = 10
 RETRY_SECONDS: Final = 1.0
 
@@ -76,7 +76,7 @@ class PolicySecrets:
 
     async def run(self) -> None:
         """Import until cancelled."""
-        subscription = await self._bus.subscribe(self._bus.subjects.secret_changes(), self._hear)
+        subscription = await self._bus.subscribe(self._bus.subjects.secret_changes(), self._receive_beacon)
         try:
             async with asyncio.TaskGroup() as group:
                 is_done = True
@@ -87,7 +87,7 @@ class PolicySecrets:
             self._beacon, self._watches, self._problems, self._invalid = None, {}, {}, {}
             await self._bus.unsubscribe(subscription)
 
-    async def _hear(self, message: Msg) -> None:
+    async def _receive_beacon(self, message: Msg) -> None:
         beacon = msgspec.json.decode(message.data, type=SecretsBeacon)
         if beacon != self._beacon:
             self._beacon, self._policies = beacon, max(self._policies, beacon.policies)
@@ -102,12 +102,12 @@ class PolicySecrets:
             log.warning("failed to list the secrets that policies name, will retry: %s", error)
             self._policies = self._beacon.policies if self._beacon else 0  # etcd may have been replaced
             return False
-        ours = [each for each in listed.secrets if each.is_missing or is_imported(each.author)]
-        ours.sort(key=lambda each: each.is_missing)  # a new name must not displace an imported one
-        wanted = [each.name for each in ours if each.users and self._may_read(each.name)]
+        managed = [each for each in listed.secrets if each.is_missing or is_imported(each.author)]
+        managed.sort(key=lambda each: each.is_missing)  # a new name must not displace an imported one
+        wanted = [each.name for each in managed if each.users and self._may_read(each.name)]
         self._watch_only(set(wanted[:MAX_WATCHED]), group)
         problems = {}
-        for each in ours:
+        for each in managed:
             try:
                 problems[each.name] = await self._copy(each)
             except (Refused, Unavailable) as error:

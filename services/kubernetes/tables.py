@@ -17,17 +17,17 @@ V = TypeVar("V")
 
 
 class TableStore(Store[V], Generic[K, V]):
-    """Store that follows a table. ``run`` goes to the supervisor.
+    """A store that mirrors a table. The supervisor must run :meth:`run`.
 
     Args:
-        key_of: Gives a row's key in the store; empty for one that doesn't concern us. Of rows with
-            the same key, the store has the latest.
+        key_of: Returns a row's key in the store, or an empty string to skip the row. If several
+            rows have the same key, the latest wins.
     """
 
     def __init__(self, bus: Bus, table: Table[K, V], key_of: Callable[[K, V], str]) -> None:
         super().__init__()
         self.complete = asyncio.Event()
-        """Set once the whole table is here."""
+        """Set once the complete table has been received."""
         self._subscriber = TableSubscriber(bus, table, ALL)
         self._key_of = key_of
         self._keys = SplitDict[K, str]()
@@ -38,7 +38,7 @@ class TableStore(Store[V], Generic[K, V]):
         return self._subscriber.rows(shard).values()
 
     async def run(self) -> None:
-        """Follow until cancelled."""
+        """Mirror the table until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._subscriber.run())
             await self._subscriber.wait_complete()

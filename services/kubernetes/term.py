@@ -15,10 +15,10 @@ from services.kubernetes.api.writer import Writer
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """One term.
+    """The resources of one leadership term.
 
     Attributes:
-        revision: Revision that wrote the leader's key; greater for each term. It fences our writes.
+        revision: The etcd revision of the leader key. It grows with each term, and fences writes.
         api: Writer that sends nothing once the term is over.
     """
 

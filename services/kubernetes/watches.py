@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Watches:
-    """Reflectors that the subsystems have asked for, while they were built."""
+    """The reflectors of all watched kinds. Subsystems register theirs when they are built."""
 
     def __init__(self, client: Client, metrics: Metrics) -> None:
         self._client = client
@@ -29,7 +29,7 @@ class Watches:
     def watch(
         self, resource: Resource, read: Callable[[Raw], T | None], *, metadata_only: bool = False
     ) -> Reflector[T]:
-        """Return the reflector of a kind, which nobody has asked for before."""
+        """Create the reflector of a kind. Each kind may be registered only once."""
         assert resource.plural not in self._reflectors, f"{resource.plural} are watched once"
         found = self._reflectors[resource.plural] = Reflector(self._client, resource, read, metadata_only=metadata_only)
         metrics, kind = self._metrics, resource.kind
@@ -60,4 +60,5 @@ class Watches:
             return ""
         oldest = max(behind, key=lambda each: each.age_seconds)
         others = f" and {len(behind) - 1} more kinds" if len(behind) > 1 else ""
-        return f"{oldest.resource.plural}{others} are {oldest.age_seconds:.0f} s old: {oldest.problem}"
+        age = f"last synced with the API server {oldest.age_seconds:.0f} s ago"
+        return f"{oldest.resource.plural}{others} are out of date ({age}): {oldest.problem}"

@@ -14,22 +14,22 @@ log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.2
 QUIET_SECONDS: Final = 10.0
-"""Time after a warning in which there is none: all keys fail alike while a server is away."""
+"""Minimum interval between warnings, because all keys fail while a server is down."""
 
 
 class WorkQueue:
-    """Keys that wait, the oldest first; one that is added again meanwhile waits once.
+    """A FIFO queue of keys without duplicates.
 
     Args:
-        name: Noun for one object, for the log.
-        look: Brings an object to what it should be now, and tells whether it is done. If it isn't,
-            or was refused, it gets another look after a pause of its own.
+        name: The word for one object, for log messages.
+        look: Reconciles an object, and returns True if it is done. If it returns False or its
+            request fails, the key is retried with its own backoff.
     """
 
-    def __init__(self, name: str, look: Callable[[str], Awaitable[bool]], *, longest_pause_seconds: float) -> None:
+    def __init__(self, name: str, look: Callable[[str], Awaitable[bool]], *, max_delay_seconds: float) -> None:
         self._name = name
         self._look = look
-        self._longest = longest_pause_seconds
+        self._max_delay_seconds = max_delay_seconds
         self._loop = asyncio.get_running_loop()
         self._queue: asyncio.Queue[str] = asyncio.Queue()
         self._waiting = SplitDict[str, None]()
@@ -38,7 +38,7 @@ class WorkQueue:
         self._quiet_until = 0.0
 
     def add(self, key: str) -> None:
-        """Have an object looked at, after the look that is under way."""
+        """Queue a key. If a worker is processing the key, it is processed again afterwards."""
         if key not in self._waiting:
             self._waiting[key] = None
             if key not in self._taken:
@@ -68,7 +68,7 @@ class WorkQueue:
     async def _attempt(self, key: str) -> bool:
         try:
             return await self._look(key)
-        except Conflict:  # our copy is behind, and the watch brings the newer
+        except Conflict:  # the cache is outdated, and the watch will deliver the new version
             pass
         except (Unavailable, Refused) as error:
             if self._loop.time() >= self._quiet_until:
@@ -81,5 +81,5 @@ class WorkQueue:
         if timer is not None:
             timer.cancel()
         if not is_done:
-            backoff = backoff or Backoff(FIRST_PAUSE_SECONDS, self._longest)
+            backoff = backoff or Backoff(FIRST_PAUSE_SECONDS, self._max_delay_seconds)
             self._retries[key] = backoff, self._loop.call_later(backoff.next_seconds(), self.add, key)

@@ -17,7 +17,7 @@ from services.kubernetes.api.resources import CILIUM_POLICIES, Resource
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION_LABEL
 from services.kubernetes.definitions.subsystem import register
-from services.kubernetes.definitions.upgrade import PEER_LABEL
+from services.kubernetes.definitions.upgrade import CILIUM_SCHEMA_LABEL
 from tests.unit.kubernetes.definitions import corpus
 from tests.unit.kubernetes.definitions.corpus import Json
 
@@ -77,9 +77,12 @@ async def test_the_server_and_the_parser_agree(api: Writer, objects: Callable[[]
 @pytest.mark.parametrize(
     ("fields", "words"),
     [
-        ({"spec": SOUND | {"egres": [{}]}}, "spec: Invalid value: .*has an unknown field; known are endpointSelector"),
+        (
+            {"spec": SOUND | {"egres": [{}]}},
+            "spec: Invalid value: .*has an unknown field; valid fields are endpointSelector",
+        ),
         ({"spec": SOUND | {"toPorts": []}}, "spec: Invalid value: .*has an unknown field"),
-        ({"spec": SOUND, "egress": [{}]}, "has an unknown field; known are apiVersion"),
+        ({"spec": SOUND, "egress": [{}]}, "has an unknown field; valid fields are apiVersion"),
         (
             {"spec": SOUND | {"ingress": [{"fromEndpoints": [{"toPorts": []}]}]}},
             r"spec.ingress\[0\].fromEndpoints\[0\].\(no other fields than matchLabels, matchExpressions\)",
@@ -125,7 +128,7 @@ def former_definition(labels: dict[str, str]) -> Json:
     return former
 
 
-@pytest.mark.parametrize("labels", [{PEER_LABEL: "1.32.0"}, {EDITION_LABEL: "0"}], ids=["the peer's", "ours"])
+@pytest.mark.parametrize("labels", [{CILIUM_SCHEMA_LABEL: "1.32.0"}, {EDITION_LABEL: "0"}], ids=["the peer's", "ours"])
 async def test_a_former_definition_is_taken_over_with_its_objects(
     api: Writer, apiserver: ApiServer, labels: dict[str, str]
 ) -> None:

@@ -22,21 +22,21 @@ T = TypeVar("T")
 JSON: Final = "application/json"
 CONNECT_SECONDS: Final = 3.0
 CREDENTIALS_SECONDS: Final = 300.0
-"""Age at which credentials are read again; the shortest token of a service account lives 600."""
+"""Credentials are reloaded at this age. A service account token is valid for at least 600 s."""
 MAX_RETRY_AFTER_SECONDS: Final = 30.0
 MAX_CONNECTIONS: Final = 512
 """Each watch holds a connection, and each imported Secret has a watch."""
 ATTEMPTS: Final = 3
-"""Attempts of a request beside one for each further server."""
+"""Maximum number of attempts per request. Each additional API server adds one attempt."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request.
+    """An HTTP request to the API server.
 
     Attributes:
-        lasts_seconds: Time that the server was told to take, beside that which any answer may.
-        fence: Tells whether it may still be sent; asked before each attempt.
+        lasts_seconds: The lifetime of a watch, which is added to the request timeout.
+        fence: Returns True if the request may still be sent. It is called before each attempt.
     """
 
     method: str
@@ -53,12 +53,12 @@ class Request:
 
 
 class Client:
-    """Sends requests to the server that answered last, and to the next when that fails."""
+    """Sends requests to one API server, and moves to the next server when that one fails."""
 
     def __init__(self, session: aiohttp.ClientSession, config: ApiConfig, credentials: Credentials) -> None:
         self.config = config
         self.requests = 0
-        """Requests that were sent, each attempt counted."""
+        """The number of requests sent, including retries."""
         self._session = session
         self._clock = asyncio.get_running_loop().time
         self._credentials, self._read_at = credentials, self._clock()
@@ -67,7 +67,7 @@ class Client:
         self._not_before = 0.0
 
     async def call(self, request: Request, answer: type[T]) -> T:
-        """Send a request and decode its answer.
+        """Send a request and decode the response.
 
         Raises:
             Away, Deposed, Rejected: See :mod:`~.errors`.
@@ -81,7 +81,7 @@ class Client:
 
     @asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[aiohttp.StreamReader]:
-        """Send a request and give its answer as it comes; raises like :meth:`call`."""
+        """Send a request and stream the response body. Raises the same errors as :meth:`call`."""
         server, response = await self._send(request)
         try:
             async with response:
@@ -91,7 +91,7 @@ class Client:
             raise Cut(f"{request}: {str(error) or 'timed out reading the response'}") from error
 
     async def _send(self, request: Request) -> tuple[int, aiohttp.ClientResponse]:
-        """Try until a server takes the request; again only where it is certain that none has."""
+        """Send a request. Retry only if it is certain that no server has processed it."""
         problem: Exception = Away(str(request))
         for _ in range(len(self._credentials.servers) - 1 + ATTEMPTS):
             await asyncio.sleep(max(0.0, self._not_before - self._clock()))
@@ -138,11 +138,11 @@ class Client:
             )
 
     def _pass_over(self, server: int) -> None:
-        """Take the next server, unless another request has found this one failing already."""
+        """Move to the next server, unless another request has already done so."""
         self._server = max(self._server, server + 1)
 
     async def _renew(self, *, older_than: float) -> None:
-        """Read credentials again, once for all who found them old."""
+        """Reload the credentials, unless they were loaded after ``older_than``."""
         async with self._reading:
             if self._read_at > older_than:
                 return
@@ -154,11 +154,11 @@ class Client:
                     f"failed to refresh credentials: {str(error) or 'the credential plugin timed out'}"
                 ) from error
             finally:
-                self._read_at = self._clock()  # those that we have may still do
+                self._read_at = self._clock()  # after a failure, the old credentials may still work
 
 
 async def _status_of(response: aiohttp.ClientResponse) -> Status:
-    """Return a refusal, also one of a proxy that has words of its own."""
+    """Decode an error response. A proxy's plain-text body becomes the status message."""
     async with response:
         data = await response.read()
     try:
@@ -175,7 +175,7 @@ def _retry_after(response: aiohttp.ClientResponse) -> float:
 
 @asynccontextmanager
 async def connect_api(config: ApiConfig) -> AsyncIterator[Client]:
-    """Give a client; no server has to answer yet.
+    """Open a client. No API server has to be reachable yet.
 
     Raises:
         BadConfig: There are no credentials.

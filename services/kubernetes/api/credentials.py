@@ -1,5 +1,7 @@
-"""Credentials for the API server. kubernetes-asyncio reads them, with all that a kubeconfig may say
-(certificates, tokens, exec plugins, OIDC); its models and its watch are not used.
+"""Loads the credentials for the API server from a kubeconfig or the pod's service account.
+
+kubernetes-asyncio reads them, so certificates, tokens, exec plugins and OIDC all work. Its object
+models and its watch are not used.
 """
 
 import os
@@ -17,26 +19,26 @@ from cilia.errors import BadConfig
 from services.kubernetes.api.config import ApiConfig
 
 ANY_SERVER: Final = {"KUBERNETES_SERVICE_HOST": "kubernetes.default.svc", "KUBERNETES_SERVICE_PORT": "443"}
-"""Environment for the loader, which insists on a server, where the settings name theirs."""
+"""A placeholder for the in-cluster loader, which needs a server even if ``api.servers`` is set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credentials:
-    """All that a request needs to be let in."""
+    """The server URLs, TLS context and headers for an authenticated request."""
 
     servers: tuple[str, ...]
     tls: ssl.SSLContext
     server_name: str | None
-    """Name in the servers' certificates; None: that of their URLs."""
+    """The name to verify in the servers' certificates; None uses the host in each URL."""
     proxy: str | None
     headers: dict[str, str]
 
 
 async def read_credentials(config: ApiConfig) -> Credentials:
-    """Read credentials as they are now; an exec plugin is run.
+    """Load the current credentials. This runs the kubeconfig's exec plugin, if it has one.
 
     Raises:
-        BadConfig: There are none, or they can't be read.
+        BadConfig: The credentials are missing or unreadable.
     """
     found = Configuration()
     try:

@@ -22,25 +22,25 @@ WHO: Final = "the API server"
 
 
 class Away(Unavailable):
-    """No server answered."""
+    """No API server returned a usable response."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(WHO, reason)
 
 
 class Cut(Away):
-    """An answer broke off, or never ended."""
+    """A response was truncated, or did not end in time."""
 
 
 class Deposed(Unavailable):
-    """The term is over in which something was to be written."""
+    """A write was not sent, because this replica's leadership term has ended."""
 
     def __init__(self) -> None:
         super().__init__(WHO, "this replica is no longer the leader")
 
 
 class Rejected(Unavailable):
-    """A server said no."""
+    """The API server rejected a request."""
 
     def __init__(self, request: str, status: Status) -> None:
         super().__init__(WHO, f"{request}: {status.code} {status.reason}: {status.message}")
@@ -56,7 +56,7 @@ class Conflict(Rejected):
 
 
 class Expired(Rejected):
-    """The server has forgotten what happened since a version."""
+    """The resource version is too old to resume from, so the kind must be listed again."""
 
 
 _BY_CODE: Final[dict[int, type[Rejected]]] = {
@@ -67,7 +67,7 @@ _BY_CODE: Final[dict[int, type[Rejected]]] = {
 
 
 def error_of(request: str, status: Status) -> Unavailable:
-    """Return the error that a status means."""
+    """Return the exception for an error status."""
     if status.code >= HTTPStatus.INTERNAL_SERVER_ERROR:
         return Away(f"{request}: {status.code}: {status.message}")
     return _BY_CODE.get(status.code, Rejected)(request, status)

@@ -4,7 +4,7 @@ from msgspec import Raw, Struct
 
 
 class Part(Struct, frozen=True, rename="camel", gc=False):
-    """Base of objects and their parts, in Kubernetes' spelling."""
+    """Base class of Kubernetes objects and their parts, with camelCase JSON fields."""
 
 
 class Metadata(Part, frozen=True):
@@ -33,11 +33,11 @@ class ListMetadata(Part, frozen=True, rename={"resource_version": "resourceVersi
 
     resource_version: str
     rest: str = ""
-    """Token of the next page; empty: this is the last."""
+    """The continue token for the next page; empty on the last page."""
 
 
 class Page(Part, frozen=True):
-    """Page of a list. Its items hold on to the bytes of all of it."""
+    """A page of a list response. Each item keeps the bytes of the entire page in memory."""
 
     metadata: ListMetadata
     items: tuple[Raw, ...] | None
@@ -51,13 +51,13 @@ class WatchEvent(Part, frozen=True):
 
 
 class Details(Part, frozen=True):
-    """Object that a refusal is about."""
+    """The object that an error response refers to."""
 
     name: str = ""
 
 
 class Status(Part, frozen=True):
-    """Refusal by the API server."""
+    """An error response of the API server."""
 
     code: int = 0
     reason: str = ""

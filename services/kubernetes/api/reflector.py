@@ -34,20 +34,20 @@ T = TypeVar("T")
 
 FIRST_PAUSE_SECONDS: Final = 0.1
 MAX_PAUSE_SECONDS: Final = 5.0
-SOUND_SECONDS: Final = 1.0
-"""Life of a watch after which the next begins without a pause."""
+STABLE_WATCH_SECONDS: Final = 1.0
+"""If a watch has lasted this long, the next watch starts without backoff."""
 METADATA_ONLY: Final = f"{JSON};as=PartialObjectMetadata%s;g=meta.k8s.io;v=v1,{JSON}"
 _OBJECT: Final = msgspec.json.Decoder(Object)
 _EVENT: Final = msgspec.json.Decoder(WatchEvent)
 
 
 class Reflector(Store[T]):
-    """Store that follows the API server. ``run`` goes to the supervisor.
+    """A store that mirrors one resource kind. The supervisor must run :meth:`run`.
 
     Args:
-        read: Gives what we keep of an object's JSON, which it must not hold on to; None for one
-            that doesn't concern us. One that it can't decode stays what it was.
-        metadata_only: The server is asked to send nothing else.
+        read: Extracts the value to cache from an object's JSON, or returns None for an irrelevant
+            object. It must not keep the JSON. If it fails to decode, the previous value stays.
+        metadata_only: Request only the objects' metadata.
         only: ``namespace/name`` of the single object to follow; empty follows all.
     """
 
@@ -63,9 +63,9 @@ class Reflector(Store[T]):
         super().__init__()
         self.resource = resource
         self.complete = asyncio.Event()
-        """Set once a whole list is here."""
-        self.problem = "not listed yet"
-        """Reason why it is behind the server; empty: none is known."""
+        """Set once the first complete list has been applied."""
+        self.problem = "the first list from the API server has not completed yet"
+        """Why the cache is out of date; empty if no problem is known."""
         self.lists = 0
         self._client = client
         self._read = read
@@ -74,30 +74,34 @@ class Reflector(Store[T]):
         self._path = resource.path(f"{namespace}/")
         self._selector = {"fieldSelector": f"metadata.name={name}"} if name else {}
         self._clock = asyncio.get_running_loop().time
-        self._heard_at = self._opened_at = self._clock()
+        self._confirmed_at = self._opened_at = self._clock()
         self._version = ""
-        """Version from which the next watch goes on; empty: a list is due."""
-        self._is_short = False
+        """The resource version at which the next watch resumes; empty if a new list is needed."""
+        self._missed_object = False
 
     @property
     def age_seconds(self) -> float:
-        """Time since the server last showed that we have all; on a quiet kind, up to a watch's."""
-        return self._clock() - self._heard_at
+        """Time since the cache was last confirmed current. For an idle kind, up to one watch
+        lifetime.
+        """
+        return self._clock() - self._confirmed_at
 
     async def is_gone(self, key: str) -> bool:
-        """Tell whether the server itself says that there is no such object; ask before anything is
-        removed for its absence. One that it has was missed, and the kind is listed again.
+        """Return True if the API server confirms that an object does not exist.
+
+        Call this before deleting anything because an object is not in the cache. If the server has
+        the object, the cache has missed it, and the kind is listed again.
 
         Raises:
-            Unavailable: It says nothing about this object.
+            Unavailable: The server gave no response about this object.
         """
         try:
             await self._client.call(Request("GET", self.resource.path(key), accept=self._accept("")), Part)
         except NotFound as error:
-            if error.status.details.name != key.rpartition("/")[2]:  # a proxy's, or of the whole kind
+            if error.status.details.name != key.rpartition("/")[2]:  # a proxy's 404, or no such kind
                 raise
             return key not in self.objects
-        self._is_short |= key not in self.objects
+        self._missed_object |= key not in self.objects
         return False
 
     async def run(self) -> None:
@@ -106,21 +110,21 @@ class Reflector(Store[T]):
         while True:
             self._opened_at = math.inf
             try:
-                await (self._resume() if self._version and not self._is_short else self._list())
+                await (self._resume() if self._version and not self._missed_object else self._list())
                 await self._watch()
             except Unavailable as error:
                 if error.reason != self.problem:
-                    log.warning("%s: %s", self.resource.plural, error)
+                    log.warning("failed to list or watch %s, will retry: %s", self.resource.plural, error)
                 self.problem = error.reason
                 if isinstance(error, Expired | Away) and not isinstance(error, Cut):
                     self._version = ""
-            if self._clock() - self._opened_at >= SOUND_SECONDS:
+            if self._clock() - self._opened_at >= STABLE_WATCH_SECONDS:
                 backoff.reset()
             else:
                 await backoff.pause()
 
     async def _list(self) -> None:
-        self._version, self._is_short = "", False
+        self._version, self._missed_object = "", False
         missing, query, pace = SplitDict[str, None](), {"limit": str(self._client.config.page_objects)}, Pace()
         for key in self.objects:
             missing[key] = None
@@ -138,15 +142,16 @@ class Reflector(Store[T]):
         for key in missing:
             self.put(key, None)
             await pace.keep()
-        self._version, self._heard_at = page.metadata.resource_version, self._clock()
+        self._version, self._confirmed_at = page.metadata.resource_version, self._clock()
         self.lists += 1
         self.complete.set()
 
     async def _resume(self) -> None:
-        """Make sure that the server has come as far as our version.
+        """Check that the server's resource version has not gone back, as it does after a restore.
 
-        Versions that are numbers may be compared (KEP-5504). ``NotOlderThan`` can't ask this: it
-        goes to a cache, which stays at its kind's last change where etcd tells of no progress.
+        Numeric versions may be compared (KEP-5504). ``NotOlderThan`` cannot check this, because it
+        reads the server's watch cache. Without progress notifications from etcd, that cache stays
+        at the kind's last change.
         """
         request = self._request({"limit": "1"}, "List")
         now = (await self._client.call(request, Page)).metadata.resource_version
@@ -159,13 +164,13 @@ class Reflector(Store[T]):
         request, pace = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), Pace()
         async with self._client.open(request) as body:
             self._opened_at, config = self._clock(), self._client.config
-            if self.age_seconds < config.watch_seconds + config.request_seconds:  # else it must say something
+            if self.age_seconds < config.watch_seconds + config.request_seconds:  # otherwise wait for an event
                 self.problem = ""
             async for line in _lines(body):
                 self._take_event(request, line)
-                self.problem, self._heard_at = "", self._clock()
+                self.problem, self._confirmed_at = "", self._clock()
                 await pace.keep()
-        self.problem, self._heard_at = "", self._clock()
+        self.problem, self._confirmed_at = "", self._clock()
 
     def _take_event(self, request: Request, line: bytes) -> None:
         try:
@@ -204,7 +209,7 @@ def _metadata(text: Raw) -> Metadata:
 
 
 async def _lines(body: aiohttp.StreamReader) -> AsyncIterator[bytes]:
-    """Yield whole lines, however long; half of one at the end is none."""
+    """Yield complete lines of any length. An incomplete last line is dropped."""
     rest = b""
     async for data in body.iter_any():
         *lines, rest = (rest + data).split(b"\n")

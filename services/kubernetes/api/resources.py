@@ -13,7 +13,9 @@ class Resource:
     plural: str
 
     def path(self, key: str = "/", subresource: str = "") -> str:
-        """Return the path of ``namespace/name``; without a name, that of all of the namespace."""
+        """Return the URL path for ``namespace/name``, or for the collection if the name is
+        empty.
+        """
         namespace, _, name = key.rpartition("/")
         root = "apis" if "/" in self.api_version else "api"
         parts = (root, self.api_version, namespace and f"namespaces/{namespace}", self.plural, name, subresource)

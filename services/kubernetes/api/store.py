@@ -26,11 +26,12 @@ class Store(Generic[T]):
 
     @contextmanager
     def subscribe(self, changed: Callable[[str], None], *, from_now: bool = False) -> Iterator[None]:
-        """Have ``changed`` called with the key of each object that there is, and then of each that
-        comes, changes or goes. It notes the key, and leaves the work to a loop.
+        """Call ``changed`` with the key of each existing object, and then for every change.
+
+        The callback should only record the key, and leave the work to a loop.
 
         Args:
-            from_now: Not for those that there are: the caller goes through them at its own pace.
+            from_now: Skip the existing objects, because the caller iterates over them itself.
         """
         for key in () if from_now else self._objects:
             changed(key)
@@ -41,7 +42,7 @@ class Store(Generic[T]):
             self._subscribers.remove(changed)
 
     def put(self, key: str, found: T | None) -> None:
-        """Take an object, None for none; nobody hears of one that is what it was."""
+        """Store or remove (None) an object. Listeners are notified only if it has changed."""
         if self._objects.get(key) == found:
             return
         if found is None:

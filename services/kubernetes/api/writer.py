@@ -15,46 +15,46 @@ from services.kubernetes.api.resources import Resource
 
 
 class Patch(StrEnum):
-    """Ways in which a patch is read, by their media types."""
+    """The patch formats, as media types."""
 
     MERGE = "application/merge-patch+json"
     """RFC 7386: a list is replaced as a whole."""
     STRATEGIC = "application/strategic-merge-patch+json"
-    """Conditions are merged by their type; only for kinds that are built in."""
+    """Conditions are merged by their type. Only built-in kinds support this format."""
 
 
 @dataclass(frozen=True, slots=True)
 class Writer:
-    """Requests that change objects; each raises what :meth:`.Client.call` does.
+    """Sends write requests. Each method raises the same errors as :meth:`.Client.call`.
 
     Attributes:
-        leading: Tells whether the term still lasts.
+        leading: Returns True while the leadership term lasts.
     """
 
     client: Client
     leading: Callable[[], bool]
 
     async def create(self, resource: Resource, body: dict[str, object], namespace: str = "") -> Metadata:
-        """Make an object; Conflict if there is one of its name."""
+        """Create an object. Raises Conflict if it already exists."""
         return await self._write("POST", resource.path(f"{namespace}/"), _typed(resource, body), JSON)
 
     async def replace(self, resource: Resource, key: str, body: dict[str, object]) -> Metadata:
-        """Put an object in place of the version that its metadata names; Conflict if that's old."""
+        """Replace an object. Raises Conflict if the body's ``resourceVersion`` is outdated."""
         return await self._write("PUT", resource.path(key), _typed(resource, body), JSON)
 
     async def patch(
         self, resource: Resource, known: Metadata, body: dict[str, object], *, of: str = "", way: Patch = Patch.MERGE
     ) -> Metadata:
-        """Change an object beside its metadata; Conflict unless it still is the one known.
+        """Patch an object outside its metadata. Raises Conflict if it has changed since ``known``.
 
         Args:
-            of: Its subresource, such as ``status``.
+            of: The subresource, such as ``status``.
         """
         fenced = {**body, "metadata": {"resourceVersion": known.resource_version}}
         return await self._write("PATCH", resource.path(known.key, of), fenced, way)
 
     async def delete(self, resource: Resource, known: Metadata) -> None:
-        """Remove an object; Conflict unless it still is the one known."""
+        """Delete an object. Raises Conflict if it has changed since ``known``."""
         body = {"preconditions": {"uid": known.uid, "resourceVersion": known.resource_version}}
         await self.client.call(Request("DELETE", resource.path(known.key), body=body, fence=self.leading), Part)
 

@@ -1,1 +1,1 @@
-"""Custom resources of Cilium's API group: their schemas, and their registration."""
+"""Defines the CRDs of the ``cilium.io`` API group, and registers them with the API server."""

@@ -1,6 +1,7 @@
-"""Schemas of the specs of L2 policies and BGP objects.
+"""CRD schemas for the specs of L2 announcement policies and BGP objects.
 
-Unknown fields are kept, so that Cilia's parser refuses them in the condition ``Valid``.
+Unknown fields are preserved, so that Cilia's parser rejects them and reports that in the object's
+``Valid`` condition.
 """
 
 from typing import Final

@@ -24,38 +24,38 @@ NUMBER_OR_TEXT: Final[Schema] = {"x-kubernetes-int-or-string": True}
 
 
 def matching(pattern: str) -> Schema:
-    """Return the schema of texts that match as a whole."""
+    """Return the schema of a string that fully matches a pattern."""
     return TEXT | {"pattern": f"^({pattern})$"}
 
 
 def choice(*words: str) -> Schema:
-    """Return the schema of one of a few texts."""
+    """Return the schema of a string enum."""
     return TEXT | {"enum": list(words)}
 
 
 def integer(low: int, high: int) -> Schema:
-    """Return the schema of whole numbers of ``low``..``high``."""
+    """Return the schema of an integer from ``low`` to ``high``, inclusive."""
     return {"type": "integer", "minimum": low, "maximum": high}
 
 
-def items(item: Schema, most: int | None = None) -> Schema:
+def items(item: Schema, max_items: int | None = None) -> Schema:
     """Return the schema of a list."""
-    return {"type": "array", "items": item} | ({} if most is None else {"maxItems": most})
+    return {"type": "array", "items": item} | ({} if max_items is None else {"maxItems": max_items})
 
 
 def having(**fields: Schema) -> Schema:
-    """Return the check that fields are there, and each as said."""
-    said = {name: check for name, check in fields.items() if check}
-    return {"required": list(fields)} | ({"properties": said} if said else {})
+    """Return a check that the fields are present, and that each matches its schema."""
+    properties = {name: check for name, check in fields.items() if check}
+    return {"required": list(fields)} | ({"properties": properties} if properties else {})
 
 
 def never(*checks: Schema) -> Schema:
-    """Return the check that none of others holds."""
+    """Return a check that passes only if all the given checks fail."""
     return {"not": checks[0] if len(checks) == 1 else {"anyOf": list(checks)}}
 
 
 def exactly_one(*names: str) -> Schema:
-    """Return the check that one of the fields is there, and no other of them."""
+    """Return a check that exactly one of the fields is present."""
     return {"oneOf": [{"required": [name]} for name in names]}
 
 
@@ -67,14 +67,15 @@ def lenient(fields: Mapping[str, Schema], required: Sequence[str] = ()) -> Schem
 def mapping(
     fields: Mapping[str, Schema], *checks: Schema, required: Sequence[str] = (), rare: Sequence[str] = ()
 ) -> Schema:
-    """Return the schema of a mapping that refuses unknown fields.
+    """Return the schema of a mapping that rejects unknown fields.
 
-    It has an alternative for each set of optional fields, so there must be few: each costs the
-    server 5 µs for each mapping that it checks. Where all fail, it tells what the first lacks: that
-    one is there for its words.
+    It has one ``anyOf`` alternative for each subset of the optional fields, so there must be few of
+    them: each alternative costs the server 5 µs per mapping. If all alternatives fail, the server
+    reports the field that the first one requires. The first alternative only supplies that message.
 
     Args:
-        rare: Fields beside which unknown ones are left to the parser, for fewer alternatives.
+        rare: Fields that are left out of the subsets, to save alternatives. If one is present, only
+            Cilia's parser rejects unknown fields.
     """
     optional = [name for name in fields if name not in (*required, *rare)]
     sets = (some for size in range(len(optional) + 1) for some in combinations(optional, size))
@@ -89,24 +90,24 @@ def _requiring(names: Sequence[str]) -> Schema:
 
 
 def explained(schema: Schema, rules: Mapping[str, str]) -> Schema:
-    """Return a lenient mapping that refuses unknown fields, and more, by CEL.
+    """Add CEL rules to a :func:`lenient` schema, including one that rejects unknown fields.
 
-    CEL sees no unknown field, but counts them in a mapping's size.
+    CEL cannot read unknown fields, but it counts them in a mapping's size.
 
     Args:
-        rules: Message -> expression that must hold.
+        rules: Error message -> expression that must be true.
     """
     known = schema["properties"]
     count = f"size(dyn(self)) <= {count_of(f'has(self.{name})' for name in known)}"
-    every = {f"has an unknown field; known are {', '.join(known)}": count, **rules}
+    every = {f"has an unknown field; valid fields are {', '.join(known)}": count, **rules}
     return schema | {RULES: [{"rule": rule, "message": message} for message, rule in every.items()]}
 
 
 def count_of(conditions: Iterable[str]) -> str:
-    """Return the expression for the number of conditions that hold."""
+    """Return a CEL expression that counts the true conditions."""
     return " + ".join(f"({condition} ? 1 : 0)" for condition in conditions)
 
 
 def is_filled(name: str) -> str:
-    """Return the condition that a list is there, and not empty."""
+    """Return a CEL condition that a list is present and not empty."""
     return f"(has(self.{name}) && size(self.{name}) > 0)"

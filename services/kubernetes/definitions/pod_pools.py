@@ -1,4 +1,6 @@
-"""Schema of a CiliumPodIPPool's spec, after :mod:`cilia.balancing.pod_pools`."""
+"""CRD schema of a CiliumPodIPPool's spec. It mirrors the parser in
+:mod:`cilia.balancing.pod_pools`.
+"""
 
 from typing import Final
 

@@ -1,4 +1,7 @@
-"""Schemas of policies' specs, after :mod:`cilia.policy.language.cilium`."""
+"""CRD schemas of Cilium's network policies and CIDR groups.
+
+They mirror the parser in :mod:`cilia.policy.language.cilium`.
+"""
 
 from typing import Final
 
@@ -64,7 +67,9 @@ def _rule(section: str, *, with_cel: bool) -> Schema:
     )
     rules = {
         "has several kinds of peers; write a rule for each": f"{count_of(map(is_filled, peers))} <= 1",
-        "icmps can't stand beside toPorts": f"!({is_filled('icmps')} && {is_filled('toPorts')})",
+        "icmps cannot be combined with toPorts; move icmps to a separate rule": (
+            f"!({is_filled('icmps')} && {is_filled('toPorts')})"
+        ),
     }
     return explained(rule, rules) if with_cel else rule
 
@@ -89,7 +94,7 @@ def _spec(*, clusterwide: bool, rules_with_cel: bool) -> Schema:
 def policy_fields(*, clusterwide: bool) -> dict[str, Schema]:
     """Return the schemas of ``spec`` and ``specs``.
 
-    The rules of ``specs`` are lists in a list, too many for the server's estimate of CEL.
+    The rules in ``specs`` have no CEL checks, because nested lists exceed the server's cost limit.
     """
     return {
         "spec": _spec(clusterwide=clusterwide, rules_with_cel=True),

@@ -1,4 +1,6 @@
-"""Schema of a pool's spec, after :mod:`cilia.balancing.pools`."""
+"""CRD schema of a CiliumLoadBalancerIPPool's spec. It mirrors the parser in
+:mod:`cilia.balancing.pools`.
+"""
 
 from typing import Final
 

@@ -1,4 +1,6 @@
-"""Schemas of ``toPorts`` and ``icmps``, after :mod:`cilia.policy.language.ports` and
+"""CRD schemas of the ``toPorts`` and ``icmps`` fields of a policy rule.
+
+They mirror the parsers in :mod:`cilia.policy.language.ports` and
 :mod:`~cilia.policy.language.layer7`.
 """
 
@@ -23,7 +25,7 @@ from services.kubernetes.definitions.blocks import (
 
 
 def _text_like(pattern: str) -> Schema:
-    """Return the check that a port is a text with a pattern; alone, that would let numbers pass."""
+    """Return a check that a port is a matching string. A pattern alone would accept any number."""
     return {"pattern": pattern, "maximum": -1}
 
 

@@ -1,4 +1,6 @@
-"""Schema of a CiliumLocalRedirectPolicy's spec, after :mod:`cilia.balancing.redirects`."""
+"""CRD schema of a CiliumLocalRedirectPolicy's spec. It mirrors the parser in
+:mod:`cilia.balancing.redirects`.
+"""
 
 from typing import Final
 

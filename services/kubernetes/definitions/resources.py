@@ -14,7 +14,7 @@ from services.kubernetes.definitions.redirects import REDIRECT
 GROUP: Final = "cilium.io"
 STORED: Final = "v2"
 EDITION: Final = 2
-"""Number of these definitions, which rises with each change: a later one replaces an earlier."""
+"""The version of these CRDs. Raise it with each change, so that installed CRDs are replaced."""
 EDITION_LABEL: Final = "cilia.io/schema-edition"
 
 _CONDITION: Final = lenient(
@@ -60,7 +60,7 @@ def _imported(fields: Mapping[str, Schema], rules: Mapping[str, str] | None = No
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """A kind of custom resources."""
+    """The names, schema and printer columns of one CRD."""
 
     kind: str
     plural: str
@@ -70,7 +70,7 @@ class Definition:
     is_namespaced: bool = False
     has_status: bool = True
     versions: Sequence[str] = (STORED,)
-    """The first is stored. It is the one that Cilium stores, so that Cilium can come back."""
+    """The first is the storage version. It matches Cilium's, so that Cilium can be reinstalled."""
     categories: Sequence[str] = ("cilium",)
 
     @property

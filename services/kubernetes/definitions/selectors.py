@@ -1,4 +1,4 @@
-"""Schemas of label selectors and addresses, as policies and pools have them."""
+"""CRD schemas of the label selectors, addresses and CIDRs in policies and pools."""
 
 from typing import Final
 
@@ -24,7 +24,7 @@ SELECTOR: Final = mapping(
 
 
 def _of_format(*names: str) -> Schema:
-    """Return the schema of addresses; the server's formats would take 010.0.0.1."""
+    """Return an address schema that also rejects leading zeros, such as 010.0.0.1."""
     return TEXT | {"anyOf": [{"format": name} for name in names]} | never({"pattern": r"^0[0-9]+\.|\.0[0-9]"})
 
 

@@ -20,8 +20,8 @@ from services.kubernetes.term import Term
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS: Final = 300.0
-"""Time after which a definition that somebody deleted or replaced is back."""
+CHECK_SECONDS: Final = 300.0
+"""Interval at which the CRDs are checked, and restored if they were deleted or replaced."""
 
 
 async def register(api: Writer, definition: Definition) -> None:
@@ -43,7 +43,7 @@ async def register(api: Writer, definition: Definition) -> None:
 
 
 async def keep_registered(term: Term) -> None:
-    """Keep all definitions registered, until cancelled; one that is refused holds up no other."""
+    """Keep all CRDs registered until cancelled. A rejected CRD does not block the others."""
     backoff = Backoff(0.5, 30.0)
     while True:
         is_done = True
@@ -51,8 +51,8 @@ async def keep_registered(term: Term) -> None:
             try:
                 await register(term.api, definition)
             except Unavailable as error:
-                log.warning("failed to register CRD %s: %s", definition.name, error)
+                log.warning("failed to register CRD %s, will retry: %s", definition.name, error)
                 is_done = False
         if is_done:
             backoff.reset()
-        await asyncio.sleep(LOOK_SECONDS if is_done else backoff.next_seconds())
+        await asyncio.sleep(CHECK_SECONDS if is_done else backoff.next_seconds())

@@ -6,24 +6,24 @@ from services.kubernetes.definitions.resources import EDITION, EDITION_LABEL, De
 
 Manifest = dict[str, Any]
 
-PEER_LABEL: Final = "io.cilium.k8s.crd.schema.version"
-"""Label of Cilium's edition. Without it, its operator takes the definition back if it returns."""
+CILIUM_SCHEMA_LABEL: Final = "io.cilium.k8s.crd.schema.version"
+"""Cilium's schema version label. It is removed, so that a reinstalled Cilium restores its CRD."""
 
 
 def is_current(labels: dict[str, str]) -> bool:
-    """Tell whether a definition with these labels is of our edition, or of a later one."""
+    """Return True if a CRD's labels show this schema edition or a later one."""
     edition = labels.get(EDITION_LABEL, "")
     return edition.isdecimal() and int(edition) >= EDITION
 
 
 def upgrade(found: Manifest, definition: Definition) -> Manifest:
-    """Return what replaces a definition, on condition that it still is the one found.
+    """Return the replacement for a CRD. It keeps the ``resourceVersion``, to detect conflicts.
 
-    Others' labels and annotations stay. So does a version that we don't know, while objects may be
-    stored in it: they are read as they are, and stored in ours when they next change.
+    Third-party labels and annotations are kept. An unknown API version is kept too, while objects
+    may be stored in it. Such objects move to Cilia's storage version when they next change.
     """
     wanted = definition.manifest()
-    labels = {key: value for key, value in found["metadata"].get("labels", {}).items() if key != PEER_LABEL}
+    labels = {key: value for key, value in found["metadata"].get("labels", {}).items() if key != CILIUM_SCHEMA_LABEL}
     stored = set(found.get("status", {}).get("storedVersions") or ()).difference(definition.versions)
     kept = [version | {"storage": False} for version in found["spec"]["versions"] if version["name"] in stored]
     return {

@@ -12,7 +12,7 @@ from services.kubernetes.enrolment.requests import Enrolment
 
 
 async def run(config: Config) -> None:
-    """Serve until told to stop."""
+    """Run the issuer until it receives a stop signal."""
     metrics = Metrics()
     measure_process(metrics)
     async with stop_on_signals(SIGTERM, SIGINT) as stop, connect_api(config.api) as client:

@@ -53,10 +53,10 @@ class Config(Struct, frozen=True, kw_only=True):
 
 
 def apply(config: Config, issuer: str) -> None:
-    """Have the certificate that an issuer wants this node to have. Blocks.
+    """Send the node's certificate to an issuer, and store any replacement. This call blocks.
 
     Raises:
-        Unavailable: It doesn't answer, or refuses.
+        Unavailable: The issuer does not respond, or rejects the request.
     """
     try:
         headers = {"Authorization": f"Bearer {(config.proof / 'token').read_text().strip()}"}
@@ -97,13 +97,13 @@ def _keep(directory: Path, files: dict[str, bytes]) -> None:
 
 
 async def keep_certificate(config: Config) -> None:
-    """Ask until cancelled: after a failure the next issuer, soon."""
+    """Poll an issuer until cancelled. After a failure, try the next issuer with backoff."""
     backoff, turn = Backoff(0.2, 10.0), random.randrange(len(config.issuers))
     while True:
         try:
             await asyncio.to_thread(apply, config, config.issuers[turn % len(config.issuers)])
         except Unavailable as error:
-            log.warning("%s", error)
+            log.warning("failed to fetch or renew this node's certificate, will retry: %s", error)
             turn += 1
             await backoff.pause()
         else:
@@ -112,7 +112,7 @@ async def keep_certificate(config: Config) -> None:
 
 
 async def run(config: Config) -> None:
-    """Keep the certificate until told to stop."""
+    """Keep the certificate current until the process receives a stop signal."""
     os.umask(0o077)
     async with stop_on_signals(SIGTERM, SIGINT) as stop:
         await supervise({"certificate": lambda: keep_certificate(config)}, stop=stop)

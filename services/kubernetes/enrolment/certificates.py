@@ -16,7 +16,7 @@ Files = Mapping[str, bytes]
 
 
 def holder_of(certificate: bytes) -> Holder | None:
-    """Return what a certificate says; None if it is none of ours."""
+    """Parse a certificate. Return None if it is invalid or is not a Cilia certificate."""
     try:
         return read_certificate(certificate)
     except (ValueError, ExtensionNotFound):
@@ -25,7 +25,7 @@ def holder_of(certificate: bytes) -> Holder | None:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """An authority, and the addresses that it gives to servers."""
+    """A certificate authority, and the addresses that it writes into server certificates."""
 
     authority: Issued
     hosts: Sequence[str]
@@ -39,8 +39,10 @@ class Signer:
         return self.authority.certificate + self.also_trusted
 
     def is_current(self, holder: Holder, now: datetime) -> bool:
-        """Tell whether a certificate needs no successor: half of its life is left, or all that the
-        authority has.
+        """Return True if a certificate needs no renewal.
+
+        It must be signed by this authority and, for a server, have the current addresses. It must
+        also have half of its lifetime left, or last as long as the authority.
         """
         return (
             holder.authority == key_id(self.authority.certificate)
@@ -54,8 +56,10 @@ class Signer:
         return {AUTHORITIES: self.trusted, KEY: issued.key, CERTIFICATE: issued.certificate}
 
     def renew(self, principal: Principal, files: Files, now: datetime) -> Files:
-        """Return a principal's credentials as they are to be; those that replace none begin a new
-        generation, which shuts all former ones out.
+        """Return a principal's credentials, renewed if necessary.
+
+        If the principal has no certificate, a new generation starts, which revokes all earlier
+        ones.
         """
         holder = holder_of(files.get(CERTIFICATE, b""))
         if holder is None or holder.principal != principal:

@@ -33,20 +33,21 @@ log = logging.getLogger(__name__)
 MEMBERS_SECONDS: Final = 5.0
 """Interval at which etcd's member list is checked."""
 RELOAD_SECONDS: Final = 1.0
-"""Pause after a list of NATS's users, for each thousand nodes begun: a reload costs nats-server a
-fifth of it, and nodes that join together cost one.
+"""Delay after rewriting the NATS users, per 1,000 nodes or part thereof.
+
+A reload takes nats-server a fifth of this time. Nodes that join together share one reload.
 """
 
 
 class Issuer:
-    """Loops that follow the Secrets and the Nodes; while the API server is away all stays."""
+    """Loops that track the Secrets and Nodes. Nothing is revoked while the API server is down."""
 
     def __init__(self, client: Client, config: Config) -> None:
         self.nodes = Reflector(client, NODES, read_member, metadata_only=True)
         self.keyring: Keyring | None = None
         self.admitted: Mapping[Principal, Member] = {}
         self.is_serving = asyncio.Event()
-        """Set once nats-server has all that it needs."""
+        """Set once the certificates and configuration of nats-server have been written."""
         self._client, self._config = client, config
         self._etcd = EtcdConfig(endpoints=config.etcd_endpoints, tls=config.directory / Role.KEEPER)
         self._members: dict[str, Member] = {}
@@ -54,7 +55,7 @@ class Issuer:
         self._changed = Wakeup()
 
     async def keep_credentials(self) -> None:
-        """Have the Secrets, and the certificates of this pod."""
+        """Create and renew the Secrets and this pod's own certificates, until cancelled."""
 
         async def refresh() -> None:
             now = datetime.now(UTC)
@@ -67,10 +68,10 @@ class Issuer:
                 self.keyring = keyring
                 self._changed.set()
 
-        await _repeat(refresh, self._config.refresh_seconds)
+        await _repeat("renew the certificates", refresh, self._config.refresh_seconds)
 
     async def keep_nats_users(self) -> None:
-        """Have nats-server's users equal to the Secrets' holders and the Nodes' agents."""
+        """Keep one NATS user for each principal in the Secrets and for each Node's agent."""
         await self.nodes.complete.wait()
         with self.nodes.subscribe(lambda _: self._changed.set()):
             while True:
@@ -85,9 +86,13 @@ class Issuer:
                     await asyncio.sleep(RELOAD_SECONDS * (1 + len(agents) // 1000))
 
     async def keep_etcd_users(self) -> None:
-        """Have etcd know the services, also one that has lost its data."""
+        """Maintain the components' users and roles in etcd, also after etcd has lost its data."""
         await self.is_serving.wait()
-        await _repeat(lambda: enforce_permissions(self._etcd, self._config.cluster), self._config.refresh_seconds)
+        await _repeat(
+            "update etcd's users",
+            lambda: enforce_permissions(self._etcd, self._config.cluster),
+            self._config.refresh_seconds,
+        )
 
     async def keep_etcd_members(self) -> None:
         """Record etcd's members, and promote learners (:mod:`.etcd`)."""
@@ -103,10 +108,10 @@ class Issuer:
 
         await self.is_serving.wait()
         async with connect_membership(self._etcd) as etcd:
-            await _repeat(check, MEMBERS_SECONDS)
+            await _repeat("update etcd's members", check, MEMBERS_SECONDS)
 
     async def _forget_deleted(self) -> None:
-        """Shut out no node for a list that was short: the API server has to say that it is gone."""
+        """Remove Nodes whose deletion the API server confirms, because a list may be incomplete."""
         try:
             for name in self._members.keys() - self.nodes.objects.keys():
                 if await self.nodes.is_gone(name):
@@ -122,14 +127,14 @@ class Issuer:
         _write(directory, {NATS_CONFIG: msgspec.json.format(msgspec.json.encode(config), indent=1)})
 
 
-async def _repeat(act: Callable[[], Awaitable[None]], period_seconds: float) -> None:
-    """Act again and again, sooner after a failure."""
+async def _repeat(description: str, act: Callable[[], Awaitable[None]], period_seconds: float) -> None:
+    """Run an action periodically, and retry with backoff after a failure."""
     backoff = Backoff(0.2, 5.0)
     while True:
         try:
             await act()
         except (KvstoreError, Unavailable) as error:  # also a user that another issuer has just added
-            log.warning("%s", error)
+            log.warning("failed to %s, will retry: %s", description, error)
             await backoff.pause()
         else:
             backoff.reset()
@@ -137,7 +142,7 @@ async def _repeat(act: Callable[[], Awaitable[None]], period_seconds: float) -> 
 
 
 def _write(directory: Path, files: Files) -> None:
-    """Write what differs, and only that: each change reloads nats-server."""
+    """Write only the files that have changed, because each write reloads nats-server."""
     directory.mkdir(parents=True, exist_ok=True)
     for name, data in files.items():
         if not (directory / name).exists() or (directory / name).read_bytes() != data:

@@ -31,7 +31,7 @@ AUDIENCE: Final = "cilia-issuer"
 ACCOUNT: Final = "cilia-agent"
 NODE_NAME: Final = "authentication.kubernetes.io/node-name"
 MAX_REVIEWS: Final = 16
-"""Tokens that the API server is asked about at a time; whoever comes then is told to come again."""
+"""Maximum number of concurrent TokenReviews. Further requests get HTTP 429."""
 MAX_BYTES: Final = 8192
 
 
@@ -51,16 +51,16 @@ class Verdict(Part, frozen=True):
 
 
 class Review(Part, frozen=True):
-    """Answer to a TokenReview."""
+    """The response to a TokenReview."""
 
     status: Verdict = Verdict()
 
 
 def node_of(verdict: Verdict, namespace: str) -> str:
-    """Return the node whose agent a token is of.
+    """Return the name of the node whose agent pod owns a token.
 
     Raises:
-        web.HTTPForbidden: It is of none; says why.
+        web.HTTPForbidden: The token does not belong to an agent. The text has the reason.
     """
     account = f"system:serviceaccount:{namespace}:{ACCOUNT}"
     if not verdict.authenticated or AUDIENCE not in verdict.audiences:
@@ -75,14 +75,14 @@ def node_of(verdict: Verdict, namespace: str) -> str:
 
 
 class Enrolment:
-    """Server of those requests."""
+    """The HTTPS server for certificate requests from nodes."""
 
     def __init__(self, client: Client, config: Config, issuer: Issuer) -> None:
         self._client, self._config, self._issuer = client, config, issuer
         self._reviews = asyncio.Semaphore(MAX_REVIEWS)
 
     async def serve(self) -> None:
-        """Answer until cancelled, with nats-server's certificate: it is for the same addresses."""
+        """Serve until cancelled. Uses nats-server's certificate, which has the same addresses."""
         await self._issuer.is_serving.wait()
         application = web.Application(client_max_size=MAX_BYTES)
         application.router.add_post(ENROLMENT_PATH, self._answer)

@@ -24,7 +24,7 @@ class Member(Part, frozen=True):
 
     @property
     def principal(self) -> Principal:
-        """Its agent."""
+        """The principal of the Node's agent."""
         return agent_of(self.name)
 
     @property
@@ -43,11 +43,13 @@ def agent_of(node: str) -> Principal:
 
 
 def read_member(text: Raw) -> Member:
-    """Return what is kept of a Node."""
+    """Extract the name, UID and creation time from a Node's JSON."""
     return msgspec.json.decode(text, type=_Node).metadata
 
 
 def admit(members: Iterable[Member]) -> Mapping[Principal, Member]:
-    """Return whose each principal is: of ``a.b`` and ``a-b``, which have one, the older's."""
+    """Return the Node of each principal. If two share one, as ``a.b`` and ``a-b`` do, the older
+    Node wins.
+    """
     youngest_first = sorted(members, key=lambda member: (member.creation_timestamp, member.name), reverse=True)
     return {member.principal: member for member in youngest_first}

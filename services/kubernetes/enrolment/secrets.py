@@ -35,11 +35,11 @@ from services.kubernetes.enrolment.config import Config
 log = logging.getLogger(__name__)
 
 ADMIN: Final = Principal(Role.ADMIN, "kubectl")
-"""Whoever may read its Secret."""
+"""The principal of every user who can read the admin Secret."""
 
 
 class Secret(Part, frozen=True):
-    """A Secret; msgspec undoes base64."""
+    """A Kubernetes Secret. msgspec decodes the base64 values."""
 
     metadata: Metadata = Metadata()
     data: dict[str, bytes] | None = None
@@ -51,26 +51,26 @@ class Keyring:
 
     signer: Signer
     peers: Files
-    """Credentials that NATS servers show each other, and so do etcd's members."""
+    """The credentials for connections between NATS servers, and between etcd members."""
     generations: Mapping[Principal, str]
 
 
 async def keep_secrets(client: Client, config: Config, now: datetime) -> Keyring:
-    """Have all Secrets as they are to be.
+    """Create or renew all Secrets, and return their contents.
 
     Raises:
-        Unavailable: The API server doesn't answer, or refuses.
-        BadConfig: Somebody has taken a key from the authorities' Secret.
+        Unavailable: The API server does not respond, or rejects a request.
+        BadConfig: The Secret of the certificate authorities lacks a key.
     """
     keep = partial(_keep, client, config.namespace)
     keys = await keep(AUTHORITY_SECRET, lambda files: files or _make_authorities(config.cluster, now))
     try:
         of_cluster, of_peers = (Issued(keys[f"{name}.crt"], keys[f"{name}.key"]) for name in NAMES)
     except KeyError as error:
-        raise BadConfig("data", error.args[0], source="Secret cilia-authority", reason="it is missing") from None
+        raise BadConfig("data", error.args[0], source="Secret cilia-authority", reason="the key is missing") from None
     signer = Signer(of_cluster, config.hosts, also_trusted=also_trusted(keys, "cluster"))
     peer_signer = Signer(of_peers, config.hosts, is_of_peers=True, also_trusted=also_trusted(keys, "peers"))
-    # A Secret of its own: a node may read all of a Secret of which its pod mounts a part.
+    # This is a separate Secret, because a node can read all of a Secret if its pod mounts any part.
     await keep(TRUST_SECRET, lambda _: {AUTHORITIES: signer.trusted})
     peers = await keep("cilia-peers", partial(peer_signer.renew, Principal(Role.ETCD), now=now))
     place = {URLS_KEY: config.nats_urls.encode(), CLUSTER_KEY: config.cluster.encode()}
@@ -102,7 +102,7 @@ def _make_authorities(cluster: str, now: datetime) -> Files:
 
 
 async def _keep(client: Client, namespace: str, name: str, desire: Callable[[Files], Files]) -> Files:
-    """Have a Secret hold what ``desire`` makes of its content, and return that."""
+    """Update a Secret to ``desire(current data)``, retry on conflict, and return the new data."""
     path = SECRETS.path(f"{namespace}/{name}")
     while True:
         found = Secret()

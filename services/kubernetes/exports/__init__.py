@@ -1,1 +1,4 @@
-"""Cilia's state as objects of Kubernetes, for people with kubectl. Nothing reads it back."""
+"""Exports Cilia's state as Kubernetes objects and Events, so that users can see it with kubectl.
+
+No decision of Cilia depends on the exported objects.
+"""

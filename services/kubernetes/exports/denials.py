@@ -1,4 +1,4 @@
-"""Summarises a round's denied flows per pod, as text for Kubernetes Events. No I/O.
+"""Summarises sampled denied flows per pod, as text for Kubernetes Events. No I/O.
 
 The text reveals nothing about other namespaces: no pod names or addresses, and no names of policies
 outside the pod's namespace.
@@ -16,7 +16,7 @@ from cilia.contracts.labels import cluster_in
 from cilia.contracts.tables import policy_name
 
 MAX_LISTED: Final = 3
-"""Distinct flows that an Event names."""
+"""Maximum number of distinct flows that an Event lists."""
 
 
 def judged_pod(flow: Flow) -> str:
@@ -25,7 +25,7 @@ def judged_pod(flow: Flow) -> str:
 
 
 def describe(flow: Flow) -> str:
-    """Return a flow as the namespace of the judged pod may hear of it."""
+    """Describe a denied flow without revealing details of other namespaces."""
     own = judged_pod(flow).partition("/")[0] + "/"
     if flow.direction is Direction.EGRESS:
         way = f"egress to {_peer(own, flow.destination_endpoint, flow.destination_labels, flow.destination)}"
@@ -58,13 +58,15 @@ class Denials:
         self._by_pod[judged_pod(flow)][describe(flow)] += 1
 
     def messages(self) -> Iterator[tuple[str, str]]:
-        """Yield each pod with its message, namespaces in turn: one that floods crowds out none."""
+        """Yield each pod with its message, round-robin by namespace so that none starves
+        another.
+        """
         by_namespace: defaultdict[str, list[str]] = defaultdict(list)
         for pod in self._by_pod:
             by_namespace[pod.partition("/")[0]].append(pod)
         for turn in zip_longest(*by_namespace.values()):
             for pod in filter(None, turn):
                 flows = self._by_pod[pod]
-                told = [f"{words} ({count}x)" for words, count in flows.most_common(MAX_LISTED)]
+                listed = [f"{words} ({count}x)" for words, count in flows.most_common(MAX_LISTED)]
                 more = [f"{len(flows) - MAX_LISTED} more"] if len(flows) > MAX_LISTED else []
-                yield pod, f"Policy denied {'; '.join(told + more)}"
+                yield pod, f"Policy denied {'; '.join(listed + more)}"

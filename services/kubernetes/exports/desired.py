@@ -18,15 +18,15 @@ Body = dict[str, Any]
 """An object without kind, name and version."""
 
 MANAGER: Final = "cilia.io/exported"
-"""Label of the objects that are ours; others, such as Cilium's, are never touched."""
+"""The label of exported objects. Objects without it, such as Cilium's, are never changed."""
 _CONTENT: Final = ("spec", "status", "security-labels")
 
 
 class Exported(Struct, frozen=True, gc=False):
-    """An object as the API server has it.
+    """The cached state of an object in the API server.
 
     Attributes:
-        digest: Digest of all that we write; empty: it is not ours.
+        digest: A hash of the fields that Cilia writes; empty if Cilia did not export the object.
     """
 
     metadata: Metadata
@@ -34,34 +34,34 @@ class Exported(Struct, frozen=True, gc=False):
 
 
 def read_exported(text: Raw) -> Exported:
-    """Return what is kept of an object."""
+    """Extract the metadata and the digest from an object's JSON."""
     body = msgspec.json.decode(text, type=Body)
-    is_ours = MANAGER in body["metadata"].get("labels", {})
-    return Exported(msgspec.convert(body["metadata"], Metadata), digest_of(body) if is_ours else b"")
+    is_exported = MANAGER in body["metadata"].get("labels", {})
+    return Exported(msgspec.convert(body["metadata"], Metadata), digest_of(body) if is_exported else b"")
 
 
 def digest_of(body: Body) -> bytes:
-    """Return the digest of the fields that we write, whatever their order."""
+    """Return a hash of the fields that Cilia writes, independent of their order."""
     fields = [*map(body["metadata"].get, ("labels", "ownerReferences")), *map(body.get, _CONTENT)]
     return blake2b(msgspec.json.encode(fields, order="sorted"), digest_size=16).digest()
 
 
 def _metadata(labels: Mapping[str, str], *owners: tuple[str, str, str]) -> Body:
-    """Return metadata; with an owner (kind, name, uid), Kubernetes collects the object after it."""
+    """Return metadata. Kubernetes deletes the object together with its owner (kind, name, UID)."""
     references = [{"apiVersion": "v1", "kind": kind, "name": name, "uid": uid} for kind, name, uid in owners]
     return {"labels": {**labels, MANAGER: "true"}} | ({"ownerReferences": references} if references else {})
 
 
 def endpoint_key(_: EndpointKey, row: Endpoint) -> str:
-    """Return an endpoint's key among those to export; empty for a remote cluster's.
+    """Return an endpoint's key in the export store; empty for an endpoint of a remote cluster.
 
-    It has the node, since a pod that returns elsewhere may leave a row behind for a while.
+    The key includes the node, because a pod that is recreated elsewhere may briefly have two rows.
     """
     return "" if cluster_of(row.node) else f"{row.node}/{row.namespace}/{row.name}"
 
 
 def identity_key(number: Identity, row: IdentityRow) -> str:
-    """Return an identity's key among those to export; empty for a remote cluster's."""
+    """Return an identity's key in the export store; empty for an identity of a remote cluster."""
     return "" if cluster_in(row.labels) else str(number)
 
 
@@ -96,7 +96,7 @@ def identity_object(identity: IdentityRow) -> Body | None:
 
 
 def node_object(node: Node, uid: str, labels: Mapping[str, str]) -> Body:
-    """Return the CiliumNode of a member, given its Node's uid and labels."""
+    """Return the CiliumNode of a registered node, given its Kubernetes Node's UID and labels."""
     addresses = [{"type": "InternalIP", "ip": each} for each in (node.ipv4, node.ipv6) if each]
     addresses += [{"type": "CiliumInternalIP", "ip": each} for each in node.gateways]
     spec = {"addresses": addresses, "ipam": {"podCIDRs": node.pod_cidrs}}

@@ -31,7 +31,7 @@ WANTED: Final = ObserveFlows(
 
 
 class FlowEvents:
-    """The room.
+    """Samples denied flows, and emits Events on the affected pods.
 
     Args:
         pods: Live view of the pods.
@@ -42,11 +42,11 @@ class FlowEvents:
         self._pods = pods
         self._unix_seconds = unix_seconds
         self._period = 0
-        self._told: set[str] = set()
-        """Uids of the pods that have this period's Event."""
+        self._reported: set[str] = set()
+        """UIDs of the pods that already have an Event in this period."""
 
-    async def tell(self, term: Term) -> None:
-        """Observe and write, until cancelled."""
+    async def run(self, term: Term) -> None:
+        """Sample flows and write Events until cancelled."""
         events = Events(term.api)
         async with asyncio.TaskGroup() as group:
             group.create_task(events.run())
@@ -57,22 +57,24 @@ class FlowEvents:
                 await asyncio.sleep(ROUND_SECONDS)
 
     async def _round(self, backlog: Backlog, events: Events) -> bool:
-        """Gather for a round and have its Events written; tell whether it had room for all."""
+        """Collect flows for one round and queue Events. Return False if the flow limit was
+        reached.
+        """
         clock = asyncio.get_running_loop().time
-        denials, room, ends = Denials(), FLOWS_OF_A_ROUND, clock() + ROUND_SECONDS
+        denials, flows_left, ends = Denials(), FLOWS_OF_A_ROUND, clock() + ROUND_SECONDS
         if (period := int(self._unix_seconds() // PERIOD_SECONDS)) != self._period:
-            self._period, self._told = period, set()
-        while room > 0 and (left := ends - clock()) > 0:
+            self._period, self._reported = period, set()
+        while flows_left > 0 and (left := ends - clock()) > 0:
             if (batch := await backlog.get(left)) is None:
                 continue
-            for flow in batch.flows[:room]:
+            for flow in batch.flows[:flows_left]:
                 pod = self._pods.get(judged_pod(flow))
-                if pod is not None and pod.node == batch.node and pod.uid not in self._told:
+                if pod is not None and pod.node == batch.node and pod.uid not in self._reported:
                     denials.add(flow)
-            room -= max(1, len(batch.flows))
+            flows_left -= max(1, len(batch.flows))
         for key, message in islice(denials.messages(), EVENTS_OF_A_ROUND):
             if (pod := self._pods.get(key)) is not None:
                 namespace, _, name = key.partition("/")
                 events.warn(PODS, Metadata(name, namespace, pod.uid), REASON, message, occasion=period)
-                self._told.add(pod.uid)
-        return room > 0
+                self._reported.add(pod.uid)
+        return flows_left > 0

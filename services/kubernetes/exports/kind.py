@@ -1,4 +1,6 @@
-"""Export of one kind: each object is compared with what it should be, and written if it differs."""
+"""Reconciles the exported Kubernetes objects of one kind, such as CiliumEndpoint, at a limited
+rate.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -12,14 +14,14 @@ from services.kubernetes.exports.desired import Body, Exported, digest_of
 
 
 class Rate:
-    """Turns at even distances; none is saved up."""
+    """A rate limiter with even spacing and no burst."""
 
     def __init__(self, per_second: float) -> None:
         self._seconds = 1 / per_second
         self._next = 0.0
 
     async def wait(self) -> None:
-        """Wait for a turn."""
+        """Wait until the next write is allowed."""
         now = asyncio.get_running_loop().time()
         turn = max(now, self._next)
         self._next = turn + self._seconds
@@ -27,30 +29,30 @@ class Rate:
 
 
 class NotYet(Exception):
-    """A row that an object is made of is still on its way."""
+    """A table row that an exported object depends on has not arrived yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """Objects of a kind.
+    """The actual and the desired objects of one kind.
 
     Attributes:
-        desired: Gives the object of a key, None if there should be none; or raises NotYet.
+        desired: Returns the object for a key, or None if none should exist. It may raise NotYet.
     """
 
     present: Reflector[Exported]
     desired: Callable[[str], Body | None]
 
     async def look(self, api: Writer, rate: Rate, key: str) -> bool:
-        """Bring an object to what it should be; tell whether that is known.
+        """Reconcile an object. Return False if its desired state is not known yet.
 
         Raises:
-            Unavailable: The server refused, or has another version than we know.
+            Unavailable: The API server rejected the write, or the cached version is outdated.
         """
         try:
             if self._differs(key):
                 await rate.wait()
-                if self._differs(key):  # still: a short-lived pod may have gone meanwhile
+                if self._differs(key):  # check again: the pod may have been deleted during the wait
                     await self._write(api, key)
         except NotYet:
             return False

@@ -37,15 +37,15 @@ from services.kubernetes.workloads.pods import Pod
 from services.kubernetes.workqueue import WorkQueue
 
 WORKERS: Final = 4
-"""Workers of a kind; so each kind has its share of the rate."""
+"""Workers per kind. Equal numbers give each kind a fair share of the write rate."""
 MAX_PAUSE_SECONDS: Final = 30.0
 
 
 class Exports:
-    """Every replica follows the tables (``loops``); the elected one acts (``keep``).
+    """Every replica mirrors the tables (``loops``), and the leader writes the objects (``keep``).
 
     Args:
-        members: Nodes of Cilia that came from Kubernetes.
+        members: The registered nodes that are Kubernetes Nodes.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Exports:
         return {"exported endpoints": self._endpoints.run, "exported identities": self._identities.run}
 
     async def keep(self, term: Term) -> None:
-        """Keep the objects, until cancelled."""
+        """Reconcile the exported objects until cancelled."""
         present = [each.present for each in self._exports]
         listed = (self._pods.complete, self._nodes.complete, *(each.complete for each in present))
         for complete in (*listed, self._members.complete, self._endpoints.complete, self._identities.complete):
@@ -83,7 +83,7 @@ class Exports:
             WorkQueue(
                 each.present.resource.kind,
                 partial(each.look, term.api, rate),
-                longest_pause_seconds=MAX_PAUSE_SECONDS,
+                max_delay_seconds=MAX_PAUSE_SECONDS,
             )
             for each in self._exports
         ]
@@ -96,7 +96,7 @@ class Exports:
             (self._members, partial(self._note_member, {}, nodes, endpoints)),
         )
         with ExitStack() as stack:
-            pace = Pace()  # a million keys at once would cost the lease
+            pace = Pace()  # queueing a million keys without yielding would let the lease expire
             for store, changed in causes:
                 stack.enter_context(store.subscribe(changed, from_now=True))
                 for key in store.objects:
@@ -107,7 +107,7 @@ class Exports:
                     group.create_task(queue.run(WORKERS))
 
     def _note_member(self, known: dict[str, tables.Node], nodes: WorkQueue, endpoints: WorkQueue, name: str) -> None:
-        """Queue a member's object, and its pods' if it has another address."""
+        """Queue a node's CiliumNode, and its CiliumEndpoints if the node's address has changed."""
         before, after = known.pop(name, None), self._members.objects.get(name)
         for member in filter(None, (before, after)):
             nodes.add(member.in_kubernetes)

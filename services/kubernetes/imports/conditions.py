@@ -20,11 +20,11 @@ MAX_NAMED: Final = 3
 MAX_MESSAGE_LENGTH: Final = 2048
 
 Wanted = Mapping[str, Condition | None]
-"""Type -> condition, without generation and time; None: there shall be none."""
+"""The desired conditions by type, without generation and time. None removes a condition."""
 
 _REASONS: Final = {ProblemCode.CONFLICT: "Conflict", ProblemCode.EXHAUSTED: "NoRoom"}
 _WITHOUT_EFFECT: Final = {
-    inspection.Condition.UNREADABLE: ("Unreadable", "this version cannot read it, so it fails closed"),
+    inspection.Condition.UNREADABLE: ("Unreadable", "this Cilia version cannot read the policy, so it fails closed"),
     inspection.Condition.SHADOW: ("Shadow", "it is a shadow policy: its verdicts are reported but not enforced"),
     inspection.Condition.OFF: ("EnforcementOff", "the enforcement mode is never"),
     inspection.Condition.AUDITED: (
@@ -48,9 +48,9 @@ def of_derived(derived: Sequence[announcements.Condition]) -> Wanted:
     }
 
 
-def of_refused_policy(problem: Problem, *, has_former: bool) -> Wanted:
+def of_refused_policy(problem: Problem, *, has_previous: bool) -> Wanted:
     """Return the conditions of a policy that is refused."""
-    text = "the last accepted version is still enforced" if has_former else "no version of it is enforced"
+    text = "the last accepted version is still enforced" if has_previous else "no version of this policy is enforced"
     return {VALID: refused(problem), IN_FORCE: Condition(IN_FORCE, FALSE, "Refused", text)}
 
 
@@ -63,10 +63,10 @@ def of_policy(found: Imported, state: PolicyState, spread: Spread) -> Wanted:
 
 
 def describe_unenforced(paths: Sequence[str]) -> str:
-    """Return what becomes of the rules with fields that Cilia doesn't enforce."""
-    told = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MAX_NAMED]]
+    """Describe the effect of the rules that have fields that Cilia does not enforce."""
+    listed = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MAX_NAMED]]
     others = [f"{len(paths) - MAX_NAMED} more fields are not enforced"] if len(paths) > MAX_NAMED else []
-    return "; ".join(told + others)[:MAX_MESSAGE_LENGTH]
+    return "; ".join(listed + others)[:MAX_MESSAGE_LENGTH]
 
 
 def _in_force(found: Imported, state: PolicyState, spread: Spread) -> Condition:
@@ -76,15 +76,16 @@ def _in_force(found: Imported, state: PolicyState, spread: Spread) -> Condition:
     text = f"enforced on {spread.nodes - spread.late} of {spread.nodes} nodes"
     if not spread.late:
         return Condition(IN_FORCE, TRUE, "Realised", text if spread.nodes else f"{text}: it selects no pod")
-    former = found.status.condition(IN_FORCE)
-    if former and (former.status, former.observed_generation) == (TRUE, found.metadata.generation):
-        return former  # a replica of policy that is younger than the acknowledgements lacks them
+    previous = found.status.condition(IN_FORCE)
+    if previous and (previous.status, previous.observed_generation) == (TRUE, found.metadata.generation):
+        return previous  # a restarted policy replica has not received the earlier acknowledgements
     return Condition(IN_FORCE, FALSE, "Pending", f"{text}; waiting for {', '.join(state.stragglers)}")
 
 
 def patch_conditions(found: Imported, wanted: Wanted, now: str) -> dict[str, object]:
-    """Return the patch of a status, empty if it is as wanted. Others' conditions stay, and a time
-    changes only with its condition's status.
+    """Return the status patch that sets the desired conditions; empty if nothing changes.
+
+    Other conditions are kept. ``lastTransitionTime`` changes only with a condition's status.
     """
     conditions = {each.type: each for each in found.status.conditions}
     for kind, new in wanted.items():
@@ -101,12 +102,12 @@ def patch_conditions(found: Imported, wanted: Wanted, now: str) -> dict[str, obj
 
 
 def patch_service(found: Imported, held: Addresses, now: str) -> dict[str, object]:
-    """Return the patch that gives a service's status the addresses that it has of pools."""
+    """Return the patch that writes a Service's addresses from LoadBalancer pools to its status."""
     condition = None
     if held.balancer_ips:
         condition = Condition(SATISFIED, *((FALSE, "Pending") if held.pending else (TRUE, "satisfied")), held.pending)
     patch = patch_conditions(found, {SATISFIED: condition}, now)
-    is_ours = held.balancer_ips or found.status.condition(SATISFIED)
-    if is_ours and held.balancer_ips != tuple(each.ip for each in found.status.load_balancer.ingress):
+    is_managed = held.balancer_ips or found.status.condition(SATISFIED)
+    if is_managed and held.balancer_ips != tuple(each.ip for each in found.status.load_balancer.ingress):
         patch["loadBalancer"] = {"ingress": [{"ip": each} for each in held.balancer_ips] or None}
     return patch

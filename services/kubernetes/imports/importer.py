@@ -28,12 +28,12 @@ log = logging.getLogger(__name__)
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 1.0
 SHORT_TEXT: Final = 4096
-"""Characters that are read sooner than a thread is woken."""
+"""Up to this many characters are parsed on the event loop, which is faster than using a thread."""
 CONFIRMED_AT_ONCE: Final = 16
 
 
 class Step(NamedTuple):
-    """Change of one object: its document, and the text that is sent for it; empty: it goes."""
+    """A change of one object: its document and the text to send. Both are empty for a deletion."""
 
     rank: Rank
     key: str
@@ -42,7 +42,7 @@ class Step(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """Refusal of a document; a final one is of what is wrong in any cluster."""
+    """The rejection of a document. It is final if the document would be invalid in any cluster."""
 
     document: str
     problem: Problem
@@ -51,7 +51,7 @@ class Refusal(NamedTuple):
 
 @dataclass(slots=True)
 class ImportCounters:
-    """Work of the importers."""
+    """Metrics of the importers."""
 
     applied: int = counter("Kubernetes objects imported into Cilia")
     removed: int = counter("imported Kubernetes objects removed from Cilia")
@@ -59,13 +59,13 @@ class ImportCounters:
 
 
 class Importer:
-    """Importer for one owner.
+    """Imports objects into one component: policy or loadbalancer.
 
     Args:
-        refused: Is told of each key that has a new refusal.
+        refused: Called with the key of each newly rejected object.
 
     Attributes:
-        refusals: By key.
+        refusals: The current rejections, by key.
     """
 
     def __init__(
@@ -80,12 +80,12 @@ class Importer:
         self.refusals: dict[str, Refusal] = {}
         self._client, self._sources, self._inventory = client, sources, inventory
         self._refused, self._counters = refused, counters
-        self._rounds = Rounds(client.most_objects)
+        self._rounds = Rounds(client.max_objects)
         self._suspects: set[str] = set()
-        """Keys of requests that got no answer. Each goes alone: one of them may be the reason."""
+        """Keys in requests that got no response. Each is resent alone, as it may be the cause."""
 
     def note(self, key: str) -> None:
-        """Have an object looked at, if it is this owner's."""
+        """Queue an object for comparison, if this importer handles its kind."""
         if kind_of(key) in self._client.owner.kinds:
             self._rounds.add(key)
 
@@ -96,10 +96,10 @@ class Importer:
                 self._rounds.add(key)
 
     async def run(self) -> None:
-        """Send what differs, until cancelled.
+        """Send the differences between Kubernetes and etcd until cancelled.
 
         Raises:
-            TermOver: Nothing more may be sent.
+            TermOver: This replica is no longer the leader.
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         await self._inventory.reach(1)
@@ -155,11 +155,11 @@ class Importer:
         return Step(Rank.RELEASE if kind_of(key) == ServiceSpec.kind else Rank.REMOVAL, key)
 
     def _batches(self, steps: Sequence[Step]) -> Iterator[list[Step]]:
-        """Yield steps in their order, as many together as one request takes."""
+        """Split the steps, in order, into batches that each fit into one request."""
         batch, characters = list[Step](), 0
         for step in steps:
             characters += len(step.text)
-            is_full = len(batch) == self._client.most_objects or characters > self._client.most_characters
+            is_full = len(batch) == self._client.max_objects or characters > self._client.max_characters
             if batch and (
                 is_full or bool(step.text) != bool(batch[0].text) or {step.key, batch[0].key} & self._suspects
             ):
@@ -170,13 +170,13 @@ class Importer:
             yield batch
 
     async def _carry_out(self, batch: list[Step]) -> None:
-        await self._send(await self._sound(batch) if batch[0].text else await self._confirmed(batch))
+        await self._send(await self._validated(batch) if batch[0].text else await self._confirmed(batch))
         for step in batch:
             if step.text and step.key in self.refusals and kind_of(step.key) == ServiceSpec.kind:
                 await self._reduce(step)
 
-    async def _sound(self, batch: list[Step]) -> list[Step]:
-        """Return the steps whose objects aren't wrong in themselves; the others are refused."""
+    async def _validated(self, batch: list[Step]) -> list[Step]:
+        """Parse the objects, reject the invalid ones, and return the remaining steps."""
         fresh = [step for step in batch if step.key not in self.refusals]
 
         def read() -> list[str]:
@@ -189,7 +189,7 @@ class Importer:
         return [step for step in batch if step.key not in self.refusals or not self.refusals[step.key].is_final]
 
     async def _confirmed(self, batch: list[Step]) -> list[Step]:
-        """Return the removals that the API server confirms; of the others it is asked again."""
+        """Return the deletions that the API server confirms. The others are retried later."""
         turns = asyncio.Semaphore(CONFIRMED_AT_ONCE)
 
         async def confirm(key: str) -> bool:
@@ -206,7 +206,9 @@ class Importer:
         return [step for step, is_gone in zip(batch, answers, strict=True) if is_gone]
 
     async def _send(self, batch: list[Step]) -> None:
-        """Send steps together; if that is refused, without the one to blame, or else in halves."""
+        """Send a batch. If it is rejected, resend it without the named object, or else in
+        halves.
+        """
         parts = [batch]
         while parts:
             if not (part := parts.pop()) or not (problem := await self._request(part)):
@@ -235,9 +237,9 @@ class Importer:
         return None
 
     async def _reduce(self, step: Step) -> None:
-        """Have a refused service's ClusterIPs and node ports served, if the stored are others.
+        """Import only the ClusterIPs and node ports of a rejected Service, if they have changed.
 
-        Pods count on them, and Kubernetes gives those of a former version to the next service.
+        Pods depend on them, and Kubernetes may give the previous values to another Service.
         """
         document, stored = reduced(step.document), await self._inventory.service(step.key)
         if document != step.document and document != (stored and reduced(stored)):
@@ -247,8 +249,8 @@ class Importer:
         self._suspects.discard(step.key)
         if not is_final:
             self._rounds.retry(step.key)
-        former = self.refusals.get(step.key)
-        if former is None or (former.problem.code, former.problem.field) != (problem.code, problem.field):
+        previous = self.refusals.get(step.key)
+        if previous is None or (previous.problem.code, previous.problem.field) != (problem.code, problem.field):
             log.warning("failed to import %s: %s", step.key, problem.message)
             self.refusals[step.key] = Refusal(step.document, problem, is_final)
             self._counters.refusals += 1

@@ -38,14 +38,14 @@ class Stored(NamedTuple):
 
 
 class Addresses(NamedTuple):
-    """LoadBalancer addresses of a service, and why it lacks one."""
+    """A Service's LoadBalancer addresses, and the reason if an address is still pending."""
 
     balancer_ips: tuple[str, ...] = ()
     pending: str = ""
 
 
 class _Object(Struct):
-    """A ``ServiceObject`` without its spec, which takes long to read."""
+    """A ``ServiceObject`` without its spec, which is slow to decode."""
 
     document: str
     author: str = ""
@@ -56,16 +56,16 @@ class _Allocation(Struct):
 
 
 class Inventory:
-    """Follower of the owners' prefixes; all is by ``<kind>/<namespace>/<name>``.
+    """Watches the stored policies and load balancer objects, by ``<kind>/<namespace>/<name>``.
 
     Args:
-        changed: Is told of each key of either origin that has changed, after its whole revision.
+        changed: Called with each changed key, imported or not, once its entire revision is applied.
 
     Attributes:
-        stored: Objects of our origin.
-        addresses: Those of the services that have or want some.
-        pools: Pools of either origin.
-        enforcement: Revision that changed the enforcement mode last.
+        stored: The objects that were imported from Kubernetes.
+        addresses: The assigned or pending LoadBalancer addresses of Services.
+        pools: All LoadBalancer pools, imported or not.
+        enforcement: The revision that last changed the enforcement mode.
     """
 
     def __init__(self, etcd: Etcd, keys: Keys, changed: Callable[[str], None]) -> None:
@@ -78,20 +78,20 @@ class Inventory:
         self._advanced = Broadcast()
 
     def has(self, key: str, document: str) -> bool:
-        """Tell whether an object is stored with this document; an empty one: not at all."""
+        """Return True if an object is stored with this document, or is absent for an empty one."""
         return self.stored[key].digest == hash(document) if key in self.stored else not document
 
     async def service(self, key: str) -> str:
-        """Return the stored document of a service; empty if there is none of ours."""
+        """Return the stored document of an imported Service, or an empty string."""
         record = await self._etcd.get(self._keys.services + key) if key in self.stored else None
         found = record and _decode(record.key, record.value, _Object)
         return found.document if found else ""
 
     async def reach(self, revision: int) -> None:
-        """Wait until it has all up to a revision.
+        """Wait until the watch has reached a revision.
 
         Raises:
-            Unavailable: It doesn't get there.
+            Unavailable: The wait timed out.
         """
         try:
             async with asyncio.timeout(REACH_SECONDS):
@@ -100,10 +100,10 @@ class Inventory:
             raise Unavailable("etcd", f"timed out waiting for the watch to reach revision {revision}") from None
 
     async def run(self) -> None:
-        """Follow etcd until cancelled.
+        """Watch etcd until cancelled.
 
         Raises:
-            Unavailable: It doesn't answer at first, or was restored.
+            Unavailable: etcd does not respond at first, or was restored.
         """
         keys, is_first = self._keys, True
         async for step in replicate(self._etcd, keys.root, (keys.policies, keys.services, keys.allocations)):
@@ -123,7 +123,7 @@ class Inventory:
             else:  # importers wait for the first revision, so the initial list may pause
                 self._changed(self._fold(event, self._read(event)))
             await pace.keep()
-        for key in [self._fold(*each) for each in found]:  # at once: nobody sees half a revision
+        for key in [self._fold(*each) for each in found]:  # apply the revision atomically
             self._changed(key)
 
     def _read(self, event: Event) -> Stored | Addresses | None:

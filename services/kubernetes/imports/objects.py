@@ -20,27 +20,29 @@ from cilia.policy.language.warnings import describe_unused_annotations, policy_a
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.resources import Resource
 
-OURS: Final = "cilia.io/"
-"""Prefix of the annotations of policies that mean something to us."""
+CILIA_PREFIX: Final = "cilia.io/"
+"""The prefix of the policy annotations that Cilia uses."""
 
 
 class Rank(IntEnum):
-    """Order in which changes that wait together are sent."""
+    """The order in which the changes of one batch are sent."""
 
     RELEASE = auto()
-    """Removal of a Service: Kubernetes may have given its address to the next already."""
+    """The deletion of a Service. It is first, because another Service may already have its
+    address.
+    """
     POOL = auto()
     SLICE = auto()
     HOLDER = auto()
-    """LoadBalancer whose status has an address, which no other shall get before it."""
+    """A LoadBalancer with an address in its status, which it must claim before another gets it."""
     BALANCER = auto()
     USUAL = auto()
     REMOVAL = auto()
-    """Any other removal: what takes an object's place is there before it goes."""
+    """Any other deletion. It is last, so that an object's replacement is stored first."""
 
 
 class Condition(Part, frozen=True):
-    """``metav1.Condition``; Cilium leaves fields out."""
+    """A ``metav1.Condition``. Most fields are optional, because Cilium omits them."""
 
     type: str
     status: str
@@ -64,7 +66,7 @@ class Balancer(Part, frozen=True):
 
 
 class Status(Part, frozen=True):
-    """Status of any of our kinds."""
+    """The status of any imported kind."""
 
     conditions: tuple[Condition, ...] = ()
     load_balancer: Balancer = Balancer()
@@ -75,29 +77,29 @@ class Status(Part, frozen=True):
 
 
 class FullMetadata(Metadata, frozen=True):
-    """Metadata with labels and annotations, for as long as an object is read."""
+    """Metadata with labels and annotations. It is kept only while an object is decoded."""
 
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     annotations: dict[str, str] = msgspec.field(default_factory=dict)
 
     @property
     def brief(self) -> Metadata:
-        """The part of it that is kept."""
+        """The metadata without labels and annotations."""
         return Metadata(self.name, self.namespace, self.uid, self.resource_version, self.generation)
 
 
 class Imported(Struct, frozen=True, gc=False):
-    """An object of one of our kinds."""
+    """The cached form of a Kubernetes object of an imported kind."""
 
     metadata: Metadata
     document: str
-    """Empty: it is none of Cilia's business."""
+    """The text to store; empty if Cilia does not handle this object."""
     status: Status = Status()
     rank: Rank = Rank.USUAL
     omissions: tuple[str, ...] = ()
-    """Parts of it that the document lacks and that its author may count on, in words."""
+    """Warnings about parts of the object that ``document`` leaves out."""
     is_foreign: bool = False
-    """Somebody else gives it its LoadBalancer addresses."""
+    """Another controller assigns the Service's LoadBalancer addresses."""
 
 
 class _Specified(Part, frozen=True):
@@ -113,7 +115,7 @@ _FRAME: Final = ("apiVersion", "kind", "metadata", "status")
 def write_document(
     resource: Resource, about: Metadata, labels: Mapping[str, str], annotations: Mapping[str, str], /, **fields: object
 ) -> str:
-    """Return an object as its owner stores it; fields that are None are left out."""
+    """Return an object as the JSON that Cilia stores. Fields that are None are left out."""
     metadata = {"name": about.name, "namespace": about.namespace, "labels": labels, "annotations": annotations}
     head = {"apiVersion": resource.api_version, "kind": resource.kind}
     body = {name: msgspec.to_builtins(value) for name, value in fields.items() if value is not None}
@@ -121,13 +123,16 @@ def write_document(
 
 
 def read_specified(resource: Resource, text: Raw | bytes | str) -> Imported:
-    """Read a policy, a group or a pool. Its fields are handed on whole, unknown ones too: one that
-    was left out could make a policy allow more.
+    """Read a NetworkPolicy or a custom resource.
+
+    Unknown fields are passed on, because dropping a field could make a policy allow more.
     """
     found = _SPECIFIED.decode(text)
     about = found.metadata
     is_pool = resource.kind == PoolSpec.kind
-    annotations = {} if is_pool else {key: value for key, value in about.annotations.items() if key.startswith(OURS)}
+    annotations = (
+        {} if is_pool else {key: value for key, value in about.annotations.items() if key.startswith(CILIA_PREFIX)}
+    )
     fields = {name: json.loads(bytes(raw)) for name, raw in _FIELDS.decode(text).items() if name not in _FRAME}
     document = write_document(resource, about, about.labels, annotations, **fields)
     used = (BFD,) if resource.kind == PeerConfigSpec.kind else policy_annotations(resource.kind)

@@ -1,4 +1,8 @@
-"""Sends fenced import requests to policy and loadbalancer (:mod:`cilia.contracts.origins`)."""
+"""Sends imported Kubernetes objects to the policy and loadbalancer components, which store them.
+
+Each request has a fencing token, so that a delayed request cannot overwrite a later change
+(:mod:`cilia.contracts.origins`).
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
@@ -22,13 +26,13 @@ from services.kubernetes.term import Term
 
 ANSWER_SECONDS: Final = 5.0
 CHARACTERS_PER_SECOND: Final = 20_000
-"""Speed of an owner that has much else to do; a large request gets so much more time."""
+"""The assumed throughput of a busy component, by which a large request's timeout is extended."""
 _PASSING: Final = (ProblemCode.UNAVAILABLE, ProblemCode.BUSY, ProblemCode.FORBIDDEN)
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """A service that stores objects of some kinds: its parser, and its two requests."""
+    """A component that stores imported objects: its kinds, its parser and its two request types."""
 
     role: Role
     kinds: Collection[str]
@@ -37,7 +41,9 @@ class Owner:
     delete: Callable[..., Message]
 
     def fault_of(self, text: str) -> str:
-        """Return why it will never accept an object, with field and value; empty: it may."""
+        """Return why an object is invalid, with field and value, or an empty string if it
+        parses.
+        """
         try:
             self.parse(text)
         except BadPolicy as error:
@@ -49,7 +55,7 @@ POLICY: Final = Owner(
     Role.POLICY,
     (policy.NP, policy.CNP, policy.CCNP, policy.CIDR_GROUP),
     partial(policy.parse_policies, allow_unenforced=True),
-    partial(ApplyPolicies, allow_unenforced=True),  # refused, a new policy would isolate nobody
+    partial(ApplyPolicies, allow_unenforced=True),  # rejecting a new policy would leave its pods open
     DeletePolicies,
 )
 LOADBALANCER: Final = Owner(
@@ -62,29 +68,31 @@ LOADBALANCER: Final = Owner(
 
 
 class TermOver(Unavailable):
-    """The leader's key is not the one of our term."""
+    """The leader key in etcd no longer belongs to this replica's term."""
 
     def __init__(self, term: Revision) -> None:
         super().__init__("leadership", f"term {term} has ended")
 
 
 class Client:
-    """Requests to an owner in one term, one at a time. Each returns once the inventory has it."""
+    """Sends requests to one component, one at a time. Each waits until the inventory has its
+    change.
+    """
 
     def __init__(self, owner: Owner, term: Term, *, keys: Keys, inventory: Inventory) -> None:
         self.owner = owner
-        self.most_objects = term.etcd.limits.group.operations // 2 - 2
-        """Objects of one request: a service is two keys, and a transaction has some of its own."""
-        self.most_characters = term.etcd.limits.group.size_bytes // 8
+        self.max_objects = term.etcd.limits.group.operations // 2 - 2
+        """Maximum objects per request. A Service needs two keys, and a transaction has overhead."""
+        self.max_characters = term.etcd.limits.group.size_bytes // 8
         self._term, self._keys, self._inventory = term, keys, inventory
         self._fence: Fence | None = None
 
     async def settle(self) -> None:
-        """Void the requests that got no answer, and wait until the inventory has those that landed.
+        """Fence off requests that got no response, and wait until the inventory is up to date.
 
         Raises:
-            TermOver: Another leads, or etcd was restored.
-            Unavailable: etcd doesn't answer.
+            TermOver: Another replica leads, or etcd was restored.
+            Unavailable: etcd does not respond.
         """
         if self._fence is not None:
             return
@@ -97,17 +105,17 @@ class Client:
         self._fence = Fence(term.revision, Revision(outcome.revision))
 
     async def apply(self, texts: Sequence[str]) -> None:
-        """Have objects stored, all or none.
+        """Store objects atomically.
 
         Raises:
-            Refused: None was, because of what they are.
-            Unavailable: They may have been; ``settle`` comes before the next request.
+            Refused: The objects were rejected, and none was stored.
+            Unavailable: The outcome is unknown. Call :meth:`settle` before the next request.
         """
         text = f'{{"apiVersion":"v1","kind":"List","items":[{",".join(texts)}]}}'
         await self._ask("apply", partial(self.owner.apply, text), ANSWER_SECONDS + len(text) / CHARACTERS_PER_SECOND)
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Have objects removed, all or none; raises like :meth:`apply`."""
+        """Delete objects atomically. Raises the same errors as :meth:`apply`."""
         await self._ask("delete", partial(self.owner.delete, tuple(keys)), ANSWER_SECONDS + len(keys) / 10)
 
     async def _ask(self, call: str, request: Callable[..., Message], seconds: float) -> None:

@@ -12,14 +12,14 @@ MAX_PAUSE_SECONDS: Final = 16.0
 
 
 class Rounds:
-    """Keys for one loop.
+    """The pending keys of one loop, which takes them in batches (rounds).
 
     Args:
-        most_retries: Keys that are tried again in one round; new ones never wait behind more.
+        max_retries: Maximum number of retried keys per round, so that new keys do not wait long.
     """
 
-    def __init__(self, most_retries: int) -> None:
-        self._most_retries = most_retries
+    def __init__(self, max_retries: int) -> None:
+        self._max_retries = max_retries
         self._clock = asyncio.get_running_loop().time
         self._ready: dict[str, None] = {}
         self._pauses: dict[str, float] = {}
@@ -28,15 +28,15 @@ class Rounds:
         self._wakeup = Wakeup()
 
     def add(self, key: str) -> None:
-        """Have a key in the next round."""
+        """Add a key to the next round."""
         self._ready[key] = None
         self._wakeup.set()
 
     def retry(self, key: str) -> None:
-        """Have a key again after a pause, which doubles until the key is forgotten.
+        """Add a key again after a delay, which doubles until :meth:`forget` is called.
 
-        The pause ends at a multiple of its length, so that keys meet in one round: two services
-        that exchange their ports are accepted only together.
+        The delay ends at a multiple of its length, so that retried keys share a round. This matters
+        because two Services that swap their ports are accepted only together.
         """
         pause = self._pauses[key] = min(2 * self._pauses.get(key, FIRST_PAUSE_SECONDS / 2), MAX_PAUSE_SECONDS)
         self._due[key] = math.floor(self._clock() / pause + 1.5) * pause
@@ -56,7 +56,7 @@ class Rounds:
     async def take(self) -> list[str]:
         """Wait for keys, and take them."""
         while True:
-            for _ in range(self._most_retries):
+            for _ in range(self._max_retries):
                 if not self._by_time or self._by_time[0][0] > self._clock():
                     break
                 due, key = heapq.heappop(self._by_time)

@@ -24,13 +24,13 @@ from services.kubernetes.api.resources import SERVICES
 from services.kubernetes.imports.objects import Balancer, FullMetadata, Imported, Rank, Status, write_document
 
 HEADLESS: Final = "service.kubernetes.io/headless"
-"""Label of headless services' slices; kube-proxy also passes by a service that has it."""
+"""The label of a headless Service's slices. Like kube-proxy, Cilia balances no Service with it."""
 OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
-"""Label of the services and slices that somebody else balances."""
+"""The label of Services and slices that another service proxy handles."""
 SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
 """Condition of a service whose status has addresses from a pool; Cilium sets the same one."""
 WITHHELD_CLASS: Final = "cilia.io/withheld"
-"""Class of a reduced service: nobody gives it an address."""
+"""The ``loadBalancerClass`` of a :func:`reduced` Service, so that it gets no address."""
 BALANCED: Final = ("TCP", "UDP")
 
 
@@ -43,7 +43,7 @@ class _Port(Part, frozen=True, omit_defaults=True):
 
 
 class _Spec(Part, frozen=True, omit_defaults=True):
-    """Fields that concern us; ``ipFamilyPolicy`` has had its effect."""
+    """The spec fields that Cilia uses. The API server has already applied ``ipFamilyPolicy``."""
 
     type: str = ServiceType.CLUSTER_IP.value
     ports: tuple[_Port, ...] = ()
@@ -64,7 +64,9 @@ class _Spec(Part, frozen=True, omit_defaults=True):
     allocate_load_balancer_node_ports: bool | None = None
 
     def has_family(self, address: str) -> bool:
-        """Tell whether an address is of one of its families; kube-proxy passes others by, too."""
+        """Return True if an address is in the Service's families. kube-proxy also ignores
+        others.
+        """
         return not self.ip_families or family_of(address) in map(FAMILIES.get, self.ip_families)
 
 
@@ -114,7 +116,9 @@ def default_annotations(forwarding: Forwarding, algorithm: Algorithm) -> dict[st
 
 
 def text_of(found: Imported) -> str:
-    """Return what is sent of an object: with the addresses in its status, if pools gave them."""
+    """Return the text to send for an object: its document, plus any pool addresses in its
+    status.
+    """
     if found.rank is not Rank.HOLDER:
         return found.document
     spec = _SERVICE.decode(found.document).spec
@@ -123,8 +127,9 @@ def text_of(found: Imported) -> str:
 
 
 def reduced(document: str) -> str:
-    """Return a service's document with no more than what Kubernetes has allocated and checked: no
-    annotations, no external or LoadBalancer addresses.
+    """Reduce a Service's document to the fields that Kubernetes has allocated and validated.
+
+    The result has no annotations, external IPs or LoadBalancer addresses.
     """
     found = _SERVICE.decode(document)
     spec, status = _with_external(found.spec, ()), None
@@ -157,7 +162,7 @@ def _heeded(*, is_balancer: bool, is_foreign: bool) -> Collection[str]:
 def _omissions(found: _Service) -> Iterator[str]:
     for port in found.spec.ports:
         if port.protocol not in BALANCED and found.spec.cluster_ip != "None":
-            yield f"port {port.port}/{port.protocol} is not balanced; TCP and UDP are"
+            yield f"port {port.port}/{port.protocol} is not load-balanced, because only TCP and UDP are supported"
     given = found.metadata.annotations
     uses_pools = found.spec.type == ServiceType.LOAD_BALANCER and not _foreign_class(found)
     yield from describe_unused_annotations(given, names.used_by_service(given, uses_pools=uses_pools))

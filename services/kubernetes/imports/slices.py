@@ -65,7 +65,7 @@ _SLICE: Final = msgspec.json.Decoder(_Slice)
 
 
 def read_slice(text: Raw | bytes | str) -> Imported:
-    """Read an EndpointSlice; like kube-proxy, pass by one of names, and one of no service."""
+    """Read an EndpointSlice. Like kube-proxy, ignore FQDN slices and slices without a Service."""
     found = _SLICE.decode(text)
     about = found.metadata
     service = about.labels.get(SERVICE_NAME, "")

@@ -41,10 +41,10 @@ def _key_of(kind: str, name: str) -> str:
 
 
 class Sources:
-    """Objects of all our kinds; both replicas keep them.
+    """The caches of all imported kinds. Every replica keeps them.
 
     Attributes:
-        reflectors: By kind.
+        reflectors: The reflector of each kind.
     """
 
     def __init__(self, watches: Watches, service_defaults: Mapping[str, str]) -> None:
@@ -62,13 +62,15 @@ class Sources:
         return reflector.objects.get(_name_of(key)) if reflector else None
 
     async def listed(self, kind: str) -> list[str]:
-        """Return the keys of a kind, once it is listed whole."""
+        """Wait for a kind's first complete list, and return its keys."""
         await self.reflectors[kind].complete.wait()
         return [_key_of(kind, name) for name in self.reflectors[kind].objects]
 
     def is_known(self, key: str) -> bool:
-        """Tell whether enough is listed to act on an object or its absence: all of its kind, and
-        the pools if it needs an address.
+        """Return True if it is safe to import or delete an object.
+
+        Its kind must be completely listed, and so must the pools if it needs a LoadBalancer
+        address.
         """
         found, kinds = self.get(key), [kind_of(key)]
         if found and found.rank in (Rank.HOLDER, Rank.BALANCER):
@@ -76,26 +78,26 @@ class Sources:
         return self._listed.issuperset(kinds)
 
     async def is_unwanted(self, key: str) -> bool:
-        """Tell whether an object is none of our business, or the API server says that it is gone.
+        """Return True if Cilia does not handle an object, or the API server confirms its deletion.
 
         Raises:
-            Unavailable: It says nothing.
+            Unavailable: The API server gave no response about the object.
         """
         found = self.get(key)
         return not found.document if found else await self.reflectors[kind_of(key)].is_gone(_name_of(key))
 
     async def follow(self, changed: Callable[[str], None], stored: Collection[str]) -> None:
-        """Have ``changed`` called with each key that needs a look, until cancelled.
+        """Call ``changed`` with each key that needs to be reconciled, until cancelled.
 
-        A kind counts as listed from the moment in which all that waited for it is told, so that
-        those meet in one round and go by their ranks.
+        An importer sees a kind as listed only after all keys that waited for that list have been
+        reported. Those keys thus share one round, and are sent in the order of their ranks.
 
         Args:
-            stored: Keys of which there may be no object any more; a live view.
+            stored: A live view of the imported keys, whose objects may have been deleted.
         """
         pace = Pace()
 
-        def tell(kind: str, name: str) -> None:
+        def notify(kind: str, name: str) -> None:
             changed(_key_of(kind, name))
 
         async def await_list(kind: str) -> None:
@@ -112,5 +114,5 @@ class Sources:
         with ExitStack() as stack:
             stack.callback(self._listed.clear)
             for kind, each in self.reflectors.items():
-                stack.enter_context(each.subscribe(partial(tell, kind), from_now=True))
+                stack.enter_context(each.subscribe(partial(notify, kind), from_now=True))
             await asyncio.gather(*map(await_list, self.reflectors), asyncio.Event().wait())

@@ -32,11 +32,11 @@ WITHOUT_STATUS: Final = (NP, SliceSpec.kind)
 
 
 class StatusWriter:
-    """Writer of status and Events.
+    """Writes the status and Events of imported objects.
 
     Attributes:
-        queue: Keys of the objects to look at.
-        events: Its Events, whose loop runs beside its own.
+        queue: The keys of the objects to reconcile.
+        events: The Event queue, whose loop must be run too.
     """
 
     def __init__(
@@ -49,17 +49,17 @@ class StatusWriter:
         refusals: Mapping[str, Refusal],
         derived: Mapping[str, tuple[Condition, ...]],
     ) -> None:
-        self.queue = WorkQueue("the status of", self._look, longest_pause_seconds=MAX_PAUSE_SECONDS)
+        self.queue = WorkQueue("the status of", self._look, max_delay_seconds=MAX_PAUSE_SECONDS)
         self.events = Events(api)
         self._api, self._sources, self._inventory = api, sources, inventory
         self._survey, self._refusals, self._derived = survey, refusals, derived
         self._outdated: dict[str, str] = {}
-        """Versions of objects that we know to be replaced, while the watch hasn't told by what."""
+        """Cached resource versions that are known to be outdated, until the watch replaces them."""
         self._warned: dict[str, dict[int, asyncio.TimerHandle | None]] = {}
         """Digests of each object's current warnings, with the timer if the Event is delayed."""
 
     async def run(self) -> None:
-        """Write what differs, until cancelled."""
+        """Reconcile the status of queued objects until cancelled."""
         await self._inventory.reach(1)
         try:
             await self.queue.run(WRITTEN_AT_ONCE)
@@ -78,7 +78,7 @@ class StatusWriter:
         if self._inventory.has(key, found.document):
             refusal = None
         elif refusal is None or refusal.document != found.document:
-            return True  # it is on its way
+            return True  # the import is still pending
         self._warn(key, found, refusal)
         if patch := self._patch(key, found, refusal):
             await self._write(key, found, patch)
@@ -94,7 +94,7 @@ class StatusWriter:
             valid = conditions.refused(refusal.problem) if refusal else ACCEPTED
             return patch_conditions(found, {VALID: valid, **conditions.of_derived(self._derived.get(key) or ())}, now)
         if refusal:
-            wanted = conditions.of_refused_policy(refusal.problem, has_former=key in self._inventory.stored)
+            wanted = conditions.of_refused_policy(refusal.problem, has_previous=key in self._inventory.stored)
             return patch_conditions(found, wanted, now)
         finding = self._survey.findings.get(key)
         return patch_conditions(found, conditions.of_policy(found, *finding), now) if finding else {}
@@ -111,29 +111,29 @@ class StatusWriter:
             warnings["Refused"] = refusal.problem.message
         elif finding and finding.state.unenforced:
             warnings["PartlyEnforced"] = conditions.describe_unenforced(finding.state.unenforced)
-        elif self._inventory.pools and not found.is_foreign:  # else addresses are a cloud's to give
+        elif self._inventory.pools and not found.is_foreign:  # otherwise a cloud controller assigns addresses
             warnings["NoAddress"] = self._addresses(key).pending
         # An Event cannot be taken back, so it waits if another object could still resolve it.
         delayed = ("Refused",) if refusal and not refusal.is_final else ("NoAddress", "IneffectiveRule")
-        former, resource = self._warned.pop(key, {}), self._sources.reflectors[kind_of(key)].resource
+        previous, resource = self._warned.pop(key, {}), self._sources.reflectors[kind_of(key)].resource
         for reason, message in warnings.items():
             if not message:
                 continue
             occasion = found.metadata.generation, message if reason == "PartlyServed" else found.document
             digest, timer = hash((found.metadata.uid, reason, occasion)), None
             emit = partial(self.events.warn, resource, found.metadata, reason, message, occasion=occasion)
-            if digest in former:
-                timer = former.pop(digest)
+            if digest in previous:
+                timer = previous.pop(digest)
             elif reason in delayed:
                 timer = asyncio.get_running_loop().call_later(SETTLE_SECONDS, emit)
             else:
                 emit()
             self._warned.setdefault(key, {})[digest] = timer
-        _cancel(former)
+        _cancel(previous)
 
     async def _write(self, key: str, found: Imported, patch: dict[str, object]) -> None:
         resource, version = self._sources.reflectors[kind_of(key)].resource, found.metadata.resource_version
-        with suppress(Conflict):  # the watch brings what it is now, and that is judged anew
+        with suppress(Conflict):  # the watch will deliver the new version and queue it again
             written = await self._api.patch(resource, found.metadata, {"status": patch}, of="status")
             if written.resource_version == version:
                 return

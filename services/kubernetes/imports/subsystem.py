@@ -27,12 +27,16 @@ from services.kubernetes.watches import Watches
 log = logging.getLogger(__name__)
 
 START_SECONDS: Final = 120.0
-"""Longest time for which policies hold pods up: one that its owner chokes on must not for ever."""
-LOOK_SECONDS: Final = 0.05
+"""Maximum wait for the first policy import, so that a stuck policy cannot block new pods
+forever.
+"""
+POLL_SECONDS: Final = 0.05
 
 
 class Imports:
-    """Imports of one replica; it watches always, and acts while it is elected."""
+    """One replica's imports. Every replica watches the objects, but only the leader imports
+    them.
+    """
 
     def __init__(self, config: Config, watches: Watches, metrics: Metrics) -> None:
         self._sources = Sources(watches, default_annotations(config.service_forwarding, config.service_algorithm))
@@ -47,7 +51,7 @@ class Imports:
         )
 
     async def run(self, term: Term) -> None:
-        """Import, and report, until cancelled.
+        """Import objects and write their status until cancelled.
 
         Raises:
             Unavailable: The term is over, or etcd must be read again.
@@ -63,9 +67,9 @@ class Imports:
             self._parts = None
 
     def behind_policies(self, work: Work) -> Work:
-        """Return work that begins once the policies are stored that this replica found at first.
+        """Wrap ``work`` so that it starts after the initially listed policies have been imported.
 
-        Pods that a new installation connected before that would be isolated by none.
+        Otherwise a new installation would connect pods before the policies that isolate them exist.
         """
 
         async def later(term: Term) -> None:
@@ -87,7 +91,7 @@ class Imports:
 
 
 class _Parts:
-    """Parts of one term, and who tells whom."""
+    """The import loops of one leadership term, and the callbacks that connect them."""
 
     def __init__(self, term: Term, *, keys: Keys, sources: Sources, counters: ImportCounters) -> None:
         self._sources = sources
@@ -128,19 +132,19 @@ class _Parts:
         }
 
     async def wait_for_policies(self) -> None:
-        """Wait until each pod pool and policy that there is now is stored, or refused."""
+        """Wait until every existing pod pool and policy is stored or rejected."""
         await self._inventory.reach(1)
         for kind in (PodPoolSpec.kind, *POLICY.kinds):
             for key in await self._sources.listed(kind):
                 while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110
-                    await asyncio.sleep(LOOK_SECONDS)
+                    await asyncio.sleep(POLL_SECONDS)
 
     async def _follow_conditions(self) -> None:
         with self._derived.subscribe(self._report):
             await self._derived.run()
 
     def _look_at(self, key: str) -> None:
-        """Have an object compared with what is stored, and its status with what it should be."""
+        """Queue an object for import and for a status update."""
         for each in self._importers.values():
             each.note(key)
         self._report(key)

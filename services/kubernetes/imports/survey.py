@@ -23,43 +23,43 @@ from services.kubernetes.imports.sources import kind_of
 log = logging.getLogger(__name__)
 
 SURVEYED: Final = (CNP, CCNP)
-AT_ONCE: Final = 500
+BATCH_SIZE: Final = 500
 ANSWER_SECONDS: Final = 20.0
-PATIENCE_SECONDS: Final = 3.0
-"""Time for which a policy that some nodes lack isn't reported: most are in force by then."""
+GRACE_SECONDS: Final = 3.0
+"""Grace period before a policy is reported as pending. Most policies are enforced by then."""
 SETTLE_SECONDS: Final = 10.0
 """Time in which objects that were applied together arrive. Their order is not defined."""
 SWEEP_SECONDS: Final = 30.0
-"""Pause between two looks at all policies."""
+"""Delay between two passes over all policies."""
 SWEPT_PER_SECOND: Final = 10
 
 
 class Finding(NamedTuple):
-    """State of a policy as it is stored."""
+    """A stored policy's state, and the number of nodes that enforce it."""
 
     state: PolicyState
     spread: Spread
 
 
 class Survey:
-    """Findings about the stored policies that have a status.
+    """The enforcement state of the stored policies whose kind has a status.
 
     Args:
-        found: Is told of each key that has a new finding.
+        found: Called with the key of each policy whose state has changed.
 
     Attributes:
-        findings: By key; none while it is too early to say.
+        findings: The states by key. A changed policy has none until there is a result to report.
     """
 
     def __init__(self, bus: Bus, inventory: Inventory, found: Callable[[str], None]) -> None:
         self._bus, self._inventory, self._found = bus, inventory, found
         self.findings: dict[str, Finding] = {}
         self._since: dict[str, float] = {}
-        self._rounds = Rounds(AT_ONCE)
+        self._rounds = Rounds(BATCH_SIZE)
         self._clock = asyncio.get_running_loop().time
 
     def note(self, key: str) -> None:
-        """Take note that what is stored under a key has changed."""
+        """Schedule a poll after a stored object has changed."""
         if key == enforcement.KEY:
             for each in self._since:
                 self._rounds.add(each)
@@ -72,15 +72,15 @@ class Survey:
                 self._rounds.add(key)
 
     async def run(self) -> None:
-        """Ask until cancelled."""
+        """Poll the state of the queued policies until cancelled."""
         await self._inventory.reach(1)
         while True:
             keys = await self._rounds.take()
-            for first in range(0, len(keys), AT_ONCE):
-                await self._ask(keys[first : first + AT_ONCE])
+            for first in range(0, len(keys), BATCH_SIZE):
+                await self._ask(keys[first : first + BATCH_SIZE])
 
     async def sweep(self) -> None:
-        """Have all policies asked about in turn, until cancelled."""
+        """Queue all policies for polling, round-robin, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
             keys = [*self.findings]
@@ -109,7 +109,7 @@ class Survey:
         age = self._clock() - self._since[key]
         may_change = found is None or found.spread.late or (found.state.warnings and age < SETTLE_SECONDS)
         (self._rounds.retry if may_change else self._rounds.forget)(key)
-        if found is None or (found.spread.late and age < PATIENCE_SECONDS):
+        if found is None or (found.spread.late and age < GRACE_SECONDS):
             return
         if self.findings.get(key) != found:
             self.findings[key] = found

@@ -40,7 +40,7 @@ class LabelSender:
         Raises:
             Unavailable: etcd does not respond at first, or was restored.
         """
-        queue = WorkQueue("the labels of node", self._reconcile, longest_pause_seconds=MAX_PAUSE_SECONDS)
+        queue = WorkQueue("the labels of node", self._reconcile, max_delay_seconds=MAX_PAUSE_SECONDS)
         with (
             self._nodes.subscribe(lambda key: queue.add(node_name(key)), from_now=True),
             self._members.subscribe(queue.add),

@@ -44,11 +44,11 @@ MAX_PAUSE_SECONDS: Final = 3.0
 
 
 class Nodes:
-    """Every replica follows the tables (``loops``); the elected one acts (``keep``)."""
+    """Every replica mirrors the tables (``loops``), and the leader reconciles (``keep``)."""
 
     def __init__(self, bus: Bus, nodes: Reflector[Node], *, retaint: bool) -> None:
         self.members = TableStore(bus, NODES, lambda name, row: row.in_kubernetes and name)
-        """Nodes of Cilia that came from Kubernetes."""
+        """The registered nodes that are Kubernetes Nodes."""
         self._stale = TableStore(bus, STALE_NODES, lambda name, _: name)
         self._nodes = nodes
         self._retaint = retaint
@@ -58,10 +58,10 @@ class Nodes:
         return {"members": self.members.run, "stale members": self._stale.run}
 
     async def keep(self, term: Term) -> None:
-        """Keep Nodes and members as the other says, until cancelled."""
+        """Reconcile Kubernetes Nodes with the registered nodes until cancelled."""
         for each in (self._nodes, self.members, self._stale):
             await each.complete.wait()
-        queue = WorkQueue("node", partial(self._look, term), longest_pause_seconds=MAX_PAUSE_SECONDS)
+        queue = WorkQueue("node", partial(self._look, term), max_delay_seconds=MAX_PAUSE_SECONDS)
         with (
             self._nodes.subscribe(lambda key: queue.add(node_name(key))),
             self.members.subscribe(queue.add),
@@ -70,7 +70,7 @@ class Nodes:
             await queue.run(WORKERS)
 
     async def send_labels(self, keys: Keys, term: Term) -> None:
-        """Have ipam store the labels of the Nodes, until cancelled."""
+        """Send the labels of the Nodes to ipam until cancelled."""
         for each in (self._nodes, self.members):
             await each.complete.wait()
         await LabelSender(term, keys, self._nodes, self.members).run()
@@ -89,7 +89,9 @@ class Nodes:
         return True
 
     async def _clear(self, term: Term, node: Node, name: NodeName) -> bool:
-        """Take a node's marks away if its agent is ready; neither write lands on a newer Node."""
+        """Clear the taint and condition if the agent is ready, unless the Node changes
+        meanwhile.
+        """
         if has_network(node) and not is_tainted(node):
             return True
         status = await term.bus.request(

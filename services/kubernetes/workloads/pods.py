@@ -26,12 +26,12 @@ ENDED: Final = ("Succeeded", "Failed")
 
 
 class Pod(Struct, frozen=True, gc=False):
-    """A pod that is bound to a node, and has a network of its own or will."""
+    """A pod that is bound to a node and does not use the host network."""
 
     node: NodeName
     uid: str
     sandbox_uid: str
-    """Uid by which its runtime knows it: a static pod's differs from its mirror's."""
+    """The pod's UID in the container runtime. For a static pod, it is not the mirror pod's UID."""
     labels: Pairs
     service_account: str
     named_ports: tuple[NamedPort, ...]
@@ -102,9 +102,10 @@ _NAMESPACE: Final = msgspec.json.Decoder(_Namespace)
 
 
 def read_pod(text: Raw) -> Pod | None:
-    """Return what is kept of a pod; None for one that no agent will be asked to connect.
+    """Extract a pod's relevant fields. Return None for an unscheduled, ended or host-network pod.
 
-    Labels by which the platform vouches for a pod are left out: its owner can't give them.
+    Labels with keys that are reserved for the platform are dropped, so that a pod cannot forge
+    them.
     """
     found = _POD.decode(text)
     metadata, spec = found.metadata, found.spec
@@ -125,7 +126,7 @@ def read_pod(text: Raw) -> Pod | None:
 
 
 def read_namespace(text: Raw) -> Namespace:
-    """Return what is kept of a namespace."""
+    """Extract a namespace's labels and address pools."""
     metadata = _NAMESPACE.decode(text).metadata
     return Namespace(tuple(sorted((metadata.labels or {}).items())), _read_pools("Namespace", metadata))
 
@@ -139,7 +140,9 @@ def _read_pools(kind: str, metadata: _Metadata) -> PoolChoice:
 
 
 def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:
-    """Return the ports of containers and sidecars; of two of one name the first, as a Service's."""
+    """Return the named ports of containers and sidecars. As for a Service, the first of a name
+    wins.
+    """
     sidecars = (each for each in spec.init_containers if each.restart_policy == "Always")
     ports: dict[tuple[str, str], int] = {}
     for container in (*spec.containers, *sidecars):
@@ -155,5 +158,5 @@ def _first_seen(value: object) -> object:
 
 
 def _shared(value: T) -> T:
-    """Return an equal value that others have already, if there is a recent one."""
+    """Intern a value: return a recently seen equal object, to save memory."""
     return _first_seen(value)  # type: ignore[return-value]

@@ -8,9 +8,9 @@ from services.kubernetes.workloads.pods import Namespace, Pod
 
 
 class Rows:
-    """Rows of live views of pods and namespaces.
+    """The table rows, derived from live views of pods and namespaces.
 
-    A pod whose namespace isn't known has no row, rather than one that lacks the namespace's labels.
+    A pod has no row until its namespace is known, because the row needs the namespace's labels.
     """
 
     def __init__(self, pods: Mapping[str, Pod], namespaces: Mapping[str, Namespace]) -> None:
@@ -25,11 +25,11 @@ class Rows:
         return (f"{namespace}/{name}" for name in list(self._members.get(namespace, ())))
 
     def derive(self, pod: str) -> dict[WorkloadKey, Workload | None]:
-        """Bring a pod's row up to date; return what changed, None for a row that went."""
+        """Update a pod's row, and return the changed rows. A deleted row maps to None."""
         namespace, _, name = pod.partition("/")
         members, found = self._members.setdefault(namespace, {}), self._pods.get(pod)
-        former = members.pop(name, None)
-        rows: dict[WorkloadKey, Workload | None] = {} if former is None else {former: None}
+        previous = members.pop(name, None)
+        rows: dict[WorkloadKey, Workload | None] = {} if previous is None else {previous: None}
         if found is not None:
             key = members[name] = WorkloadKey(found.node, sys.intern(namespace), name)
             rows[key] = _row_of(found, self._namespaces.get(namespace))

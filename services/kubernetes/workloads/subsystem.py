@@ -1,4 +1,7 @@
-"""Publishes the workloads and machines tables, on the leader."""
+"""Publishes Kubernetes pods and Nodes to the agents, as the tables ``workloads`` and ``machines``.
+
+Agents therefore need no connection to the API server. Only the leader publishes.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -25,11 +28,11 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 BATCH: Final = 500
-"""Pods or nodes between two pauses."""
+"""The number of pods or nodes that are processed before yielding to the event loop."""
 
 
 class Workloads:
-    """Every replica keeps the rows (``derive``); the elected one has them published."""
+    """Every replica keeps the rows up to date (``derive``), and the leader publishes them."""
 
     def __init__(self, bus: Bus, watches: Watches, nodes: Reflector[Node], metrics: Metrics) -> None:
         self.pods = watches.watch(PODS, read_pod)
@@ -47,7 +50,7 @@ class Workloads:
             metrics.count("publisher", publisher.counters, table=publisher.name)
 
     async def derive(self) -> None:
-        """Keep the rows as the API server's objects are, until cancelled."""
+        """Keep the rows in sync with the API server's objects until cancelled."""
         pods, namespaces, nodes = set[str](), set[str](), set[str]()
         for each in (self.pods, self._namespaces, self._nodes):
             await each.complete.wait()
@@ -122,7 +125,7 @@ def _note(keys: set[str], wakeup: Wakeup, key: str) -> None:
 
 
 def _commit(publisher: TablePublisher[K, V], rows: Mapping[K, V | None]) -> None:
-    """Hand a table its changes; one that nobody publishes needs no log of them."""
+    """Commit changed rows to a table's changelog. Only the leader needs a changelog."""
     if rows and publisher.changelog.leading:
         upserts = {key: row for key, row in rows.items() if row is not None}
         publisher.commit(publisher.changelog.sequence + 1, upserts, [key for key in rows if key not in upserts])

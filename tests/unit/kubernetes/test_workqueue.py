@@ -19,7 +19,7 @@ async def test_a_key_has_one_look_at_a_time_and_one_more_for_all_that_came_meanw
         await asyncio.sleep(10)
         return True
 
-    queue = WorkQueue("node", look, longest_pause_seconds=3)
+    queue = WorkQueue("node", look, max_delay_seconds=3)
     running = asyncio.create_task(queue.run(4))
     for key in "aab":
         queue.add(key)
@@ -42,7 +42,7 @@ def test_keys_that_fail_are_tried_ever_less_often_and_hold_up_no_other(caplog: p
 
     @in_fake_time
     async def work() -> None:
-        queue = WorkQueue("node", look, longest_pause_seconds=4)
+        queue = WorkQueue("node", look, max_delay_seconds=4)
         running = asyncio.create_task(queue.run(1))
         for key in looks:
             queue.add(key)

@@ -132,7 +132,7 @@ async def test_a_policy_of_the_command_line_stays_until_it_is_deleted_there(rig:
 
 async def test_in_force_counts_the_nodes_that_have_acknowledged(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """A hundred nodes cause no more status writes than one node."""
-    monkeypatch.setattr(survey, "PATIENCE_SECONDS", 0.0)
+    monkeypatch.setattr(survey, "GRACE_SECONDS", 0.0)
     monkeypatch.setattr(survey, "SWEEP_SECONDS", 0.1)
     nodes = [f"n{number:02}" for number in range(100)]
     async with rig.watcher():

@@ -3,18 +3,25 @@
 import pytest
 
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, EDITION_LABEL
-from services.kubernetes.definitions.upgrade import PEER_LABEL, is_current, upgrade
+from services.kubernetes.definitions.upgrade import CILIUM_SCHEMA_LABEL, is_current, upgrade
 
 
 @pytest.mark.parametrize(
     ("edition", "expected"), [(None, False), ("x", False), (EDITION - 1, False), (EDITION, True), (EDITION + 9, True)]
 )
 def test_only_our_edition_and_later_ones_are_current(edition: object, expected: bool) -> None:
-    assert is_current({PEER_LABEL: "1.32.0"} | ({} if edition is None else {EDITION_LABEL: str(edition)})) is expected
+    assert (
+        is_current({CILIUM_SCHEMA_LABEL: "1.32.0"} | ({} if edition is None else {EDITION_LABEL: str(edition)}))
+        is expected
+    )
 
 
 def test_the_peers_definition_keeps_its_version_others_metadata_and_what_is_stored() -> None:
-    metadata = {"resourceVersion": "7", "labels": {PEER_LABEL: "1.32.0", "team": "net"}, "annotations": {"a": "b"}}
+    metadata = {
+        "resourceVersion": "7",
+        "labels": {CILIUM_SCHEMA_LABEL: "1.32.0", "team": "net"},
+        "annotations": {"a": "b"},
+    }
     versions = [{"name": name, "served": True, "storage": name == "v3"} for name in ("v1", "v2", "v3")]
     found = {"metadata": metadata, "spec": {"versions": versions}, "status": {"storedVersions": ["v2", "v3"]}}
     upgraded = upgrade(found, DEFINITIONS[0])

@@ -42,7 +42,7 @@ class Site:
 @asynccontextmanager
 async def leading(site: Site) -> AsyncIterator[None]:
     term = Term(Revision(1), site.broker.bus(), cast(Any, None), cast(Any, site))
-    running = asyncio.create_task(FlowEvents(PODS, now).tell(term))
+    running = asyncio.create_task(FlowEvents(PODS, now).run(term))
     await asyncio.sleep(1)
     try:
         yield

@@ -117,7 +117,7 @@ def test_what_is_left_out_of_a_service_is_said() -> None:
     found = read(marked(service(ports=[*service()["spec"]["ports"], SCTP]), annotations=annotations))
     assert found.document == read(service()).document
     assert found.omissions == (
-        "port 2905/SCTP is not balanced; TCP and UDP are",
+        "port 2905/SCTP is not load-balanced, because only TCP and UDP are supported",
         "the annotation service.cilium.io/node has no effect",
     )
 
