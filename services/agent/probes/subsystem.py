@@ -146,7 +146,7 @@ class ProbeSubsystem(Subsystem):
 
     async def _remove(self, is_meant: Callable[[_Open], bool]) -> None:
         for name, probe in tuple(self._probes.items()):
-            if is_meant(probe):
+            if self._probes.get(name) is probe and is_meant(probe):  # removals can overlap
                 del self._probes[name]
                 if not any(each.node_listens for each in self._probes.values()):
                     self._echo.close()

@@ -145,3 +145,17 @@ async def test_the_node_listens_until_the_last_test_that_asked_has_ended() -> No
         await setting.call("probe-close", CloseProbes(namespace))
         assert (await setting.call("probe-attempt", Attempt(ProbeProtocol.TCP, LOOPBACK, port))).reached is listens
     setting.subsystem.close()
+
+
+async def test_overlapping_close_requests_remove_each_probe_once():
+    setting = Setting()
+
+    async def delete_slowly(reference):
+        await asyncio.sleep(0)
+        await setting.pods.delete(reference)
+
+    setting.delete = delete_slowly
+    for name in ("web", "db"):
+        await setting.call("probe-open", OpenProbe("t", name))
+    await asyncio.gather(*(setting.call("probe-close", CloseProbes("t")) for _ in range(2)))
+    assert setting.pods.netns == {}
