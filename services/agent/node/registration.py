@@ -214,13 +214,13 @@ class Registration:
         backoff = Backoff(MAX_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             await self._low.wait()
-            async with self._growing:
-                try:
+            try:
+                async with self._growing:
                     for version in self._pool.low:
                         await self._add_block(version)
-                except PoolExhausted as error:
-                    log.warning("pod addresses are running low, and the request for another block failed: %s", error)
-                    await backoff.pause()
+            except PoolExhausted as error:
+                log.warning("pod addresses are running low, and the request for another block failed: %s", error)
+                await backoff.pause()
 
     async def return_blocks(self) -> None:
         """Return unused blocks to ipam, until cancelled."""

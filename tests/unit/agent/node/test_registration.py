@@ -370,3 +370,19 @@ async def test_a_node_registers_again_if_it_loses_a_block_while_it_registers(tmp
     await setting.registration.incarnation()
     assert setting.bus.calls().count("ipam.register") == 2
     await setting.stop()
+
+
+@in_fake_time
+async def test_a_pod_that_needs_a_block_does_not_wait_for_the_background_retry(tmp_path):
+    setting = Setting(tmp_path)
+    answers = iter([AWAY, Granted("10.2.0.0/26", Revision(2))])
+    setting.bus.answers["ipam.grow"] = lambda _: next(answers)
+    setting.start(setting.registration.run, setting.registration.request_blocks)
+    await setting.registration.incarnation()
+    for _ in range(setting.pool.free(4)):
+        await setting.registration.addresses()
+    await settle()
+    started = now()
+    await setting.registration.addresses()
+    assert (now(), setting.pool.blocks[-1]) == (started, "10.2.0.0/26")
+    await setting.stop()
