@@ -437,7 +437,9 @@ class PolicyReconciler:
         known = {identity: self.refused.pop(identity, None) for identity in identities}
         for refusal in refused:
             if known[refusal.identity] is None:
-                log.error("%s; its previous policy is still enforced", refusal)
+                log.error(
+                    "%s; the identity keeps its previous policy, or is denied all traffic if it had none", refusal
+                )
             self.refused[refusal.identity] = refusal
         self.counters.refused += len(refused)
 

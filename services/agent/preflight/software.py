@@ -36,8 +36,8 @@ def check_runtimes() -> Iterator[HostFinding]:
     """Check the versions of the installed container runtimes."""
     outputs = {program: output_of(program, "--version") for program in ("containerd", "crio", "podman")}
     findings = [judge_runtime(program, output) for program, output in outputs.items() if output is not None]
-    advice = "Cilia connects the containers of containerd, CRI-O and podman 4"
-    yield from findings or [HostFinding.skipped("runtime", "no container runtime is on the PATH", advice)]
+    advice = "install one of them, or use Docker (docs/docker.md)"
+    yield from findings or [HostFinding.skipped("runtime", "containerd, CRI-O and podman are not on the PATH", advice)]
 
 
 def judge_runtime(program: str, output: str) -> HostFinding:
@@ -49,7 +49,8 @@ def judge_runtime(program: str, output: str) -> HostFinding:
     if program == "containerd" and version < OLDEST_CONTAINERD:
         return HostFinding.warning("runtime", f"Cilia is not tested with {name}", "use containerd 1.6 or later")
     if program == "podman" and version >= PODMAN_WITHOUT_CNI:
-        return HostFinding.warning("runtime", f"{name} calls no CNI plugins", "use containerd, CRI-O or podman 4")
+        advice = "start containers with --network none and Cilia's annotations (docs/containers.md)"
+        return HostFinding.warning("runtime", f"{name} calls no CNI plugins", advice)
     return HostFinding.ok("runtime", name)
 
 
