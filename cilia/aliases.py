@@ -42,6 +42,15 @@ MODULES: Final[Mapping[str, str]] = {
     **_grouped("cilia.commands.network", "identity ip ipam map map_entries node"),
     **_grouped("cilia.commands.observe", "at events flows monitor ui"),
     **_grouped("cilia.commands.local", "cluster containers engine"),
+    **{
+        f"cilia.commands.status.{name}": f"cilia.client.status.{name}"
+        for name in ("agents", "checks", "connectivity", "mesh", "report", "survey")
+    },
+    "cilia.commands.observe.words": "cilia.client.flows.descriptions",
+    "cilia.commands.remotes": "cilia.client.mesh",
+    "cilia.commands.screen.data": "cilia.client.data",
+    "cilia.commands.local_clusters": "cilia.localcluster.discovery",
+    "cilia.kvstore.witnesses": "cilia.kvstore.restore_detector",
     "cilia.commands.identify": "cilia.net.identify",
 }
 """Old module path -> current module path."""

@@ -1,7 +1,7 @@
 """JSON Schema of all that commands print for programs, from the types that they declare.
 
 ``python -m tools.schema`` writes docs/cli.schema.json; a test compares. It is made here and not by
-msgspec, since results are not as they travel (:mod:`cilia.commands.screen.data`).
+msgspec, since results are not as they travel (:mod:`cilia.client.data`).
 """
 
 import argparse
@@ -13,8 +13,8 @@ from typing import Any, Final, get_args
 
 from msgspec import inspect
 
+from cilia.client.data import DOCUMENTS, TIME
 from cilia.commands.cli import build_parser
-from cilia.commands.screen.data import DOCUMENTS, TIME
 
 PATH: Final = Path(__file__).parent.parent / "docs" / "cli.schema.json"
 Schema = dict[str, Any]

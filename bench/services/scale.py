@@ -10,7 +10,7 @@ from bench.report import Figure, summarize
 from bench.services import programming
 from bench.services.population import Numbered, numbered
 from cilia.abi import maps
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.datapath.maps import Map

@@ -9,10 +9,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from cilia.client.values import parse_namespace, parse_selector
 from cilia.commands.grammar import DRY_RUNS, NOUNS, OBJECT_COMMANDS
 from cilia.commands.output import Output
 from cilia.contracts.label_selectors import LabelSelector
-from cilia.contracts.names import LABEL_IN_WORDS, is_label, suggest
+from cilia.contracts.names import suggest
 from cilia.contracts.times import parse_rfc3339
 
 Nouns = Any
@@ -222,21 +223,6 @@ def parse_output(forms: Sequence[str], text: str) -> Output:
         return Output(form, parse_template(template))
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
-
-
-def parse_selector(text: str) -> LabelSelector:
-    """Read a label selector."""
-    try:
-        return LabelSelector.parse(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
-
-
-def parse_namespace(text: str) -> str:
-    """Read the name of a namespace."""
-    if not is_label(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a valid namespace: {LABEL_IN_WORDS}")
-    return text
 
 
 def _seconds_of(age: str) -> float | None:

@@ -20,8 +20,9 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
+from cilia.client.session import Session
 from cilia.commands.kubernetes.choice import KUBERNETES
-from cilia.commands.session import Session, open_session
+from cilia.commands.session import open_session
 from cilia.errors import BadInput
 from cilia.files.encoding import BadEncoding, decode_text
 from cilia.localcluster.discovery import cluster_names

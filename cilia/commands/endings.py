@@ -6,14 +6,15 @@ import os
 import sys
 from typing import Final
 
+from cilia.client.problems import INPUT_ERRORS, describe_problem
 from cilia.commands.full_package import check_package
 from cilia.commands.output import note, warn
 from cilia.configuration.variables import describe_unknown_variables
-from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.messages import ProblemCode
 from cilia.errors import Failure, Refused
 from cilia.policy.errors import PolicyError
 
-EXIT_CODES: Final = {ProblemCode.INVALID: 2, ProblemCode.NOT_FOUND: 2, ProblemCode.BUSY: 3, ProblemCode.UNAVAILABLE: 3}
+EXIT_CODES: Final = {**dict.fromkeys(INPUT_ERRORS, 2), ProblemCode.BUSY: 3, ProblemCode.UNAVAILABLE: 3}
 """Exit codes for refused requests, by problem code. All other codes give 1."""
 
 
@@ -45,18 +46,6 @@ def run_to_end(arguments: argparse.Namespace) -> int:
         return _fail(f"{f'{error.filename}: ' if error.filename else ''}{error.strerror or error}{advice}", 1)
     except KeyboardInterrupt:
         return 130
-
-
-def describe_problem(problem: Problem) -> str:
-    """Return the message of a refusal, and add the invalid field and value if it lacks them."""
-    if problem.value and problem.value not in problem.message.replace(",", "") + problem.message:
-        return f"{problem.message} ({problem.field}: {problem.value!r})"
-    is_in_object = problem.field.startswith(("spec.", "metadata.", "endpoints["))
-    return (
-        f"{problem.message} ({problem.field})"
-        if is_in_object and problem.field not in problem.message
-        else problem.message
-    )
 
 
 def _fail(text: str, code: int) -> int:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from ipaddress import ip_address
 
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.services import SERVICES, Service, shard_of
 from cilia.errors import Unknown
 

@@ -1,65 +1,32 @@
-"""A command's connection to its target cluster."""
+"""Connects a command to the cluster that ``--cluster``, ``--nats`` and ``--tls`` select."""
 
 import argparse
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TypeVar
 
 import msgspec
 
-from cilia.bus import Bus, BusConfig, connect_bus
-from cilia.bus.payload import read_reply
+from cilia.bus import BusConfig, connect_bus
+from cilia.client.session import GLANCE_SECONDS, Session
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
-from cilia.commands.output import note, note_if_slow, warn
-from cilia.contracts.agent import EndpointReference
-from cilia.contracts.flow_events import FlowBatch, ObserveFlows
-from cilia.contracts.identity_service import EndpointSearch, LocatePods, PodsLocated
-from cilia.contracts.ids import NodeName
-from cilia.contracts.mesh import cluster_of, endpoint_name
-from cilia.contracts.messages import Message
-from cilia.contracts.names import is_label
-from cilia.contracts.policies import PoliciesChanged
-from cilia.contracts.principals import ANONYMOUS
-from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
-from cilia.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
+from cilia.commands.output import TerminalReporter, note_if_slow, warn
+from cilia.errors import Refused, Unavailable
 from cilia.localcluster.discovery import find_cluster
 from cilia.net.identify import identify
 from cilia.net.netns import enter
-from cilia.relay.live import meanwhile, observe
-from cilia.rpc.fanout import Fanout
-from cilia.table.subscriber import ALL, TableSubscriber
-from cilia.table.wire import BLOCK_ROWS
 
-if TYPE_CHECKING:  # cilia.bus must import nats first, to leave out aiohttp
-    from nats.aio.msg import Msg
-
-K = TypeVar("K")
-V = TypeVar("V")
 R = TypeVar("R")
 
 CONNECT_SECONDS = 3.0
-READ_SECONDS = 5.0
-SILENCE_SECONDS = 0.5
-"""Time to wait for the next replica's response when the number of replicas is unknown."""
-GLANCE_SECONDS = 2.0
-"""Timeout for optional lookups, without which the caller can continue."""
-LAST_SECONDS = 0.02
-"""Time to wait for further responses after all expected replicas have responded."""
-CHANGE_SECONDS = 60.0
-"""Timeout for a policy change. Parsing thousands of policies takes seconds, or more under load."""
-MAX_READ_PERIODS: Final = 24
-MAX_SUGGESTED: Final = 5000
-"""Maximum number of endpoints that are read to suggest a correction for a misspelt name."""
-_PENDING: Final = 64
-"""Size of the queue of :meth:`Session.listen`. The NATS client buffers more, and then drops."""
 
 
 async def note_listening() -> None:
     """Print that the live stream has started."""
-    note("listening; press Ctrl-C to stop")
+    TerminalReporter().listening()
 
 
 async def if_known(what: str, asking: Awaitable[R]) -> R | None:
@@ -70,294 +37,6 @@ async def if_known(what: str, asking: Awaitable[R]) -> R | None:
     except (TimeoutError, Unavailable, Refused) as error:
         warn(f"failed to look up {what}: {str(error) or f'no response within {GLANCE_SECONDS:g} s'}")
         return None
-
-
-def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
-    """Return the endpoint called ``namespace/name``, ``node/id``, or ``name`` in ``default``.
-
-    The name of a remote endpoint starts with ``cluster/``.
-
-    Raises:
-        Unknown, BadInput: No endpoint matches, or several do.
-    """
-    scope, _, own = name.rpartition("/")
-    wanted = f"{scope or 'default'}/{own}"
-    found = [each for each in endpoints if wanted in (endpoint_name(each), f"{each.node}/{each.id}")]
-    if not found:
-        raise Unknown("endpoint", name.removeprefix("default/"), map(endpoint_name, endpoints))
-    if len(found) > 1:
-        raise BadInput(name, f"ambiguous name; use one of: {', '.join(f'{one.node}/{one.id}' for one in found)}")
-    return found[0]
-
-
-class Session:
-    """A connection to a cluster's components and agents.
-
-    Attributes:
-        person: The user's name, which is recorded as the author of changes.
-        credentials: The directory with the user's TLS credentials, if any.
-    """
-
-    def __init__(self, bus: Bus, cluster: str, person: str = ANONYMOUS, credentials: Path | None = None) -> None:
-        self.bus = bus
-        self.cluster = cluster
-        self.person = person
-        self.credentials = credentials
-        self._endpoint_count = 0
-
-    async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
-        """Send a request to any replica of the component ``service``."""
-        with note_if_slow(f"waiting for the {service} component"):
-            return await self.bus.request(self.bus.subjects.request(service, call), message, reply, timeout=timeout)
-
-    async def change(self, call: str, message: Message) -> PoliciesChanged:
-        """Send a policy change, such as ``apply``, ``sync``, ``delete`` or ``rollback``."""
-        return await self.request("policy", call, message, PoliciesChanged, timeout=CHANGE_SECONDS)
-
-    async def ask_node(self, node: NodeName, call: str, message: Message, reply: type[R], timeout: float = 15.0) -> R:
-        """Send a request to a node's agent."""
-        with note_if_slow(f"waiting for {node}"):
-            return await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
-
-    async def ask_named_node(self, name: str, call: str, message: Message, reply: type[R]) -> R:
-        """Send a request to the agent of a node whose name comes from the user and may be wrong.
-
-        Raises:
-            Unknown: There is no such node.
-            Refused, Unavailable: The agent refuses the request, or does not respond.
-        """
-        if not is_label(name):
-            raise Unknown("node", name)
-        try:
-            return await self.ask_node(NodeName(name), call, message, reply)
-        except Unavailable:
-            await self.require_nodes([name])
-            raise
-
-    async def require_nodes(self, names: Iterable[str]) -> None:
-        """Check that the nodes exist. The check is skipped if ipam does not respond.
-
-        Raises:
-            Unknown: A node does not exist.
-        """
-        with suppress(Unavailable):
-            known = await self.read(NODES, GLANCE_SECONDS)
-            for name in names:
-                if name not in known:
-                    raise Unknown("node", name, known) from None
-
-    async def ask_nodes(
-        self, nodes: Iterable[NodeName], call: str, message: Message, reply: type[R], timeout: float
-    ) -> dict[NodeName, R | Failure]:
-        """Send a request to several agents concurrently, and return each response or failure."""
-        with note_if_slow("waiting for the agents"):
-            return await Fanout(self.bus, call, message, reply).ask(nodes, timeout)
-
-    async def ask_replicas(
-        self,
-        service: str,
-        call: str,
-        message: Message,
-        reply: type[R],
-        *,
-        are_all: Callable[[Sequence[R]], bool] | None = None,
-        timeout: float = READ_SECONDS,
-    ) -> list[R]:
-        """Send a request to all replicas of a component, and return their responses.
-
-        Args:
-            are_all: Returns True if no response is missing. Without it, the call ends when no
-                further response has arrived for :data:`SILENCE_SECONDS`.
-
-        Raises:
-            Refused: A replica refuses the request.
-            Unavailable: No replica responds.
-        """
-        answers: asyncio.Queue[bytes] = asyncio.Queue()
-
-        async def deliver(message: "Msg") -> None:
-            answers.put_nowait(message.data)
-
-        def patience() -> float:
-            if not found:
-                return timeout
-            return SILENCE_SECONDS if are_all is None else LAST_SECONDS if are_all(found) else timeout / 2
-
-        inbox, found = self.bus.new_inbox(), list[R]()
-        subscription = await self.bus.subscribe(inbox, deliver)
-        try:
-            await self.bus.publish(self.bus.subjects.request(service, call), msgspec.json.encode(message), reply=inbox)
-            while True:
-                async with asyncio.timeout(patience()):
-                    answer = await answers.get()
-                if not answer:
-                    raise NoResponders(service, call)
-                found.append(read_reply(answer, reply, service=service, call=call))
-        except TimeoutError:
-            if not found:
-                raise Unavailable(service, f"no answer to {call!r} within {timeout:g} s") from None
-        finally:
-            await self.bus.unsubscribe(subscription)
-        return found
-
-    async def listen(self, subject: str, kind: type[R]) -> AsyncIterator[R]:
-        """Yield the messages on a NATS subject as they are published."""
-        arrived: asyncio.Queue[R] = asyncio.Queue(_PENDING)
-        read = msgspec.json.Decoder(kind).decode
-
-        async def deliver(message: "Msg") -> None:
-            found = read(message.data)
-            if "*" in subject and getattr(found, "node", None) not in message.subject.split("."):
-                return  # a node that speaks for another
-            await arrived.put(found)
-
-        await self.bus.subscribe(subject, deliver)
-        await self.bus.flush()
-        await note_listening()
-        async with meanwhile(self.watch_bus()):
-            while True:
-                yield await arrived.get()
-
-    async def watch_bus(self, outcome: str = "events during the outage were not shown") -> None:
-        """Report each loss and recovery of the NATS connection, until cancelled."""
-        self.bus.on_reconnect(lambda: note(f"reconnected to the bus; {outcome}"))
-        was_connected = True
-        while True:
-            await asyncio.sleep(SILENCE_SECONDS)
-            if was_connected and not self.bus.connected:
-                warn("lost the connection to the bus: nothing is shown until it is restored")
-            was_connected = self.bus.connected
-
-    async def observe(
-        self, wanted: ObserveFlows, listening: Callable[[], Awaitable[None]] = note_listening
-    ) -> AsyncIterator[FlowBatch]:
-        """Yield batches of live flows that match the filters, which the nodes apply.
-
-        The more nodes send flows, the lower the rate of each node.
-
-        Args:
-            listening: Awaited once the stream has started, instead of notifying the reporter.
-        """
-        async with observe(self.bus, wanted) as backlog, meanwhile(self.watch_bus()):
-            await self.bus.flush()
-            await listening()
-            while True:
-                if (batch := await backlog.get()) is not None:
-                    yield batch
-
-    async def read(
-        self, table: Table[K, V], timeout: float = READ_SECONDS, *, shards: Collection[str] = ()
-    ) -> dict[K, V]:
-        """Return a snapshot of a table, or of some of its shards.
-
-        Raises:
-            Unavailable: The component that publishes the table does not respond.
-        """
-        subscriber = TableSubscriber(self.bus, table, shards or ALL, clock=asyncio.get_running_loop().time)
-        running = asyncio.create_task(subscriber.run(), name=f"read {table.name}")
-        try:
-            with note_if_slow(f"waiting for the {table.name} table"):
-                await _wait_for_snapshot(subscriber, timeout)
-        except TimeoutError:
-            raise Unavailable(table.owner, f"no snapshot of {table.name} within {timeout:g} s") from None
-        finally:
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
-        return {key: row for shard in subscriber.shards for key, row in subscriber.rows(shard).items()}
-
-    async def nodes(self) -> list[Node]:
-        """Return all nodes, sorted by name."""
-        return sorted((await self.read(NODES)).values(), key=lambda node: node.name)
-
-    async def stale_nodes(self) -> dict[NodeName, Staleness]:
-        """Return the nodes whose agents have stopped sending heartbeats."""
-        return await self.read(STALE_NODES)
-
-    async def endpoints(
-        self, *, of_mesh: bool = False, node: str | None = None, namespace: str | None = None, prefix: str = ""
-    ) -> list[Endpoint]:
-        """Return the cluster's endpoints, sorted by namespace and name.
-
-        Without a node or a namespace, this reads the whole table.
-
-        Args:
-            of_mesh: Append the endpoints of remote clusters, whose agents cannot be queried.
-            prefix: Prefix of the name of the pod or of its owner, within ``namespace``.
-        """
-        if node is not None and not all(map(is_label, node.split("/"))):
-            return []
-        search = None if namespace is None else EndpointSearch(namespace, prefix)
-        found = await self._search(search) if search and not node else None
-        if found is None:
-            table = await self.read(ENDPOINTS, shards=[node] if node else ())
-            found = [row for row in table.values() if search is None or search.matches(row)]
-        rows = (row for row in found if of_mesh or not cluster_of(row.node))
-        return sorted(rows, key=lambda row: (cluster_of(row.node), row.namespace, row.name, row.node))
-
-    async def endpoints_in(self, namespaces: Collection[str]) -> list[Endpoint]:
-        """Return the endpoints of any cluster in some namespaces; reads the table at most once."""
-        rows: list[Endpoint] = []
-        for namespace in namespaces:
-            if (found := await self._search(EndpointSearch(namespace, ""))) is None:
-                return [row for row in (await self.read(ENDPOINTS)).values() if row.namespace in namespaces]
-            rows += found
-        return rows
-
-    async def _search(self, search: EndpointSearch) -> list[Endpoint] | None:
-        """Return all pages of a search; None if the table must be read instead."""
-        found: list[Endpoint] = []
-        while (page := await self._locate(LocatePods((), search))) and page.total is not None:
-            found += page.endpoints
-            self._endpoint_count = page.total
-            if not page.has_more:
-                return found
-            search = msgspec.structs.replace(search, after=(found[-1].node, found[-1].id))
-        return None
-
-    async def _locate(self, request: LocatePods) -> PodsLocated | None:
-        try:
-            return await self.request("identity", "locate", request, PodsLocated, timeout=GLANCE_SECONDS)
-        except Unavailable:  # a read of the table retries, also with other replicas
-            return None
-
-    async def endpoints_at(self, addresses: Collection[str]) -> list[Endpoint]:
-        """Return the local and remote endpoints that have any of the addresses."""
-        if located := await self._locate(LocatePods(tuple(addresses))):
-            return list(located.endpoints)
-        return [row for row in await self.endpoints(of_mesh=True) if row.ipv4 in addresses or row.ipv6 in addresses]
-
-    async def suggestible_endpoints(self, *, of_mesh: bool = False) -> list[Endpoint]:
-        """Return the candidates for a spelling suggestion; an empty list in a large cluster."""
-        return await self.endpoints(of_mesh=of_mesh) if self._endpoint_count <= MAX_SUGGESTED else []
-
-    async def endpoint(self, name: str, *, of_mesh: bool = False) -> Endpoint:
-        """Find an endpoint as :func:`choose_endpoint` does."""
-        scope, _, own = name.rpartition("/")
-        rows = await self.endpoints(of_mesh=of_mesh, namespace=scope.rpartition("/")[2] or "default", prefix=own)
-        if own.isdecimal():
-            rows = list(dict.fromkeys(rows + await self.endpoints(of_mesh=of_mesh, node=scope or "default")))
-        try:
-            return choose_endpoint(rows, name)
-        except Unknown:
-            return choose_endpoint(await self.suggestible_endpoints(of_mesh=of_mesh) or rows, name)
-
-    async def find_endpoint(self, name: str) -> tuple[NodeName, EndpointReference]:
-        """Return the node of a named endpoint, and the reference that its agent accepts."""
-        endpoint = await self.endpoint(name)
-        return endpoint.node, EndpointReference(id=endpoint.id)
-
-
-async def _wait_for_snapshot(subscriber: TableSubscriber[K, V], timeout: float) -> None:
-    """Wait for a table. The timeout begins again while the rows of a large one keep arriving."""
-    for _ in range(MAX_READ_PERIODS):
-        received = subscriber.counters.rows
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                await subscriber.wait_complete()
-            return
-        if subscriber.counters.rows - received < BLOCK_ROWS:
-            break
-    raise TimeoutError
 
 
 def from_environment(arguments: argparse.Namespace, variable: str) -> str | None:
@@ -392,14 +71,14 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
             local = find_cluster(arguments.cluster)
             enter(local.hub_path)
             cluster, urls, credentials = local.name, (local.nats,), credentials or local.credentials
-        patience = getattr(arguments, "connect_seconds", CONNECT_SECONDS)
-        config = BusConfig(urls=urls, tls=Path(credentials) if credentials else None, connect_seconds=patience)
+        timeout = getattr(arguments, "connect_seconds", CONNECT_SECONDS)
+        config = BusConfig(urls=urls, tls=Path(credentials) if credentials else None, connect_seconds=timeout)
         if config.tls is None:
             config = _with_tls_files(arguments, config)
         principal = identify(config.credentials)
         with note_if_slow(f"connecting to {', '.join(urls)}"):
             bus = await stack.enter_async_context(connect_bus(config, cluster=cluster, name=str(principal)))
-        yield Session(bus, cluster, principal.name, config.tls)
+        yield Session(bus, cluster, principal.name, config.tls, reporter=TerminalReporter())
 
 
 def with_session(

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from cilia.bus import BusConfig, connect_bus
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import (

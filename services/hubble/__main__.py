@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from cilia.bus import connect_bus
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES

@@ -1,7 +1,7 @@
 """Builds travel from heartbeats and replicas to ``cilia version``, over a real bus."""
 
+from cilia.client.session import Session
 from cilia.commands.admin.running_builds import request_builds
-from cilia.commands.session import Session
 from cilia.contracts.builds import Build, BuildGroup
 from cilia.contracts.ipam import Heartbeat
 from cilia.contracts.messages import Empty

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from cilia.aliases import ALIASES, MODULES
+from cilia.client.data import as_data
 from cilia.commands.cli import build_parser
-from cilia.commands.screen.data import as_data
 from cilia.configuration.config import load
 from cilia.contracts import explanations, identities, messages
 from cilia.errors import BadConfig

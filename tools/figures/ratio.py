@@ -29,6 +29,7 @@ SOURCES: Final[Mapping[str, Area]] = {
     "services/policy": Area.POLICY,
     "cilia/policy": Area.POLICY,
     "services": Area.SERVICES,
+    "cilia/client": Area.COMMANDS,
     "cilia/commands": Area.COMMANDS,
     "cilia/contracts": Area.COMMANDS,
     "cilia/datapath": Area.DATAPATH,

@@ -6,9 +6,11 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
+from cilia.client.formatting import name_some
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_pair
-from cilia.commands.output import name_some, note
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import note
+from cilia.commands.session import with_session
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.permissions import TABLES
 from cilia.contracts.settings import ChangeSettings, Setting, Settings

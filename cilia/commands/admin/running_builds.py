@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from typing import Final, NamedTuple, NoReturn
 
+from cilia.client.session import Session
 from cilia.commands.kubernetes.choice import KUBERNETES, cluster_named, is_only_kubernetes
-from cilia.commands.session import Session, open_session
+from cilia.commands.session import open_session
 from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES

@@ -8,13 +8,14 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from cilia.client.formatting import name_some
+from cilia.client.session import Session
 from cilia.commands.connectivity.judgement import find_drop, find_problem
 from cilia.commands.connectivity.services import NODE_LABEL, create_services, delete_services, list_services
 from cilia.commands.connectivity.steps import STEPS, Step
 from cilia.commands.connectivity.ways import Exposure, Party, Role, Way, find_service_ways, find_ways
-from cilia.commands.output import name_some, note
+from cilia.commands.output import note
 from cilia.commands.policy.changes import await_realised
-from cilia.commands.session import Session
 from cilia.concurrency.notify import Broadcast
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter

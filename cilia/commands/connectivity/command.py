@@ -10,14 +10,16 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, TypedDict
 
+from cilia.client.explanations import describe_explanation
+from cilia.client.formatting import count
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
 from cilia.commands.connectivity.check import Result, destination_name, open_check, remove_remains, source_name
 from cilia.commands.connectivity.encryption import watch_encryption
 from cilia.commands.connectivity.steps import Step
 from cilia.commands.connectivity.ways import Party, Role
-from cilia.commands.output import count, note, note_if_slow, say
-from cilia.commands.policy.explain import describe_explanation
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import note, note_if_slow, say
+from cilia.commands.session import with_session
 from cilia.contracts.tables import Node
 from cilia.errors import Failure
 

@@ -12,12 +12,14 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
+from cilia.client.encryption import find_status
+from cilia.client.formatting import count
+from cilia.client.session import READ_SECONDS, Session
 from cilia.commands.connectivity.check import REPORT_SECONDS, Result
 from cilia.commands.connectivity.judgement import is_flow_of
 from cilia.commands.connectivity.ways import Way
-from cilia.commands.encrypt.leader import fetch_status, find_status
-from cilia.commands.output import count, note
-from cilia.commands.session import READ_SECONDS, Session
+from cilia.commands.encrypt.leader import fetch_status
+from cilia.commands.output import note
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.encryption import Phase
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter

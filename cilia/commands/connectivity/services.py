@@ -4,10 +4,10 @@ import json
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from cilia.client.session import CHANGE_SECONDS, Session
 from cilia.commands.connectivity.ways import WEB, Exposure, Party, Role
 from cilia.commands.policy.changes import await_realised
 from cilia.commands.policy.files import join_documents
-from cilia.commands.session import CHANGE_SECONDS, Session
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, ServicesChanged
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import SERVICES

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from cilia.client.session import Session
 from cilia.commands.docker.desired import (
     Port,
     attachment_of,
@@ -28,7 +29,6 @@ from cilia.commands.docker.host import Host
 from cilia.commands.docker.inventory import Member, Network, Summary, read_containers, read_network
 from cilia.commands.docker.resolver import set_resolver
 from cilia.commands.local.engine import read_image_labels
-from cilia.commands.session import Session
 from cilia.contracts.agent import AgentStatus, EndpointReference, LocalEndpoint, staged_interface
 from cilia.contracts.docker import FreeAddresses
 from cilia.contracts.ids import NodeName

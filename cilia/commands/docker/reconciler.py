@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.client.session import Session
 from cilia.commands.docker.desired import (
     ATTACHMENTS,
     attachment_of,
@@ -26,7 +27,6 @@ from cilia.commands.docker.resolver import set_resolver
 from cilia.commands.local.containers import CLUSTER, DNS, NODE, OURS, describe_endpoint, refuse_inherited
 from cilia.commands.local.engine import Container, NotConnectable, find_container, read_image_labels
 from cilia.commands.output import note
-from cilia.commands.session import Session
 from cilia.contracts.agent import (
     AgentStatus,
     CreateEndpoint,

@@ -6,8 +6,8 @@ each start, before it calls ``Join``, and leaves a modified file alone.
 
 from pathlib import Path
 
+from cilia.client.session import Session
 from cilia.commands.docker.inventory import read_root_directory
-from cilia.commands.session import Session
 from cilia.contracts.agent import EndpointReference, LocalEndpoint
 from cilia.dns.resolv_conf import ResolvConf, overwrite, parse_resolv_conf, read_text
 from cilia.errors import BadInput

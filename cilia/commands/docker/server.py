@@ -9,13 +9,13 @@ from pathlib import Path
 
 from aiohttp import web
 
+from cilia.client.session import Session
 from cilia.commands.docker.host import Host
 from cilia.commands.docker.plugin import Plugin
 from cilia.commands.docker.reconciler import Reconciler
 from cilia.commands.docker.restarts import restart_stranded
 from cilia.commands.local.engine import call_engine
 from cilia.commands.output import disable_slow_notes, note
-from cilia.commands.session import Session
 from cilia.contracts.docker import REPORT_SECONDS
 from cilia.errors import BadInput, Unavailable
 

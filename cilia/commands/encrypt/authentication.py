@@ -3,8 +3,10 @@
 from collections.abc import Sequence
 from typing import Final
 
-from cilia.commands.output import name_some, warn
-from cilia.commands.session import Session, if_known
+from cilia.client.formatting import name_some
+from cilia.client.session import Session
+from cilia.commands.output import warn
+from cilia.commands.session import if_known
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import Failure, Unavailable
 from cilia.policy.stored.recovery import load_policy

@@ -2,11 +2,13 @@
 
 import argparse
 
+from cilia.client.encryption import describe_plan
+from cilia.client.formatting import name_some
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_seconds, command
 from cilia.commands.encrypt.leader import fetch_status, wait_for
-from cilia.commands.encrypt.words import describe_plan
-from cilia.commands.output import name_some, say, warn
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import say, warn
+from cilia.commands.session import with_session
 from cilia.contracts.encryption import ChangeEncryption, Phase, Plan
 from cilia.errors import Refused
 

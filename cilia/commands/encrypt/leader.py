@@ -3,16 +3,15 @@
 import asyncio
 from typing import Final
 
-from cilia.commands.encrypt.words import describe_plan, name_stragglers
+from cilia.client.encryption import describe_plan, name_stragglers, poll_status
+from cilia.client.session import Session
 from cilia.commands.output import disable_slow_notes, note, note_if_slow
-from cilia.commands.session import Session
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step
-from cilia.contracts.messages import Empty, ProblemCode
+from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
-from cilia.errors import Failure, NoResponders, Refused, Unavailable
+from cilia.errors import Failure, NoResponders, Unavailable
 
 POLL_SECONDS: Final = 0.1
-ANSWER_SECONDS: Final = 3.0
 ELECTION_SECONDS: Final = 6.0
 """Time in which ipam elects a new leader, and that leader reads the stored plan."""
 REPORT_SECONDS: Final = 5.0
@@ -49,15 +48,6 @@ class Unfinished(Failure):
         super().__init__("\n".join((*lines, "The change continues; 'cilia encrypt status' shows its progress.")))
 
 
-async def find_status(session: Session) -> EncryptionStatus | None:
-    """Request the status once; return None if ipam is old or down, or the call is not permitted."""
-    try:
-        answer = await _poll(session)
-    except Refused:
-        return None
-    return None if isinstance(answer, Failure) else answer
-
-
 async def fetch_status(session: Session) -> EncryptionStatus:
     """Return the leader's status, retrying for as long as an election may take.
 
@@ -68,7 +58,7 @@ async def fetch_status(session: Session) -> EncryptionStatus:
     clock = asyncio.get_running_loop().time
     deadline = clock() + ELECTION_SECONDS
     with note_if_slow("waiting for ipam's leader"):
-        while isinstance(answer := await _poll(session), Failure):
+        while isinstance(answer := await poll_status(session), Failure):
             if clock() >= deadline:
                 break
             await asyncio.sleep(POLL_SECONDS)
@@ -76,7 +66,7 @@ async def fetch_status(session: Session) -> EncryptionStatus:
         replicas = await session.ask_replicas("ipam", "status", Empty(), ReplicaStatus)
         if not any(each.leading for each in replicas):
             raise Unavailable("ipam", "it has no leader; see 'cilia status'")
-        if isinstance(answer := await _poll(session), NoResponders):  # the election may just have ended
+        if isinstance(answer := await poll_status(session), NoResponders):  # the election may just have ended
             raise OldIpam
     if isinstance(answer, Failure):
         raise answer
@@ -95,7 +85,7 @@ async def wait_for(session: Session, target: Step, seconds: float) -> Encryption
     started = reported = clock()
     shown_step = shown_stragglers = ""
     while True:
-        answer = await _poll(session)
+        answer = await poll_status(session)
         if isinstance(answer, Failure):
             step, stragglers = "waiting for ipam's leader", ""
         elif not _includes(answer.plan.target, target):
@@ -122,15 +112,3 @@ async def wait_for(session: Session, target: Step, seconds: float) -> Encryption
 def _includes(actual: Step, wanted: Step) -> bool:
     """Return True if ``actual`` is the wanted target, possibly after further rotations."""
     return actual.phase is wanted.phase and (wanted.phase is Phase.OFF or actual.key_step >= wanted.key_step)
-
-
-async def _poll(session: Session) -> EncryptionStatus | Failure:
-    """Request the status once. A temporary error is returned instead of raised."""
-    try:
-        return await session.request("ipam", "encryption-status", Empty(), EncryptionStatus, timeout=ANSWER_SECONDS)
-    except Unavailable as error:
-        return error
-    except Refused as error:
-        if error.problem.code not in (ProblemCode.UNAVAILABLE, ProblemCode.BUSY):
-            raise
-        return error

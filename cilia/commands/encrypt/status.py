@@ -7,11 +7,13 @@ from typing import Final
 
 from msgspec.structs import asdict
 
+from cilia.client.encryption import ANSWER_SECONDS, describe_plan, name_step
+from cilia.client.formatting import format_age, format_volume, name_some
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.encrypt.leader import ANSWER_SECONDS, fetch_status
-from cilia.commands.encrypt.words import describe_plan, name_step
-from cilia.commands.output import Output, format_age, format_volume, name_some, note, say, warn
-from cilia.commands.session import Session, with_session
+from cilia.commands.encrypt.leader import fetch_status
+from cilia.commands.output import Output, note, say, warn
+from cilia.commands.session import with_session
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase
 from cilia.contracts.ids import NodeName

@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from cilia.client.session import Session
 from cilia.commands.arguments import (
     Nouns,
     add_namespace,
@@ -20,7 +21,7 @@ from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
 from cilia.commands.local.containers import CLUSTER, NODE, join_containers
 from cilia.commands.local.engine import find_container
 from cilia.commands.output import note
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, LocalEndpoint
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Endpoint

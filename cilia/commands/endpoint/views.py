@@ -11,10 +11,12 @@ from typing import Final
 
 from msgspec.structs import asdict
 
+from cilia.client.formatting import name_some
+from cilia.client.session import GLANCE_SECONDS, Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.clusters import Clusters, add_clusters
-from cilia.commands.output import Output, name_some, say, warn
-from cilia.commands.session import GLANCE_SECONDS, Session, if_known, with_session
+from cilia.commands.output import Output, say, warn
+from cilia.commands.session import if_known, with_session
 from cilia.contracts.agent import EndpointState, LocalEndpoint, LocalEndpoints
 from cilia.contracts.ids import Identity
 from cilia.contracts.inspection import FindIsolation, Isolations

@@ -5,9 +5,10 @@ from collections.abc import Collection, Sequence
 
 from msgspec import Struct
 
+from cilia.client.formatting import count, name_some
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
 from cilia.commands.kubernetes.choice import KUBERNETES, cluster_named
-from cilia.commands.output import count, name_some, note, note_if_slow, warn
+from cilia.commands.output import note, note_if_slow, warn
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import suggest
 from cilia.errors import BadInput

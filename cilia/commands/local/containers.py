@@ -10,15 +10,9 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
-from cilia.commands.local.engine import (
-    NotConnectable,
-    find_container,
-    list_containers,
-    read_image_labels,
-    watch_starts,
-)
+from cilia.client.session import Session
+from cilia.commands.local.engine import NotConnectable, find_container, list_containers, read_image_labels, watch_starts
 from cilia.commands.output import note
-from cilia.commands.session import Session
 from cilia.contracts.agent import CreateEndpoint, LocalEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_owner

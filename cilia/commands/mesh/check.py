@@ -6,17 +6,18 @@ import time
 from collections.abc import Container
 from typing import NamedTuple
 
+from cilia.client.encryption import find_status
+from cilia.client.mesh import staying, survey
+from cilia.client.session import Session
+from cilia.client.status.mesh import check_cluster
+from cilia.client.status.report import Check, Level
 from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.contexts import NoContext, open_other
-from cilia.commands.encrypt.leader import find_status
 from cilia.commands.mesh.encryption import compare_encryption, is_enabled
 from cilia.commands.mesh.findings import compare_clusters, compare_services
-from cilia.commands.remotes import staying, survey
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.commands.sharing.causes import ClusterView
 from cilia.commands.sharing.queries import read_sharing
-from cilia.commands.status.mesh import check_cluster
-from cilia.commands.status.report import Check, Level
 from cilia.contracts.encryption import EncryptionStatus
 from cilia.contracts.mesh_service import MeshReport
 from cilia.errors import Failure

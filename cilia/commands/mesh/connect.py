@@ -10,16 +10,17 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.client.encryption import find_status
+from cilia.client.mesh import call_mesh, remotes_of, survey
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_dry_run, add_seconds, command, parse_seconds
 from cilia.commands.contexts import arguments_for, open_other
-from cilia.commands.encrypt.leader import find_status
 from cilia.commands.mesh.credentials import add_directory, hand_over
 from cilia.commands.mesh.encryption import compare_encryption, is_enabled
 from cilia.commands.mesh.invitations import Invitation, check_invitation, fit_report, read_invitation
 from cilia.commands.mesh.words import describe_claims, describe_difference
 from cilia.commands.output import note, note_if_slow, say, warn
-from cilia.commands.remotes import call_mesh, remotes_of, survey
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.mesh import Reach, Remote
 from cilia.contracts.mesh_service import Connect, MeshReport
 from cilia.contracts.messages import Empty

@@ -8,11 +8,11 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from cilia.client.session import Session
 from cilia.commands.admin.pki import find_directory
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.output import note, warn
-from cilia.commands.session import Session
 from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import BadInput

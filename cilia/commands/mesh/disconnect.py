@@ -2,12 +2,14 @@
 
 import argparse
 
+from cilia.client.formatting import format_age
+from cilia.client.mesh import call_mesh, remotes_of, survey
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_seconds, command
 from cilia.commands.contexts import arguments_for, open_other
 from cilia.commands.mesh.credentials import add_directory, revoke
-from cilia.commands.output import format_age, note, warn
-from cilia.commands.remotes import call_mesh, remotes_of, survey
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import note, warn
+from cilia.commands.session import with_session
 from cilia.contracts.mesh_service import Disconnect
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import suggest

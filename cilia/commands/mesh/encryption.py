@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator, Mapping
 
-from cilia.commands.output import name_some
-from cilia.commands.status.report import Check, Level
+from cilia.client.formatting import name_some
+from cilia.client.status.report import Check, Level
 from cilia.contracts.encryption import EncryptionStatus, Phase
 
 

@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from cilia.client.mesh import remotes_of, staying
+from cilia.client.status.report import Check, Level
 from cilia.commands.mesh.words import describe_difference
-from cilia.commands.remotes import remotes_of, staying
 from cilia.commands.sharing.causes import Cause, ClusterView, find_causes, has_remote_backends
-from cilia.commands.status.report import Check, Level
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
 from cilia.mesh.claims import flaw
 from cilia.mesh.conflicts import clash

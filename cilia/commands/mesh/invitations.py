@@ -10,13 +10,14 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
+from cilia.client.encryption import find_status
+from cilia.client.mesh import remotes_of, survey
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, command
-from cilia.commands.encrypt.leader import find_status
 from cilia.commands.mesh.credentials import add_directory, hand_over
 from cilia.commands.mesh.encryption import is_enabled
 from cilia.commands.output import note
-from cilia.commands.remotes import remotes_of, survey
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.mesh import Membership
 from cilia.contracts.mesh_service import MeshReport, PeerCredentials
 from cilia.errors import BadInput, Failure

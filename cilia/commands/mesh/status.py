@@ -2,10 +2,12 @@
 
 import argparse
 
+from cilia.client.formatting import format_age, format_time
+from cilia.client.mesh import survey
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import format_age, format_time, say, warn
-from cilia.commands.remotes import survey
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import say, warn
+from cilia.commands.session import with_session
 from cilia.contracts.mesh import Membership
 from cilia.contracts.mesh_service import Counts, MeshReport, RemoteReport
 

@@ -13,10 +13,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from cilia.client.formatting import count, name_some
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs, programs_for
 from cilia.commands.migrate.cluster import AGENTS, list_objects
-from cilia.commands.output import count, name_some, note
+from cilia.commands.output import note
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
 from cilia.errors import BadInput, Failure
 from cilia.migration.fields import list_at, text_at

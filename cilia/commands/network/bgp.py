@@ -6,9 +6,11 @@ from ipaddress import get_mixed_type_key, ip_network
 from pathlib import Path
 
 from cilia.bird.speaker import DEFAULT_DIRECTORY, become_speaker
+from cilia.client.formatting import format_age
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.output import format_age, note
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import note
+from cilia.commands.session import with_session
 from cilia.contracts.bgp import ESTABLISHED, BgpPeer, BgpPeers, BgpRoute, BgpRoutes, ListBgpRoutes
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty

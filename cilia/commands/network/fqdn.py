@@ -9,9 +9,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.client.formatting import format_age
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, command, noun, parse_count, qualify
-from cilia.commands.output import format_age, note, warn
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import note, warn
+from cilia.commands.session import with_session
 from cilia.contracts.fqdn import FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadInput, Refused, Unavailable

@@ -4,8 +4,9 @@ import argparse
 
 from msgspec import Struct
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_listing, add_scope, add_selector, noun, one_or_all
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE, NAMESPACE_LABELS, cluster_in, cluster_label

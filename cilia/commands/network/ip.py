@@ -7,9 +7,10 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from cilia.client.session import GLANCE_SECONDS, Session
 from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or_all
 from cilia.commands.clusters import add_clusters
-from cilia.commands.session import GLANCE_SECONDS, Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import LocatePods, PodsLocated
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster, cluster_of, endpoint_name

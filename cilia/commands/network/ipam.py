@@ -6,9 +6,11 @@ from ipaddress import ip_address, ip_network
 
 from msgspec import Struct
 
+from cilia.client.formatting import format_age
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.output import format_age, note
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import note
+from cilia.commands.session import with_session
 from cilia.consistency import check_blocks, check_endpoints
 from cilia.contracts.ipam import PoolUsage, PoolUsages
 from cilia.contracts.messages import Empty

@@ -5,11 +5,13 @@ import asyncio
 
 from msgspec import Struct
 
+from cilia.client.formatting import format_bytes
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_node, add_output, command, noun, parse_count
 from cilia.commands.network.identity import read_identities
 from cilia.commands.network.map_entries import Fields, Legend
-from cilia.commands.output import format_bytes, note
-from cilia.commands.session import Session, if_known, with_session
+from cilia.commands.output import note
+from cilia.commands.session import if_known, with_session
 from cilia.contracts.agent import MapContents, MapList, MapQuery, MapSummary
 from cilia.contracts.messages import Empty
 from cilia.contracts.services import SERVICES

@@ -5,10 +5,12 @@ import time
 
 from msgspec.structs import asdict
 
+from cilia.client.formatting import count, format_age, join_addresses
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_listing, add_selector, command, noun, one_or_all
 from cilia.commands.network.node_check import add_verb as add_check
-from cilia.commands.output import count, format_age, join_addresses, note
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import note
+from cilia.commands.session import with_session
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import DrainNode, UnregisterNode
 from cilia.contracts.messages import Revised

@@ -11,9 +11,10 @@ from typing import Final
 
 import msgspec
 
+from cilia.client.formatting import count
 from cilia.commands.admin.cleanup import CONFIG
 from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import count, note, note_if_slow, say
+from cilia.commands.output import note, note_if_slow, say
 from cilia.contracts.host_checks import HostFinding, HostVerdict
 from cilia.contracts.principals import Role
 from cilia.errors import Failure

@@ -3,6 +3,7 @@
 import argparse
 from functools import partial
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, sole_command
 from cilia.commands.kubernetes.choice import is_kubernetes
 from cilia.commands.objects.change import ObjectsReport, change_objects, refuse_policy_options
@@ -11,7 +12,6 @@ from cilia.commands.objects.validate import print_objects
 from cilia.commands.output import warn
 from cilia.commands.policy.apply import add_apply_options, run_traced, store_policies, try_to_store
 from cilia.commands.service.changes import request_to_apply
-from cilia.commands.session import Session
 from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import ServiceSpec
 

@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cilia.commands.endings import describe_problem
+from cilia.client.problems import describe_problem
+from cilia.client.session import Session
 from cilia.commands.policy.changes import ChangeReport, follow_change, is_dry, note_realisation
 from cilia.commands.policy.clusters import Trial
 from cilia.commands.service.changes import ServicesReport, follow_services, send_change
-from cilia.commands.session import Session
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, ServicesChanged
 from cilia.contracts.policies import PoliciesChanged, PolicyChange
 from cilia.errors import BadInput, Failure, Refused, Unavailable

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from cilia.balancing.parse import KINDS as SERVICE_KINDS
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, sole_command
 from cilia.commands.objects.change import ObjectsReport, change_objects, refuse_policy_options
 from cilia.commands.objects.files import read_objects
@@ -12,7 +13,6 @@ from cilia.commands.objects.stored import key_of, kind_of, read_stored, select_o
 from cilia.commands.output import note
 from cilia.commands.policy.apply import add_delete_options, delete_named, run_traced, try_to_delete
 from cilia.commands.policy.changes import is_dry
-from cilia.commands.session import Session
 from cilia.contracts.loadbalancer import DeleteServices
 from cilia.contracts.names import display_key
 from cilia.errors import BadInput

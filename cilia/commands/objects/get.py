@@ -5,14 +5,15 @@ import time
 from collections.abc import Sequence, Set
 from functools import partial
 
+from cilia.client.formatting import format_age
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, sole_command
 from cilia.commands.grammar import KINDS, MEANINGS, OBJECT_KINDS
 from cilia.commands.objects.files import read_objects
 from cilia.commands.objects.stored import StoredObject, key_of, kind_of, read_stored, select_objects
-from cilia.commands.output import format_age
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.files import add_files
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.names import display_key, suggest
 from cilia.errors import BadInput
 

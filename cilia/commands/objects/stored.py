@@ -7,8 +7,8 @@ from msgspec import Struct
 
 from cilia.balancing.parse import CLUSTER_KINDS
 from cilia.balancing.parse import KINDS as SERVICE_KINDS
+from cilia.client.session import Session
 from cilia.commands.grammar import OBJECT_KINDS
-from cilia.commands.session import Session
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.names import display_key, suggest
 from cilia.contracts.service_objects import ServiceObject

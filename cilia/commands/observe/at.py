@@ -4,15 +4,16 @@ import argparse
 import time
 from typing import Final, TypeVar
 
+from cilia.client.formatting import format_time
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, parse_since
 from cilia.commands.clusters import add_clusters
 from cilia.commands.grammar import NOUNS
 from cilia.commands.network.identity import IdentityView, print_identities
-from cilia.commands.output import format_time
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.explain import add_flow, add_report, flow_request, report
 from cilia.commands.policy.names import NAME, find_named
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.explanations import Explained
 from cilia.contracts.ids import Identity
 from cilia.contracts.mesh import cluster_of

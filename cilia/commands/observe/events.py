@@ -3,10 +3,12 @@
 import argparse
 from functools import partial
 
+from cilia.client.formatting import format_time
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, parse_count, parse_since, sole_command
 from cilia.commands.observe.stream import find_agents, print_stream
-from cilia.commands.output import Output, format_time, note, say
-from cilia.commands.session import Session, with_session
+from cilia.commands.output import Output, note, say
+from cilia.commands.session import with_session
 from cilia.contracts.agent_events import AgentEvent
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.relay.events import agent_events

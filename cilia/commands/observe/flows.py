@@ -8,10 +8,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.commands.arguments import Nouns, add_output, sole_command
-from cilia.commands.observe.filters import (
+from cilia.client.flows.descriptions import describe_cause, name_end
+from cilia.client.flows.filters import (
     Term,
-    add_filters,
     at_home,
     at_side,
     namespaces_of,
@@ -20,12 +19,16 @@ from cilia.commands.observe.filters import (
     values_of,
     wanted_flows,
 )
+from cilia.client.flows.recorded import as_event
+from cilia.client.formatting import format_time
+from cilia.client.session import Session
+from cilia.commands.arguments import Nouns, add_output, sole_command
+from cilia.commands.observe.filters import add_filters
 from cilia.commands.observe.pods import find_pods, read_candidates, require_pods, workloads_of
 from cilia.commands.observe.printer import FlowPrinter
-from cilia.commands.observe.record import add_addresses, as_event, fetch_flows
-from cilia.commands.observe.words import describe_cause, name_end
-from cilia.commands.output import format_time, note
-from cilia.commands.session import Session, with_session
+from cilia.commands.observe.record import add_addresses, fetch_flows
+from cilia.commands.output import note
+from cilia.commands.session import with_session
 from cilia.contracts.flow_events import FlowFilter
 from cilia.contracts.flows import ListFlows, RecordedFlow
 from cilia.errors import BadInput

@@ -5,13 +5,15 @@ The nodes apply the filters before they send flows.
 
 import argparse
 
+from cilia.client.flows.filters import wanted_flows
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, parse_count, sole_command
-from cilia.commands.observe.filters import add_filters, wanted_flows
+from cilia.commands.observe.filters import add_filters
 from cilia.commands.observe.pods import require_pods
 from cilia.commands.observe.printer import FlowPrinter
 from cilia.commands.observe.stream import find_agents, print_stream
 from cilia.commands.output import note
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.flow_events import Flow
 from cilia.errors import BadInput
 from cilia.flows.selection import too_costly

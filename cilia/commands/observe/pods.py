@@ -5,9 +5,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_network
 from typing import Final
 
-from cilia.commands.observe.filters import OURS, Term, at_home, namespaces_of, read_peers
+from cilia.client.flows.filters import OURS, Term, at_home, namespaces_of, read_peers
+from cilia.client.session import Session
 from cilia.commands.output import warn
-from cilia.commands.session import Session, if_known
+from cilia.commands.session import if_known
 from cilia.contracts.flow_events import PeerFilter
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import cluster_of, endpoint_name

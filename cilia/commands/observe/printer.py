@@ -8,12 +8,12 @@ from collections import deque
 from collections.abc import Awaitable
 from typing import Final
 
+from cilia.client.flows import descriptions
+from cilia.client.session import Session
 from cilia.commands.kubernetes.choice import cluster_options
-from cilia.commands.observe import words
 from cilia.commands.output import say
 from cilia.commands.screen.tables import GAP, format_row
 from cilia.commands.screen.terminal import show, width_of
-from cilia.commands.session import Session
 from cilia.contracts.flow_events import Flow
 from cilia.errors import Unavailable
 from cilia.flows.selection import ends_of
@@ -74,7 +74,7 @@ class FlowPrinter:
         elif output.is_data:
             output.item(data or flow)
         elif output.form == "compact":
-            say(words.describe_flow(flow))
+            say(descriptions.describe_flow(flow))
             if (command := self.explain_command(flow)) and command not in self._explained:
                 self._explained.append(command)
                 say(f"    {command}")
@@ -90,7 +90,7 @@ class FlowPrinter:
 
     def explain_command(self, flow: Flow) -> str:
         """Return the command that explains a denial, safe to paste; empty for other flows."""
-        asked = words.explain_arguments(flow)
+        asked = descriptions.explain_arguments(flow)
         return shlex.join(("cilia", "policy", "explain", *asked, *cluster_options(self._arguments))) if asked else ""
 
     def _print_row(self, flow: Flow, width: int | None) -> None:
@@ -110,6 +110,8 @@ class FlowPrinter:
 
 
 def _cells(flow: Flow) -> tuple[str, ...]:
-    ends = (words.describe_end(flow, end) for end in ends_of(flow))
-    verdict = words.describe_verdict(flow) + (f"; via {words.describe_service(flow)}" if flow.frontend else "")
-    return words.format_clock(flow), flow.node or "-", *ends, words.describe_packet(flow), verdict
+    ends = (descriptions.describe_end(flow, end) for end in ends_of(flow))
+    verdict = descriptions.describe_verdict(flow) + (
+        f"; via {descriptions.describe_service(flow)}" if flow.frontend else ""
+    )
+    return descriptions.format_clock(flow), flow.node or "-", *ends, descriptions.describe_packet(flow), verdict

@@ -7,15 +7,10 @@ from typing import Final
 
 from msgspec import structs
 
-from cilia.commands.observe.filters import VERDICTS
-from cilia.commands.observe.words import BY_DEFAULT, BY_RULE
-from cilia.commands.output import count, format_time, note, note_if_slow
-from cilia.commands.session import Session
-from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import HTTP, TLS, DnsDetails, Flow, FlowKind, HttpDetails
-from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
-from cilia.contracts.http_requests import RequestSummary
-from cilia.contracts.ids import NodeName
+from cilia.client.formatting import count, format_time
+from cilia.client.session import Session
+from cilia.commands.output import note, note_if_slow
+from cilia.contracts.flows import FlowPage, ListFlows, RecordedFlow, RecordedPeer
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, Endpoint
 from cilia.errors import Unavailable
@@ -24,53 +19,6 @@ from cilia.policy.observed.proposal import collapse
 PAGE: Final = 1000
 MAX_SEARCHES: Final = 200
 TAKE_OVER_SECONDS: Final = 10.0
-
-
-def as_event(flow: RecordedFlow) -> Flow:
-    """Convert a recorded flow to its latest event, so that the same filters and formats apply."""
-    source, destination, is_denied = flow.source, flow.destination, flow.verdict is PolicyVerdict.DENIED
-    return Flow(
-        time_ns=flow.last_ns,
-        node=NodeName(""),
-        kind=FlowKind.DROP if is_denied else FlowKind.VERDICT,
-        verdict=VERDICTS[flow.verdict],
-        protocol=flow.protocol.lower(),
-        source=source.address,
-        destination=destination.address,
-        destination_port=flow.port,
-        source_identity=source.identity,
-        destination_identity=destination.identity,
-        source_endpoint=source.workload,
-        destination_endpoint=destination.workload,
-        direction=Direction.of(flow.egress),
-        reason=(BY_RULE if flow.policy else BY_DEFAULT) if is_denied else "",
-        policy=flow.policy,
-        source_labels=_labels(source),
-        destination_labels=_labels(destination),
-        isolated_by=flow.isolated_by,
-        destination_names=destination.names,
-        source_owner=_owner(source),
-        destination_owner=_owner(destination),
-        dns=DnsDetails(flow.query, "") if flow.query else None,
-        http=_details(flow.request) if flow.request else None,
-    )
-
-
-def _details(request: RequestSummary) -> HttpDetails:
-    scheme = TLS if not request.method else "https" if request.is_tls else HTTP
-    return HttpDetails(scheme, request.method, path=request.path, server_name=request.server_name)
-
-
-def _owner(peer: RecordedPeer) -> str:
-    """Return an owner without a kind, so that filters do not shorten the workload's name."""
-    return peer.workload and f"/{peer.workload.rpartition('/')[2]}"
-
-
-def _labels(peer: RecordedPeer) -> tuple[str, ...]:
-    """Return a peer's labels. Events use ``reserved:world`` for both IP families, so it is
-    added.
-    """
-    return ("reserved:world", *peer.labels) if peer.address else peer.labels
 
 
 async def fetch_flows(session: Session, query: ListFlows, *, quietly: bool = False) -> list[RecordedFlow]:

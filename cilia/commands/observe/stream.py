@@ -4,8 +4,10 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from typing import TypeVar
 
-from cilia.commands.output import format_time, name_some, note, warn
-from cilia.commands.session import Session, if_known, note_listening
+from cilia.client.formatting import format_time, name_some
+from cilia.client.session import Session
+from cilia.commands.output import note, warn
+from cilia.commands.session import if_known, note_listening
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
 from cilia.contracts.tables import NODES, Node

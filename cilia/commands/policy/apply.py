@@ -10,15 +10,10 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from cilia.commands.arguments import (
-    Nouns,
-    add_allow_unenforced,
-    add_namespace,
-    add_output,
-    add_selector,
-    command,
-)
-from cilia.commands.output import count, say, warn
+from cilia.client.formatting import count
+from cilia.client.session import Session
+from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, add_selector, command
+from cilia.commands.output import say, warn
 from cilia.commands.policy.changes import (
     ChangeReport,
     add_change,
@@ -31,7 +26,7 @@ from cilia.commands.policy.changes import (
 from cilia.commands.policy.clusters import ClusterChange, Trial, add_clusters, change_clusters
 from cilia.commands.policy.files import add_files, read_given
 from cilia.commands.policy.names import NAME, find_named, select_keys
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.ids import Revision
 from cilia.contracts.names import display_key
 from cilia.contracts.origins import is_imported

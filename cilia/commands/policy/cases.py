@@ -4,9 +4,9 @@ import argparse
 
 from msgspec import Struct
 
+from cilia.client.explanations import describe_explanation
 from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.output import note, note_if_slow, say
-from cilia.commands.policy.explain import describe_explanation
 from cilia.commands.policy.verdicts import add_policies, read_cluster
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.names import display_key

@@ -8,11 +8,13 @@ from types import MappingProxyType
 
 from msgspec.structs import force_setattr, replace
 
+from cilia.client.data import dump_yaml
+from cilia.client.formatting import count, format_time, name_some
+from cilia.client.session import Session
 from cilia.commands.arguments import add_dry_run, add_output, add_seconds
-from cilia.commands.output import count, format_time, name_some, note, warn
+from cilia.commands.output import note, warn
 from cilia.commands.policy.files import join_documents
-from cilia.commands.screen.data import dump_yaml
-from cilia.commands.session import Session, if_known
+from cilia.commands.session import if_known
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.inspection import Condition, IdlePolicies, InspectPolicies
 from cilia.contracts.loadbalancer import ServicesChanged

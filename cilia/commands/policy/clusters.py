@@ -15,10 +15,13 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cilia.client.formatting import count
+from cilia.client.mesh import staying, survey
+from cilia.client.problems import describe_problem
+from cilia.client.session import Session
 from cilia.commands.contexts import NoContext, open_other
-from cilia.commands.endings import describe_problem
 from cilia.commands.kubernetes.choice import cluster_named
-from cilia.commands.output import count, note, say, warn
+from cilia.commands.output import note, say, warn
 from cilia.commands.policy.changes import (
     ChangeReport,
     await_realised,
@@ -28,8 +31,7 @@ from cilia.commands.policy.changes import (
     is_dry,
     print_changes,
 )
-from cilia.commands.remotes import staying, survey
-from cilia.commands.session import Session, open_session
+from cilia.commands.session import open_session
 from cilia.contracts.history import HistoryQuery, PolicyHistory, RevertPolicies
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies, PoliciesChanged

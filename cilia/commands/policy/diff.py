@@ -10,8 +10,9 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import assert_never
 
+from cilia.client.formatting import count, format_time
 from cilia.commands.arguments import Nouns, add_namespace, add_output, command
-from cilia.commands.output import Output, count, format_time, note
+from cilia.commands.output import Output, note
 from cilia.commands.policy.files import add_files, read_given
 from cilia.commands.policy.names import find_named
 from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded

@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 
+from cilia.client.formatting import count
 from cilia.commands.grammar import OBJECT_KINDS
-from cilia.commands.output import count, note, note_if_slow, warn
+from cilia.commands.output import note, note_if_slow, warn
 from cilia.errors import BadInput, Failure
 from cilia.files.encoding import BadEncoding, decode_text
 from cilia.policy.language.manifests import Manifests, PolicyManifests

@@ -6,10 +6,11 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.client.session import Session
 from cilia.commands.output import warn
 from cilia.commands.policy.learnt import explain_with_cache
 from cilia.commands.service_names import as_address, find_services
-from cilia.commands.session import Session, if_known
+from cilia.commands.session import if_known
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import BackendVerdict, Explained, ExplainFlow, PeerSelector, Side, VerdictReason
 from cilia.contracts.protocols import protocol_name

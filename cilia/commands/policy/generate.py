@@ -5,8 +5,9 @@ from dataclasses import replace
 
 import yaml
 
+from cilia.client.formatting import count
 from cilia.commands.arguments import Nouns, add_output, command, parse_count
-from cilia.commands.output import count, note
+from cilia.commands.output import note
 from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
 from cilia.contracts.labels import BadLabel, parse_labels
 from cilia.errors import BadInput

@@ -6,13 +6,16 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from cilia.client.explanations import describe_explanation
+from cilia.client.formatting import format_time
+from cilia.client.session import CHANGE_SECONDS, Session
 from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, command, parse_count, qualify
-from cilia.commands.output import format_time, say
+from cilia.commands.output import say
 from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry, report_change
-from cilia.commands.policy.explain import add_flow, check_evaluated, describe_explanation, flow_request
+from cilia.commands.policy.explain import add_flow, check_evaluated, flow_request
 from cilia.commands.policy.learnt import explain_with_cache
 from cilia.commands.policy.names import NAME, find_named
-from cilia.commands.session import CHANGE_SECONDS, Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.history import Blamed, HistoryQuery, HistoryRow, Origin, PolicyHistory, RollbackPolicies
 from cilia.contracts.ids import Revision

@@ -8,9 +8,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.client.formatting import format_time
+from cilia.client.session import Session
 from cilia.commands.network.fqdn import read_records
-from cilia.commands.output import format_time, warn
-from cilia.commands.session import Session, if_known
+from cilia.commands.output import warn
+from cilia.commands.session import if_known
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.fqdn import FqdnRecord, ListFqdns
 from cilia.contracts.names import workload_of

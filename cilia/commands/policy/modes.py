@@ -6,10 +6,11 @@ from dataclasses import replace
 
 from msgspec import Struct
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_namespace, command
 from cilia.commands.policy.changes import ChangeReport, add_change, store
 from cilia.commands.policy.names import NAME, find_named
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput
 from cilia.policy.engine.options import Mode

@@ -6,10 +6,11 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache
 
+from cilia.client.formatting import count
 from cilia.commands.arguments import add_since
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.observe.record import add_addresses, fetch_flows
-from cilia.commands.output import count, note, note_if_slow, warn
+from cilia.commands.output import note, note_if_slow, warn
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow

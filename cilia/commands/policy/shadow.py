@@ -7,20 +7,15 @@ import argparse
 
 from msgspec import Struct
 
-from cilia.commands.arguments import (
-    Nouns,
-    add_allow_unenforced,
-    add_namespace,
-    add_output,
-    command,
-    parse_count,
-)
-from cilia.commands.output import count, note, say
+from cilia.client.formatting import count
+from cilia.client.session import Session
+from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, command, parse_count
+from cilia.commands.output import note, say
 from cilia.commands.policy.changes import add_change, store
 from cilia.commands.policy.diff import print_diff
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.flows import ShadowVerdict, ShadowVerdicts
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import BadInput

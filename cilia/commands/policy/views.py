@@ -7,27 +7,22 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from cilia.client.formatting import format_age
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.network.map_entries import describe_peer, describe_protocol
 from cilia.commands.origins import with_origins
-from cilia.commands.output import format_age, note, warn
+from cilia.commands.output import note, warn
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.names import NAME, find_named, select_keys
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.agent import EndpointPolicy, PolicyRule
 from cilia.contracts.direction import Direction
 from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, PolicyStates, SelectorUse, SelectorUses
 from cilia.contracts.layer7 import Unmatched
 from cilia.contracts.origins import is_imported
 from cilia.contracts.shared_sets import SHARED_SET
-from cilia.contracts.tables import (
-    POLICIES,
-    PolicyEntry,
-    PolicyKey,
-    PolicyObject,
-    policy_cookie,
-    policy_name,
-)
+from cilia.contracts.tables import POLICIES, PolicyEntry, PolicyKey, PolicyObject, policy_cookie, policy_name
 from cilia.errors import BadInput, Refused, Unavailable
 from cilia.policy.engine.mapstate import NEEDS_AUTH
 from cilia.policy.explain.clauses import describe_clause, split_rule

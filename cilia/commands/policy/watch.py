@@ -12,18 +12,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.arguments import (
-    Nouns,
-    add_allow_unenforced,
-    add_namespace,
-    add_output,
-    add_seconds,
-    command,
-)
-from cilia.commands.endings import describe_problem
+from cilia.client.problems import describe_problem
+from cilia.client.session import Session
+from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, add_seconds, command
 from cilia.commands.output import note, warn
 from cilia.commands.policy.files import SUFFIXES, read_file
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.messages import Message
 from cilia.contracts.names import display_key
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, PoliciesChanged, PolicyFile, SyncPolicies

@@ -1,1 +1,1 @@
-"""Output formatting: human-readable (``terminal``, ``tables``) and machine-readable (``data``)."""
+"""Renders the CLI's output: wrapped and coloured text, tables, and JSONPath templates."""

@@ -3,17 +3,11 @@
 import argparse
 import time
 
-from cilia.commands.arguments import (
-    Nouns,
-    add_listing,
-    add_scope,
-    noun,
-    one_or_all,
-    qualify,
-)
-from cilia.commands.output import format_age
+from cilia.client.formatting import format_age
+from cilia.client.session import Session
+from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or_all, qualify
 from cilia.commands.secret import changes
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.secrets import ListSecrets, SecretsListed, SecretSummary
 from cilia.contracts.tables import policy_name
 from cilia.errors import Unknown

@@ -6,11 +6,12 @@ import sys
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_namespace, add_output, command, qualify
 from cilia.commands.output import Output, say, warn
 from cilia.commands.policy.files import add_files, read_files
 from cilia.commands.secret.manifests import SecretManifests
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.secrets import (
     MAX_SECRET_BYTES,
     ApplySecret,

@@ -8,13 +8,15 @@ from functools import partial
 from cilia.balancing.fields import MAX_WEIGHT
 from cilia.balancing.manifests import ServiceManifests
 from cilia.balancing.warnings import object_warnings
+from cilia.client.formatting import count
+from cilia.client.session import CHANGE_SECONDS, Session
 from cilia.commands.arguments import Nouns, add_namespace, command, parse_number, qualify
-from cilia.commands.output import count, warn
+from cilia.commands.output import warn
 from cilia.commands.policy.apply import ValidObject, print_valid
 from cilia.commands.policy.changes import add_change, add_wait, await_realised, conclude, is_dry, print_changes
 from cilia.commands.policy.files import add_files, join_documents, read_files
 from cilia.commands.service_names import NAME, find_services
-from cilia.commands.session import CHANGE_SECONDS, Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, MapForecast, MarkBackend, ServicesChanged
 from cilia.contracts.messages import Message, Problem
 from cilia.contracts.realisation import Realised

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from cilia.client.session import choose_endpoint
 from cilia.commands.service_names import as_address
-from cilia.commands.session import choose_endpoint
 from cilia.contracts.loadbalancer import TraceService
 from cilia.contracts.protocols import TRANSPORTS, protocol_name
 from cilia.contracts.services import Service, ServicePort

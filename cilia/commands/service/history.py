@@ -2,10 +2,11 @@
 
 import argparse
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, command, qualify
 from cilia.commands.policy.history import add_history, ask_history, history_query, print_history
 from cilia.commands.service_names import NAME, find_services
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 
 
 def add_verbs(verbs: Nouns) -> None:

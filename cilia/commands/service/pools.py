@@ -5,10 +5,11 @@ from ipaddress import ip_address, summarize_address_range
 
 from msgspec import Struct
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.origins import with_origins
 from cilia.commands.output import note
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.contracts.announcements import Condition
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.service_objects import PoolSpec

@@ -7,20 +7,14 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from cilia.client.explanations import describe_explanation
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_namespace, add_output, command, parse_number, qualify
 from cilia.commands.output import Output, note, say
-from cilia.commands.policy.explain import describe_explanation
-from cilia.commands.service.ends import (
-    Client,
-    Destination,
-    find_client,
-    find_node,
-    flow_to_address,
-    flow_to_service,
-)
+from cilia.commands.service.ends import Client, Destination, find_client, find_node, flow_to_address, flow_to_service
 from cilia.commands.service.words import with_clusters
 from cilia.commands.service_names import as_address, find_services, with_port
-from cilia.commands.session import Session, if_known, with_session
+from cilia.commands.session import if_known, with_session
 from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector

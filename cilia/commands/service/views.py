@@ -7,12 +7,14 @@ from collections.abc import Iterator
 
 from msgspec.structs import asdict
 
+from cilia.client.formatting import format_time
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_listing, add_scope, qualify
 from cilia.commands.origins import with_origins
-from cilia.commands.output import Output, format_time, say
+from cilia.commands.output import Output, say
 from cilia.commands.service.words import describe_choices, describe_port, describe_reach, list_frontends, with_clusters
 from cilia.commands.service_names import find_services, with_port
-from cilia.commands.session import Session, with_session
+from cilia.commands.session import with_session
 from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from cilia.balancing.annotations import CLUSTERS, GLOBAL, SHARED
-from cilia.commands.output import count, name_some
-from cilia.commands.remotes import remotes_of
+from cilia.client.formatting import count, name_some
+from cilia.client.mesh import remotes_of
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
 from cilia.contracts.protocols import protocol_name

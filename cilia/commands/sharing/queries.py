@@ -3,9 +3,10 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from cilia.client.session import GLANCE_SECONDS, Session
 from cilia.commands.contexts import NoContext, open_other
 from cilia.commands.output import say, warn
-from cilia.commands.session import GLANCE_SECONDS, Session, if_known
+from cilia.commands.session import if_known
 from cilia.commands.sharing.causes import Cause, ClusterView, MissingBackends, find_causes, has_remote_backends
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.mesh_service import MeshReport

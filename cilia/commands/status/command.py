@@ -3,25 +3,19 @@
 import argparse
 import asyncio
 import sys
-import time
-from collections.abc import Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
+from cilia.client.formatting import format_age, format_bytes, join_addresses
+from cilia.client.status.connectivity import draw_matrix, find_faults
+from cilia.client.status.evaluation import report_on
+from cilia.client.status.report import Check, Level, StatusReport, Verdict, merge_similar
+from cilia.client.status.survey import take_survey
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
 from cilia.commands.kubernetes.choice import KUBERNETES, is_kubernetes, is_only_kubernetes
 from cilia.commands.local.cluster import look_at_machine
-from cilia.commands.output import Output, count, format_age, format_bytes, join_addresses, note, note_if_slow, say
+from cilia.commands.output import Output, note, note_if_slow, say
 from cilia.commands.screen import terminal
 from cilia.commands.session import open_session
-from cilia.commands.status.agents import check_agents
-from cilia.commands.status.checks import check_control_plane
-from cilia.commands.status.connectivity import check_connectivity, draw_matrix, find_faults
-from cilia.commands.status.encryption import check_encryption
-from cilia.commands.status.mesh import check_mesh
-from cilia.commands.status.report import Check, Level, StatusReport, Verdict, conclude, merge_similar
-from cilia.commands.status.survey import Survey, take_survey
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES
 from cilia.errors import Unavailable
@@ -84,22 +78,6 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
         checks = (Check("bus", Level.ERROR, error.reason), *local)
         return StatusReport(Verdict.UNREACHABLE, "cannot connect to the bus, so nothing else was checked", checks)
     return report_on(survey, session.cluster, local)
-
-
-def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> StatusReport:
-    """Run all checks on the collected status. ``local`` adds the caller's own checks."""
-    # Use the name of the queried node, so that an agent cannot report as another node.
-    agents = [replace(each, node=node) for node, each in survey.agents.items() if isinstance(each, AgentStatus)]
-    sizes = (count(len(agents), "node"), count(sum(each.endpoints for each in agents), "endpoint"))
-    found = [
-        *check_control_plane(survey),
-        *check_mesh(survey, time.time_ns()),
-        *check_agents(survey, time.time_ns()),
-        *check_encryption(survey.encryption, agents, time.time_ns()),
-        *check_connectivity(agents),
-        *local,
-    ]
-    return conclude([Check("bus", Level.OK, "connected"), *found], agents, f"cluster {cluster}, {', '.join(sizes)}")
 
 
 def _print(output: Output, report: StatusReport) -> None:

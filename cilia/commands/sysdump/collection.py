@@ -11,7 +11,7 @@ from typing import IO, Any, TypeVar
 
 import msgspec
 
-from cilia.commands.screen.data import as_data
+from cilia.client.data import as_data
 from cilia.diagnostics.redaction import redact
 
 R = TypeVar("R")

@@ -9,10 +9,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
 from cilia.commands.kubernetes.choice import KUBERNETES, cluster_named, is_kubernetes
 from cilia.commands.output import note, note_if_slow
-from cilia.commands.session import Session, open_session
+from cilia.commands.session import open_session
 from cilia.commands.sysdump.collection import Collection
 from cilia.commands.sysdump.sources import collect_cluster, collect_machine, collect_node
 from cilia.contracts.ids import NodeName

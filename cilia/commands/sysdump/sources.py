@@ -12,8 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from cilia.commands.screen.data import as_data
-from cilia.commands.session import Session
+from cilia.client.data import as_data
+from cilia.client.session import Session
 from cilia.commands.sysdump.collection import Collection
 from cilia.contracts import services
 from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapList, MapQuery

@@ -9,12 +9,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.client.flows.filters import RECORDS_SECONDS, add_terms, wanted_flows
+from cilia.client.formatting import name_some
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, parse_count, sole_command
-from cilia.commands.observe.filters import RECORDS_SECONDS, add_terms, wanted_flows
 from cilia.commands.observe.pods import require_pods
-from cilia.commands.output import name_some, warn
+from cilia.commands.output import warn
 from cilia.commands.screen.terminal import clear_screen, show
-from cilia.commands.session import Session, if_known, note_listening, with_session
+from cilia.commands.session import if_known, note_listening, with_session
 from cilia.commands.top.frames import GROUPS, ORDERS, TrafficFrame, lay_out_frame, rates_of
 from cilia.contracts.flow_events import FlowFilter, FlowKind
 from cilia.flows.traffic import Tally

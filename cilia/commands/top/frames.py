@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.commands.output import count, format_time, format_volume
+from cilia.client.formatting import count, format_time, format_volume
 from cilia.commands.screen.tables import GAP
 from cilia.flows.traffic import Pair, Traffic
 

@@ -6,10 +6,12 @@ import os
 from contextlib import aclosing
 from typing import Final
 
+from cilia.client.flows.descriptions import format_clock, with_port
+from cilia.client.formatting import count
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, parse_count, qualify, sole_command
-from cilia.commands.observe.words import format_clock, with_port
-from cilia.commands.output import count, note, note_if_slow, say
-from cilia.commands.session import Session, note_listening, with_session
+from cilia.commands.output import note, note_if_slow, say
+from cilia.commands.session import note_listening, with_session
 from cilia.commands.trace.tracer import trace_drops
 from cilia.contracts.kernel_drops import EndpointPlace, KernelDrop
 from cilia.errors import BadInput, Failure

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from cilia.commands.endings import EXIT_CODES, describe_problem
+from cilia.client.problems import INPUT_ERRORS, describe_problem
 from cilia.errors import BadInput, Refused, Unavailable
 from services.hubble.web.choice import read_filter, read_time
 from services.hubble.web.feed import Feed
@@ -108,7 +108,7 @@ def _bounded(call: Handler, most: int) -> Handler:
         except Unavailable as error:
             return web.Response(status=503, text=str(error))
         except Refused as refused:
-            is_wrong = EXIT_CODES.get(refused.problem.code) == BadInput.exit_code
-            return web.Response(status=400 if is_wrong else 503, text=describe_problem(refused.problem))
+            status = 400 if refused.problem.code in INPUT_ERRORS else 503
+            return web.Response(status=status, text=describe_problem(refused.problem))
 
     return answer

@@ -5,7 +5,7 @@ import shlex
 from contextlib import suppress
 from typing import Final, NamedTuple, NoReturn
 
-from cilia.commands.observe.filters import Term, add_terms, values_of, wanted_flows
+from cilia.client.flows.filters import Term, add_terms, values_of, wanted_flows
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.names import TEXT_IN_WORDS, is_label, is_text, suggest
 from cilia.contracts.times import parse_rfc3339

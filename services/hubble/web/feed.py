@@ -9,8 +9,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.commands.observe.record import as_event
-from cilia.commands.session import Session
+from cilia.client.flows.recorded import as_event
+from cilia.client.session import Session
 from cilia.concurrency.notify import Wakeup
 from cilia.concurrency.pace import Pace
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter

@@ -5,7 +5,7 @@ Times are Unix time in ms, because JavaScript numbers lack the precision for nan
 
 from msgspec import Raw
 
-from cilia.commands.status.report import Check
+from cilia.client.status.report import Check
 from cilia.contracts.flow_events import FlowVerdict
 from cilia.contracts.messages import Message
 from cilia.contracts.realisation import Realised

@@ -5,10 +5,10 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
-from cilia.commands.session import Session
-from cilia.commands.status.command import report_on
-from cilia.commands.status.report import Level, StatusReport
-from cilia.commands.status.survey import ANSWER_SECONDS, take_survey
+from cilia.client.session import Session
+from cilia.client.status.evaluation import report_on
+from cilia.client.status.report import Level, StatusReport
+from cilia.client.status.survey import ANSWER_SECONDS, take_survey
 from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ids import NodeName, Revision

@@ -4,9 +4,9 @@ import time
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from cilia.commands.policy.explain import describe_mismatch, describe_reason
-from cilia.commands.screen.data import dump_yaml
-from cilia.commands.session import Session
+from cilia.client.data import dump_yaml
+from cilia.client.explanations import describe_mismatch, describe_reason
+from cilia.client.session import Session
 from cilia.contracts import timeline
 from cilia.contracts.explanations import Explained, ExplainFlow, MismatchKind, PeerSelector, Side
 from cilia.contracts.flow_events import FlowVerdict

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from cilia.commands.observe.words import (
+from cilia.client.flows.descriptions import (
     BY_DEFAULT,
     BY_RULE,
     by_role,

@@ -15,7 +15,7 @@ from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler
 
 from cilia.bus import BusConfig
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.errors import BadConfig
 from cilia.net.listener import accept, listen
 from cilia.net.tls import Credentials

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import json
 
-from cilia.commands.output import name_some
+from cilia.client.formatting import name_some
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.ids import NodeName
 from cilia.flows.traffic import Pair, Tally

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.identities import Numbering
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import CLUSTER, Label, Labels, from_canonical, parse_labels

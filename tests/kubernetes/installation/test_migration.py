@@ -5,9 +5,9 @@ from importlib import import_module
 
 import pytest
 
+from cilia.client.status.checks import check_control_plane
+from cilia.client.status.survey import Survey
 from cilia.commands.kubernetes.programs import NAMESPACE
-from cilia.commands.status.checks import check_control_plane
-from cilia.commands.status.survey import Survey
 from cilia.configuration.config import load, settings_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus

@@ -15,8 +15,9 @@ import pytest
 from cilia.bus import Bus
 from cilia.bus.client import BusCounters
 from cilia.bus.refusals import Refusals
+from cilia.client.session import Session
 from cilia.commands.cli import main
-from cilia.commands.session import Session
+from cilia.commands.output import TerminalReporter
 from cilia.concurrency.pace import at_once
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.identity_service import LocatePods, PodsLocated
@@ -156,7 +157,7 @@ class FakeSession(Session):
     """A session whose tables are dictionaries."""
 
     def __init__(self, bus: Bus, cluster: "FakeCluster") -> None:
-        super().__init__(bus, cluster.name, "ann")
+        super().__init__(bus, cluster.name, "ann", reporter=TerminalReporter())
         self._tables = cluster.tables
 
     async def read(

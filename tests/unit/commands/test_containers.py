@@ -10,10 +10,10 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from cilia.client.session import Session
 from cilia.commands.local import containers
 from cilia.commands.local.containers import join_containers
 from cilia.commands.local.engine import NotConnectable, find_container
-from cilia.commands.session import Session
 from cilia.contracts.agent import CreateEndpoint
 from cilia.errors import Unavailable
 from tests.fakes.clock import end

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.encrypt.words import describe_plan
+from cilia.client.encryption import describe_plan
 from cilia.contracts.encryption import (
     ChangeEncryption,
     DeviceState,

@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.encryption import Phase
 from tests.unit.ipam.encryption.rig import running
 

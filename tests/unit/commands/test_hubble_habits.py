@@ -7,7 +7,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.observe.record import as_event
+from cilia.client.flows.recorded import as_event
 from cilia.contracts.flow_events import Flow, FlowKind, RecalledFlows, RecallFlows
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.ids import Identity

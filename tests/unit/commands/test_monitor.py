@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from cilia import __version__
-from cilia.commands.output import format_time
+from cilia.client.formatting import format_time
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowFilter, FlowKind, FlowVerdict, PeerFilter
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.ids import NodeName

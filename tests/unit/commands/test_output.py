@@ -4,11 +4,12 @@ import json
 
 import pytest
 
+from cilia.client.formatting import format_age, format_time
+from cilia.client.status.agents import describe_staleness
 from cilia.commands.arguments import BadNumber, BadPair, parse_count, parse_pair, parse_seconds
-from cilia.commands.output import Output, format_age, format_time, note_if_slow
+from cilia.commands.output import Output, note_if_slow
 from cilia.commands.policy.changes import describe_realisation
 from cilia.commands.policy.names import find_key
-from cilia.commands.status.agents import describe_staleness
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import NodeRealised, Realised
 from cilia.contracts.tables import Node, PolicyObject, Staleness

@@ -11,8 +11,10 @@ import msgspec
 import pytest
 
 from cilia.bus import BusConfig
+from cilia.client.session import Session
 from cilia.commands import session
-from cilia.commands.session import Session, open_session, with_session
+from cilia.commands.output import TerminalReporter
+from cilia.commands.session import open_session, with_session
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict
 from cilia.contracts.flows import ShadowVerdicts
 from cilia.contracts.ids import EndpointId, NodeName
@@ -80,7 +82,7 @@ async def test_an_empty_table_is_no_error() -> None:
 async def test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds() -> None:
     broker = Broker()
     with pytest.raises(Unavailable, match="ipam is unavailable: no snapshot of nodes within 5 s"):
-        await Session(broker.bus(), "test").read(NODE_TABLE)
+        await Session(broker.bus(), "test", reporter=TerminalReporter()).read(NODE_TABLE)
     assert now() == 5.0
     assert broker.subscriptions == [], "nothing listens any more"
 

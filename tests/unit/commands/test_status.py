@@ -7,7 +7,7 @@ import pytest
 from msgspec import Raw, json
 from msgspec.structs import replace
 
-from cilia.commands.status.checks import check_kvstore, check_policies, check_service, check_stored_values
+from cilia.client.status.checks import check_kvstore, check_policies, check_service, check_stored_values
 from cilia.contracts.agent import AgentState, LoopName, LoopStatus
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import NodeName, Revision
@@ -124,7 +124,7 @@ def test_thousands_of_nodes_are_one_screen_and_only_overdue_agents_are_asked(wel
 
 
 def test_fresh_asks_every_agent_of_a_large_cluster(well: FakeCluster) -> None:
-    well.monkeypatch.setattr("cilia.commands.status.survey.SMALL_CLUSTER_NODES", 1)
+    well.monkeypatch.setattr("cilia.client.status.survey.SMALL_CLUSTER_NODES", 1)
     well.answers["request.ipam.summaries"] = SummaryPage(dict.fromkeys(NODES, Raw(json.encode(status(NODE1)))))
     del well.answers["node.node1.status"]
     assert (well.run("status").code, well.run("status", "--fresh").code) == (0, 1)

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.status.connectivity import check_connectivity, draw_matrix, find_faults
+from cilia.client.status.connectivity import check_connectivity, draw_matrix, find_faults
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import NodeHealth, PeerHealth, Reachability

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.output import format_volume
+from cilia.client.formatting import format_volume
 from cilia.commands.screen.terminal import Terminal, clear_screen
 from cilia.commands.top.frames import TrafficFrame, TrafficRate, lay_out_frame, rates_of
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows, Totals

@@ -5,8 +5,9 @@ import argparse
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.observe.filters import add_filters, wanted_flows
-from cilia.commands.observe.words import describe_flow
+from cilia.client.flows.descriptions import describe_flow
+from cilia.client.flows.filters import wanted_flows
+from cilia.commands.observe.filters import add_filters
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.flows.selection import Selection
 from cilia.hubble.filters import read_filter

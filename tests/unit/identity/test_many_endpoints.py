@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.concurrency.pace import at_once
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.keys import Keys
@@ -50,7 +50,7 @@ def test_large_step_pauses_only_between_revisions() -> None:
 
 async def test_command_finds_endpoints_in_pages_without_reading_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search, "PAGE_BYTES", 3000)
-    monkeypatch.setattr("cilia.commands.session.MAX_SUGGESTED", 10)
+    monkeypatch.setattr("cilia.client.session.MAX_SUGGESTED", 10)
     index = loaded(PODS[::-1])[0].endpoints
     request = AsyncMock(side_effect=lambda _, asked, *__, **___: at_once(search.search_endpoints(index, asked.search)))
     session = Session(Mock(request=request), "test")

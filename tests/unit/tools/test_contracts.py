@@ -19,6 +19,8 @@ BROKEN = {
         "import services.agent.errors",
         "services.recorder is not allowed to import services.agent",
     ),
+    "services.hubble.one": ("import cilia.commands.output", "services is not allowed to import cilia.commands"),
+    "cilia.client.one": ("import cilia.commands.output", "cilia.client is not allowed to import cilia.commands"),
     "cilia.kvstore.one": ("import services.ipam.errors", "cilia is not allowed to import services"),
     "cilia.table.one": ("import laboratory.wait", "cilia is not allowed to import laboratory"),
     "services.agent.one": ("import laboratory.wait", "services is not allowed to import laboratory"),
@@ -26,7 +28,7 @@ BROKEN = {
     "cilia.contracts.two": ("import cilia.abi", "cilia.contracts is not allowed to import cilia.abi"),
     "cilia.policy.one": (
         "import cilia.diagnostics.telemetry",
-        "cilia.policy is not allowed to import cilia.diagnostics.telemetry",
+        "cilia.policy is not allowed to import cilia.diagnostics",
     ),
     "cilia.policy.two": ("import asyncio", "cilia.policy is not allowed to import asyncio"),
     "cilia.datapath.one": ("import cilia.bus", "cilia.datapath is not allowed to import cilia.bus"),

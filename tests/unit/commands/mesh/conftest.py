@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.identities import Numbering
 from cilia.contracts.loadbalancer import ObjectsGot
 from cilia.contracts.mesh import Membership, Reach, Standing

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 import yaml
 
-from cilia.commands.output import format_time
+from cilia.client.data import as_data
+from cilia.client.formatting import format_time
 from cilia.commands.policy.diff import FailOn
-from cilia.commands.screen.data import as_data
 from cilia.contracts.flows import (
     FlowPage,
     ListFlows,

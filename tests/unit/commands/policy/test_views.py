@@ -6,7 +6,7 @@ import msgspec
 import pytest
 import yaml
 
-from cilia.commands.output import format_time
+from cilia.client.formatting import format_time
 from cilia.contracts.agent import EndpointPolicy, EndpointReference, PolicyRule
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import (

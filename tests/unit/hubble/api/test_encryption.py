@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.observe.words import describe_flow
+from cilia.client.flows.descriptions import describe_flow
 from cilia.hubble.flows import as_hubble
 from services.hubble.otlp.records import record_of
 from tests.unit.hubble.api.samples import ALLOWED, FLOWS, selected

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.observe.words import describe_flow, explain_arguments
+from cilia.client.flows.descriptions import describe_flow, explain_arguments
 from cilia.contracts.flow_events import HttpDetails, ObserveFlows
 from cilia.errors import BadInput
 from cilia.flows.selection import Selection

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.status.command import report_on
-from cilia.commands.status.report import Check, Level, conclude
-from cilia.commands.status.survey import Survey
+from cilia.client.status.evaluation import report_on
+from cilia.client.status.report import Check, Level, conclude
+from cilia.client.status.survey import Survey
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import WHOLE_ROW, NodeHealth, PeerHealth, Reachability

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from cilia.commands.policy.explain import describe_explanation
+from cilia.client.explanations import describe_explanation
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
 from cilia.policy.engine.events import PolicyRemoved

@@ -5,7 +5,7 @@ from random import Random
 import msgspec
 import pytest
 
-from cilia.commands.policy.explain import describe_explanation
+from cilia.client.explanations import describe_explanation
 from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.layer7 import Unmatched

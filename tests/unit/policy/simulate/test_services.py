@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from cilia.commands.policy.explain import describe_explanation
+from cilia.client.explanations import describe_explanation
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster

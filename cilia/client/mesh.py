@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final, TypeVar
 
-from cilia.commands.session import Session
+from cilia.client.session import Session
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
 from cilia.contracts.messages import Empty, Message, Problem, ProblemCode
 from cilia.errors import Failure, NoResponders, Refused, Unavailable

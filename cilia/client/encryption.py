@@ -1,10 +1,14 @@
-"""Formats the state and the steps of a change of encryption for display. No I/O."""
+"""Requests the state of WireGuard encryption from ipam's leader, and formats it for display."""
 
 from typing import Final
 
-from cilia.commands.output import NAMED
+from cilia.client.formatting import NAMED
+from cilia.client.session import Session
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Rotation, Step
+from cilia.contracts.messages import Empty, ProblemCode
+from cilia.errors import Failure, Refused, Unavailable
 
+ANSWER_SECONDS: Final = 3.0
 _STATES: Final = {
     Phase.OFF: "off",
     Phase.STRICT: "on for pod traffic",
@@ -73,3 +77,24 @@ def name_stragglers(status: EncryptionStatus) -> str:
     named = [f"{each.name} ({each.reason})" for each in status.stragglers[:NAMED]]
     more = status.waiting - len(named)
     return ", ".join(named) + (f" and {more:,} more" if more > 0 else "")
+
+
+async def find_status(session: Session) -> EncryptionStatus | None:
+    """Request the status once; return None if ipam is old or down, or the call is not permitted."""
+    try:
+        answer = await poll_status(session)
+    except Refused:
+        return None
+    return None if isinstance(answer, Failure) else answer
+
+
+async def poll_status(session: Session) -> EncryptionStatus | Failure:
+    """Request the status once. A temporary error is returned instead of raised."""
+    try:
+        return await session.request("ipam", "encryption-status", Empty(), EncryptionStatus, timeout=ANSWER_SECONDS)
+    except Unavailable as error:
+        return error
+    except Refused as error:
+        if error.problem.code not in (ProblemCode.UNAVAILABLE, ProblemCode.BUSY):
+            raise
+        return error

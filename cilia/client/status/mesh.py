@@ -8,11 +8,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.commands.output import count, format_age, format_time, name_some
-from cilia.commands.remotes import remotes_of
-from cilia.commands.status.checks import check_service
-from cilia.commands.status.report import Check, Level
-from cilia.commands.status.survey import Survey
+from cilia.client.formatting import count, format_age, format_time, name_some
+from cilia.client.mesh import remotes_of
+from cilia.client.status.checks import check_service
+from cilia.client.status.report import Check, Level
+from cilia.client.status.survey import Survey
 from cilia.contracts.agent import AgentStatus, LoopName
 from cilia.contracts.mesh import Reach
 from cilia.contracts.mesh_service import MeshReport, RemoteReport

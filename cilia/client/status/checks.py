@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from cilia.commands.output import count, format_bytes, name_some
-from cilia.commands.status.report import Check, Level
-from cilia.commands.status.survey import Survey
+from cilia.client.formatting import count, format_bytes, name_some
+from cilia.client.status.report import Check, Level
+from cilia.client.status.survey import Survey
 from cilia.contracts.inspection import Condition, PolicySummary
 from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
 

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from cilia.commands.encrypt.leader import find_status
-from cilia.commands.session import Session
+from cilia.client.encryption import find_status
+from cilia.client.session import Session
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.encryption import EncryptionStatus
 from cilia.contracts.ids import NodeName

@@ -4,8 +4,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from cilia.commands.output import count, name_some
-from cilia.commands.status.report import Check, Level
+from cilia.client.formatting import count, name_some
+from cilia.client.status.report import Check, Level
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import WHOLE_ROW, PeerHealth, Reachability

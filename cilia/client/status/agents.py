@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from cilia.commands.output import count, format_age, name_some
-from cilia.commands.status.report import Check, Level
-from cilia.commands.status.survey import Survey
+from cilia.client.formatting import count, format_age, name_some
+from cilia.client.status.report import Check, Level
+from cilia.client.status.survey import Survey
 from cilia.contracts.agent import AgentState, AgentStatus, LoopName, LoopStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Staleness

@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from cilia.commands.encrypt.words import describe_plan, name_step, name_stragglers
-from cilia.commands.output import name_some
-from cilia.commands.status.report import Check, Level
+from cilia.client.encryption import describe_plan, name_step, name_stragglers
+from cilia.client.formatting import name_some
+from cilia.client.status.report import Check, Level
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase, Step
 

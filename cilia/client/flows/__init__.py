@@ -1,0 +1,1 @@
+"""Parses flow filters and formats flows, identically for the CLI and the web page."""

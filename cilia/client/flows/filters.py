@@ -1,0 +1,310 @@
+"""Parses flow filters in the syntax of Hubble's CLI.
+
+Different options are combined with AND, and repeated values of one option with OR. ``--not`` before
+an option excludes the flows that it matches. The CLI and the web page share this syntax.
+"""
+
+import argparse
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_network
+from typing import Any, Final, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from cilia.client.values import parse_namespace, parse_selector
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_direction import ALL_KINDS
+from cilia.contracts.flow_events import LAYERS, TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
+from cilia.contracts.ids import NodeName
+from cilia.contracts.labels import CLUSTER, NAMESPACE, cluster_label
+from cilia.contracts.names import LABEL_IN_WORDS, is_label, suggest
+from cilia.contracts.protocols import protocol_number
+from cilia.errors import BadInput
+from cilia.flows.selection import name_pattern
+from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
+from cilia.proxy.flow_conditions import condition
+
+T = TypeVar("T")
+VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
+    "allowed": FlowVerdict.FORWARDED,
+    "denied": FlowVerdict.DROPPED,
+    "audited": FlowVerdict.AUDIT,
+}
+TYPES: Final = {each.value: each for each in FlowKind} | {"policy-verdict": FlowKind.VERDICT, "l7": None}
+L7_FLOWS: Final = FlowFilter(headers=LAYERS)
+L7_OPTIONS: Final = (
+    ("dns-query", "NAME", "DNS lookups of a name or pattern"),
+    ("http-status", "CODE", "HTTP responses with a status, such as 404 or 5+"),
+    ("http-method", "METHOD", "HTTP flows with a method, such as GET"),
+    ("http-path", "REGEX", "HTTP flows whose path contains a match"),
+    ("http-url", "REGEX", "HTTP flows whose URL contains a match"),
+    ("http-header", "HEADER", "HTTP requests with a logged header, as name:value"),
+)
+FLAGS: Final = {name.lower(): 1 << bit for bit, name in enumerate(TCP_FLAGS)}
+FAMILIES: Final = {"4": 4, "v4": 4, "6": 6, "v6": 6}
+REASONS: Final = {
+    name.lower().replace("_", "-"): ours
+    for ours, number in REASON_NUMBERS.items()
+    for name in (ours, DROP_REASONS.get(number, ours))
+}
+"""Drop reason in Cilia's or Hubble's spelling -> Cilia's spelling."""
+ENTITIES: Final = ("world", "host", "remote-node", "kube-apiserver", "unassigned")
+RECORDS_SECONDS: Final = 1.0
+NAMED: Final = ("pod", "workload", "endpoint")
+"""Filters whose values may be ``cluster/namespace/name``."""
+THIS_CLUSTER: Final = "."
+OURS: Final = f"!k8s:{CLUSTER}"
+"""Label selector for peers that do not belong to a remote cluster."""
+SIDES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
+
+
+class Term(NamedTuple):
+    """One filter option and its value.
+
+    Attributes:
+        subject: The option's name without ``--``, ``--from-`` or ``--to-``, such as ``pod``.
+        side: ``source``, ``destination`` or ``either``; empty if the option is not about a peer.
+    """
+
+    subject: str
+    side: str
+    text: str
+    is_negated: bool = False
+
+    @property
+    def option(self) -> str:
+        """The option's name on the command line."""
+        return SIDES.get(self.side, "--") + self.subject
+
+
+def _choose(choices: Mapping[str, T], text: str) -> T:
+    if text.lower() not in choices:
+        raise ValueError(f"{text!r} is not one of {', '.join(choices)}{suggest(text, choices)}")
+    return choices[text.lower()]
+
+
+def _number(text: str, most: int) -> int:
+    if not text.isdecimal() or int(text) > most:
+        raise ValueError(f"{text!r} is not a number from 0 to {most}")
+    return int(text)
+
+
+def _protocol(text: str) -> int:
+    return protocol_number("icmp" if text.lower() == "icmpv4" else text)
+
+
+def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
+    """Return the peer filters of a term, which are ORed.
+
+    A name without a namespace matches in each of ``namespaces``.
+    """
+    text = term.text
+    if term.subject in NAMED and text.count("/") == 2:
+        cluster, _, own = text.partition("/")
+        return [replace(peer, labels=_of_cluster(cluster)) for peer in read_peers(term._replace(text=own), namespaces)]
+    names = (text,) if "/" in text else tuple(f"{namespace}/{text}" for namespace in namespaces)
+    beginnings = tuple(f"{name.removesuffix('*')}*" for name in names)
+    match term.subject:
+        case "pod":
+            return [PeerFilter(pods=beginnings)]
+        case "service":
+            return [PeerFilter(services=beginnings)]
+        case "namespace":
+            return [PeerFilter(pods=(f"{parse_namespace(text)}/*",))]
+        case "workload":
+            return [PeerFilter(workloads=names)]
+        case "label":
+            parse_selector(text)
+            return [PeerFilter(labels=(text,))]
+        case "cluster":
+            return [PeerFilter(labels=_of_cluster(text) if text != THIS_CLUSTER else (f"k8s:{NAMESPACE},{OURS}",))]
+        case "fqdn":
+            return [PeerFilter(names=(name_pattern(text),))]
+        case "ip":
+            return [PeerFilter(prefixes=(str(ip_network(text, strict=False)),))]
+        case "port":
+            return [PeerFilter(ports=(_number(text.partition("/")[0], 65_535),))]
+        case "identity" if text.isdecimal():
+            return [PeerFilter(identities=(int(text),))]
+    if term.subject == "identity" or text in ENTITIES:
+        return [PeerFilter(labels=(_choose({each: f"reserved:{each}" for each in ENTITIES}, text),))]
+    with suppress(ValueError):
+        return read_peers(term._replace(subject="ip"), namespaces)
+    return [PeerFilter(pods=names, labels=(OURS,)), PeerFilter(workloads=names, labels=(OURS,))]
+
+
+def _of_cluster(name: str) -> tuple[str]:
+    if name == THIS_CLUSTER:
+        return (OURS,)
+    if not is_label(name):
+        raise ValueError(f"{name!r}: a cluster name must be {LABEL_IN_WORDS}")
+    return (cluster_label(name),)
+
+
+def at_home(term: Term, cluster: str) -> Term:
+    """Replace the local cluster's name in a term by :data:`THIS_CLUSTER`.
+
+    This is needed because flows name only remote clusters.
+    """
+    first, slash, rest = term.text.partition("/")
+    names_cluster = term.subject == "cluster" or (term.subject in NAMED and "/" in rest)
+    return term._replace(text=THIS_CLUSTER + slash + rest) if names_cluster and first == cluster else term
+
+
+def at_side(side: str, peer: PeerFilter, protocols: tuple[int, ...] = ()) -> FlowFilter:
+    """Return the filter for flows whose source, destination or either end matches ``peer``."""
+    return replace(FlowFilter(protocols=protocols), **{side: peer})
+
+
+def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[FlowFilter]:
+    """Return the flow filters of a term, which are ORed.
+
+    Raises:
+        ValueError, argparse.ArgumentTypeError: The term's value is invalid.
+    """
+    values = term.text.split(",")
+    match term.subject:
+        case "verdict":
+            return [FlowFilter(verdicts=tuple(_choose(VERDICTS, each) for each in values))]
+        case "type":
+            kinds = tuple(filter(None, (_choose(TYPES, each) for each in values)))
+            has_denials = FlowKind.VERDICT in kinds and not term.is_negated  # a denial is also a drop
+            judged = [FlowFilter(direction=each) for each in Direction if has_denials]
+            return [FlowFilter(kinds=kinds)] * bool(kinds) + judged + [L7_FLOWS] * (len(kinds) < len(values))
+        case "protocol":
+            numbers = tuple(_protocol(each) for each in values if each.lower() not in LAYERS)
+            layers = tuple(each for each in map(str.lower, values) if each in LAYERS)
+            return [FlowFilter(protocols=numbers)] * bool(numbers) + [FlowFilter(headers=layers)] * bool(layers)
+        case "http-status" | "http-method":
+            return [FlowFilter(headers=tuple(condition(term.subject, each) for each in values))]
+        case "http-path" | "http-url" | "http-header":
+            return [FlowFilter(headers=(condition(term.subject, term.text),))]
+        case "dns-query":
+            return [FlowFilter(queries=(name_pattern(term.text),))]
+        case "traffic-direction":
+            return [FlowFilter(kinds=ALL_KINDS, direction=_choose({each.value: each for each in Direction}, term.text))]
+        case "node":
+            return [FlowFilter(nodes=(term.text,))]
+        case "tcp-flags":
+            return [FlowFilter(tcp_flags=(sum({_choose(FLAGS, each) for each in values}),))]
+        case "drop-reason-desc":
+            return [FlowFilter(reasons=tuple(_choose(REASONS, each.replace("_", "-")) for each in values))]
+        case "ip-version":
+            return [FlowFilter(families=(_choose(FAMILIES, term.text),))]
+        case "reply":
+            return [FlowFilter(is_reply=True)]
+    protocols = tuple(map(_protocol, term.text.split("/")[1:])) if term.subject == "port" else ()
+    return [at_side(term.side, peer, protocols) for peer in read_peers(term, namespaces)]
+
+
+class _AddTerm(argparse.Action):
+    """Validates a filter option and appends it to ``terms``. ``const`` is the term's template."""
+
+    def __call__(self, parser: Any, namespace: argparse.Namespace, value: Any, option_string: Any = None) -> None:
+        term = self.const._replace(text=value or self.const.text, is_negated=namespace.negates)
+        try:
+            read_term(term)
+        except (ValueError, argparse.ArgumentTypeError) as error:
+            raise argparse.ArgumentError(self, str(error)) from None
+        namespace.terms, namespace.negates = [*namespace.terms, term], False
+
+
+def add_terms(parser: argparse.ArgumentParser) -> None:
+    """Add the options that filter flows."""
+    group = parser.add_argument_group(
+        "filters", "A flow must match all filters. A repeated filter matches any of its values."
+    )
+    group.add_argument("--not", dest="negates", action="store_true", help="exclude flows that match the next filter")
+    add = partial(group.add_argument, dest="terms", default=[], action=_AddTerm)
+    for subject, short, value, summary in (
+        ("pod", (), "NAME", "pods whose [namespace/]name has this prefix"),
+        ("namespace", ("-n",), "NAME", "pods in this namespace"),
+        ("label", ("-l",), "LABELS", "endpoints matching a selector: app=web,tier!=db"),
+        ("workload", (), "NAME", "the pods of a workload"),
+        ("service", (), "NAME", "Services whose [namespace/]name has this prefix"),
+        ("ip", (), "CIDR", "an IP address or CIDR"),
+        ("fqdn", (), "NAME", "external addresses by DNS name, such as '*.example.com'"),
+        ("port", (), "PORT", "a port, such as 80 or 80/TCP"),
+        ("identity", (), "ID", f"a numeric identity, or {', '.join(ENTITIES)}"),
+    ):
+        add(*short, f"--{subject}", const=Term(subject, "either", ""), metavar=value, help=summary)
+        for side in ("source", "destination"):
+            add(SIDES[side] + subject, const=Term(subject, side, ""), metavar=value, help=f"... as the {side}")
+    for option, side in (("--endpoint", "either"), ("--from", "source"), ("--to", "destination")):
+        summary = (
+            "a pod, workload, address or entity, as shown in the output" if side == "either" else f"... as the {side}"
+        )
+        add(option, const=Term("endpoint", side, ""), metavar="NAME", help=summary)
+    for side, option in (("either", "--peer-cluster"), ("source", "--from-cluster"), ("destination", "--to-cluster")):
+        summary = (
+            f"pods of a mesh cluster; '{THIS_CLUSTER}' is the local cluster"
+            if side == "either"
+            else f"... as the {side}"
+        )
+        add(option, const=Term("cluster", side, ""), metavar="NAME", help=summary)
+    add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="FORWARDED, DROPPED, AUDIT")
+    add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
+    add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
+    add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record, l7")
+    add(
+        "--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, dns, http, tls, ..."
+    )
+    for subject, value, summary in L7_OPTIONS:
+        add(f"--{subject}", const=Term(subject, "", ""), metavar=value, help=summary)
+    add(
+        "--tcp-flags",
+        const=Term("tcp-flags", "", ""),
+        metavar="FLAGS",
+        help="packets with all of these TCP flags, such as SYN,ACK",
+    )
+    add(
+        "--drop-reason-desc",
+        const=Term("drop-reason-desc", "", ""),
+        metavar="REASON",
+        help="drop reason, such as POLICY_DENIED",
+    )
+    add("--ip-version", const=Term("ip-version", "", ""), metavar="4|6", help="only this IP version")
+    add("--traffic-direction", const=Term("traffic-direction", "", ""), metavar="SIDE", help="ingress, egress")
+    add("--reply", const=Term("reply", "", ""), nargs=0, help="only reply packets")
+    add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="seen by this node")
+    group.add_argument("-A", "--all-namespaces", action="store_true", help="all namespaces (same as omitting -n)")
+
+
+def values_of(terms: Iterable[Term], subject: str) -> list[str]:
+    """Return the values of all terms with a subject, such as ``node``, that are not negated."""
+    return [term.text for term in terms if term.subject == subject and not term.is_negated]
+
+
+def namespaces_of(terms: Iterable[Term]) -> list[str]:
+    """Return the namespaces in which to match names that have no namespace."""
+    return values_of(terms, "namespace") or ["default"]
+
+
+def wanted_flows(
+    arguments: argparse.Namespace,
+    cluster: str = "",
+    read: Callable[[Term, Sequence[str]], list[FlowFilter]] = read_term,
+) -> ObserveFlows:
+    """Return the flow subscription for the parsed filter options.
+
+    Args:
+        cluster: Name of the local cluster.
+
+    Raises:
+        BadInput: No filter follows ``--not``, or ``--until`` conflicts with another option.
+    """
+    if arguments.negates:
+        raise BadInput("--not", "must be followed by a filter")
+    if arguments.until and (arguments.follow or arguments.until < arguments.since):
+        raise BadInput("--until", "cannot be combined with --follow" if arguments.follow else "is before --since")
+    groups, excluded = defaultdict[str, list[FlowFilter]](list), list[FlowFilter]()
+    for term in (at_home(each, cluster) for each in arguments.terms):
+        (excluded if term.is_negated else groups[term.option]).extend(read(term, namespaces_of(arguments.terms)))
+    first, *others = [*map(tuple, groups.values())] or [(FlowFilter(),)]
+    nodes = tuple(map(NodeName, values_of(arguments.terms, "node")))
+    types = ",".join(values_of(arguments.terms, "type")).lower().split(",")
+    period = RECORDS_SECONDS if FlowKind.RECORD in types else 0.0
+    return ObserveFlows(first, nodes, required=tuple(others), excluded=tuple(excluded), records_seconds=period)

@@ -1,0 +1,32 @@
+"""Runs all status checks on the responses of a cluster, and builds the report."""
+
+import time
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from cilia.client.formatting import count
+from cilia.client.status.agents import check_agents
+from cilia.client.status.checks import check_control_plane
+from cilia.client.status.connectivity import check_connectivity
+from cilia.client.status.encryption import check_encryption
+from cilia.client.status.mesh import check_mesh
+from cilia.client.status.report import Check, Level, StatusReport, conclude
+from cilia.client.status.survey import Survey
+from cilia.contracts.agent import AgentStatus
+
+
+def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> StatusReport:
+    """Run all checks on the collected status. ``local`` adds the caller's own checks."""
+    # Use the name of the queried node, so that an agent cannot report as another node.
+    agents = [replace(each, node=node) for node, each in survey.agents.items() if isinstance(each, AgentStatus)]
+    sizes = (count(len(agents), "node"), count(sum(each.endpoints for each in agents), "endpoint"))
+    found = [
+        *check_control_plane(survey),
+        *check_mesh(survey, time.time_ns()),
+        *check_agents(survey, time.time_ns()),
+        *check_encryption(survey.encryption, agents, time.time_ns()),
+        *check_connectivity(agents),
+        *local,
+    ]
+    return conclude([Check("bus", Level.OK, "connected"), *found], agents, f"cluster {cluster}, {', '.join(sizes)}")
