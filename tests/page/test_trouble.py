@@ -42,7 +42,7 @@ def test_a_picture_says_that_it_is_stale_until_hubble_is_back(
     expect(page.locator(".wire")).to_have_count(9)
     cluster.kill("service/hubble-1")
     try:
-        expect(page.get_by_role("alert")).to_contain_text("Not up to date")
+        expect(page.get_by_role("alert")).to_contain_text("Updates stopped")
         expect(page.locator(".wire")).to_have_count(9)
     finally:
         cluster.start("service/hubble-1")

@@ -1,4 +1,4 @@
-/** State that the address bar holds, so that a link shows somebody else the same. */
+/** Keeps the page's state in the URL, so that a shared link shows the same view. */
 import { useEffect, useState } from "preact/hooks";
 
 const KEYS = ["view", "filter", "at", "focus", "toggled", "from", "to"] as const;
@@ -33,7 +33,7 @@ export function useEvent<E extends Event>(name: string, listener: (event: E) => 
   }, []);
 }
 
-/** Act on a key that is pressed outside of text fields; Escape counts there too. */
+/** Handle a key that is pressed outside text fields. Escape is also handled inside them. */
 export function useKey(key: string, act: () => void) {
   useEvent("keydown", (event: KeyboardEvent) => {
     const isTyped = key !== "Escape" && (event.target as Element).matches("input, textarea, select");

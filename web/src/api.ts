@@ -1,16 +1,16 @@
-/** Requests to the service. The token is no cookie: those would go to every port of the host. */
+/** Requests to hubble. The token is not a cookie, because cookies go to every port of a host. */
 import { useEffect, useState } from "preact/hooks";
 
 const TOKEN = "cilia.token";
 
-/** Error of a request that would be refused again. */
+/** A request failed with a client error, so a retry would fail too. */
 export class Refusal extends Error {}
 
 export function keepToken(token: string) {
   localStorage.setItem(TOKEN, token.replace(/[^!-~]/g, ""));
 }
 
-/** Take the token out of the address, which may then be shared; tell whether it had one. */
+/** Move the token from the URL to storage, so the URL can be shared. Return true if it had one. */
 export function takeToken(): boolean {
   const token = new URLSearchParams(location.hash.slice(1)).get("token");
   if (!token) return false;
@@ -33,7 +33,7 @@ export async function request(call: string, options: RequestInit = {}): Promise<
   return response;
 }
 
-/** Yield the messages of a response that has one on each line. */
+/** Yield the messages of a newline-delimited JSON response. */
 export async function* messagesOf<T>(response: Response): AsyncGenerator<T> {
   const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -49,7 +49,7 @@ export interface Answer<T> {
   error?: string;
 }
 
-/** Ask, and again after each period if there is one; the last value outlives an error. */
+/** Fetch a value, and refresh it every `periodMs` if set. An error keeps the previous value. */
 export function useAnswer<T>(call: string, periodMs = 0): Answer<T> {
   const [answer, setAnswer] = useState<Answer<T>>({});
   useEffect(() => {

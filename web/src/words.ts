@@ -1,4 +1,4 @@
-/** Numbers, times and names as people read them. */
+/** Formats numbers, times and names for display. */
 
 const COMPACT = new Intl.NumberFormat("en", { notation: "compact" });
 
@@ -26,7 +26,7 @@ export function moment(ms: number): string {
   return `${new Date(ms).toDateString().slice(4, 10)}, ${clock(ms)}`;
 }
 
-/** Split `namespace/name`; a remote cluster's namespace is `cluster/namespace`, and what is no pod has none. */
+/** Split `[cluster/]namespace/name` at its last slash. An entity has an empty namespace. */
 export function split(name: string): [namespace: string, own: string] {
   const slash = name.lastIndexOf("/");
   return [name.slice(0, Math.max(0, slash)), name.slice(slash + 1)];
@@ -37,7 +37,7 @@ export function policyName(key: string): string {
   return key.slice(key.indexOf("/") + 1).replace(/^\//, "");
 }
 
-/** Shorten in the middle: names of one family differ at their ends. */
-export function shorten(text: string, most: number): string {
-  return text.length <= most ? text : `${text.slice(0, most - 7)}…${text.slice(-6)}`;
+/** Shorten a name in the middle, because related names differ at their ends. */
+export function shorten(text: string, maxLength: number): string {
+  return text.length <= maxLength ? text : `${text.slice(0, maxLength - 7)}…${text.slice(-6)}`;
 }

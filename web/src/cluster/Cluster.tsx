@@ -8,7 +8,7 @@ import { Matrix } from "./Matrix.tsx";
 const REFRESH_MS = 2000;
 const MAX_BARS = 12;
 
-/** Health of the cluster, as `cilia status` finds it. */
+/** The health of the cluster, with the same checks as `cilia status`. */
 export function Cluster() {
   const { value, error } = useAnswer<Overview>("cluster", REFRESH_MS);
   return (

@@ -3,7 +3,7 @@ import { Table } from "../shell/parts.tsx";
 
 const MAX_FAILURES = 8;
 
-/** Health matrix: what the agent of each row finds when it probes the node of each column. */
+/** The results of the probes from each row's node to each column's node. */
 export function Matrix({ nodes, paths }: { nodes: string[]; paths: Path[] }) {
   const found = new Map(paths.map((path) => [`${path.source} ${path.destination}`, path]));
   return (
@@ -39,7 +39,7 @@ function Cell({ path }: { path?: Path }) {
   if (path.milliseconds === null) return <td class="close">unreachable</td>;
   return (
     <td class={path.is_well ? "check" : "warning"} title={path.detail}>
-      {path.is_well ? `${path.milliseconds.toFixed(2)} ms` : "partly"}
+      {path.is_well ? `${path.milliseconds.toFixed(2)} ms` : "impaired"}
     </td>
   );
 }

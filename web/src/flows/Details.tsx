@@ -1,4 +1,4 @@
-/** Panel beside the map, about a link of the map or a row of the table. */
+/** The side panel with the details of the selected map link or table row. */
 import "./details.css";
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -109,7 +109,7 @@ function Latest({ link, filter, at }: { link: Link; filter: string; at: string }
       </div>
       <Problem text={error} />
       {row ? <Connection row={row} /> : link.cause && <p>{link.cause}</p>}
-      {!row && !error && <p class="muted">{value === undefined ? "Loading…" : "Its addresses are not available."}</p>}
+      {!row && !error && <p class="muted">{value === undefined ? "Loading…" : "No flow details are available."}</p>}
     </div>
   );
 }

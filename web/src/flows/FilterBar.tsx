@@ -12,18 +12,18 @@ const EXAMPLES = {
   "--to-service shop/db": "connections made through this Service",
   "--label app=web": "source or destination has this label",
   "--ip 10.0.0.0/8": "an address or a network",
-  "--to-fqdn *.example.com": "external servers with such a DNS name",
+  "--to-fqdn *.example.com": "external servers whose DNS name matches",
   "--protocol dns": "DNS queries and answers",
   "--protocol http": "HTTP requests and responses",
   "--http-status 5+": "HTTP responses with a server error",
   "--to-port 53 --protocol udp": "all options must match",
   "--to-cluster paris": "pods in this cluster of the mesh",
-  "--identity world": "or host, remote-node, or a numeric identity",
+  "--identity world": "an identity: world, host, remote-node or a number",
   "--type trace": "packets of established connections, hidden by default",
   "--not --node node1": "excludes flows that match the next option",
 };
 
-/** Filters in the grammar of `cilia observe`; the service reads them with the command's parser. */
+/** Edits filters in the syntax of `cilia observe`. hubble and the CLI share the parser. */
 export function FilterBar({ filter, names }: { filter: string; names: string[] }) {
   const input = useRef<HTMLInputElement>(null);
   const [text, setText] = useState(filter);

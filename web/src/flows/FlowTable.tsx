@@ -30,7 +30,7 @@ function walk(event: KeyboardEvent) {
   next.focus();
 }
 
-/** The latest flows. They hold still under pointer and keyboard, or nobody could choose one. */
+/** The latest flows. Updates pause on hover and keyboard focus, so that a row can be selected. */
 export function FlowTable(props: { rows: Row[]; chosen?: Row; onChoose: (row: Row) => void; ifEmpty: string }) {
   const section = useRef<HTMLElement>(null);
   const shown = useRef<Row[]>([]);

@@ -12,7 +12,7 @@ import { Slider } from "./Slider.tsx";
 import { valuesOf } from "./terms.ts";
 import { useFeed } from "./useFeed.ts";
 
-/** The main view: map and table of the same flows, and details of what is chosen in either. */
+/** The main view: a map and a table of the same flows, and the details of the selection. */
 export function Flows({ address, onTry }: { address: Address; onTry: (policy: string) => void }) {
   const { filter, at, focus, toggled } = address;
   const feed = useFeed(filter, at);

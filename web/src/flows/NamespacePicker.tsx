@@ -27,7 +27,7 @@ export function NamespacePicker(props: { chosen: string[]; names: string[]; onCh
           {name}
         </option>
       ))}
-      {error && <option disabled>Failed to load the full list</option>}
+      {error && <option disabled>Failed to load all namespaces</option>}
     </select>
   );
 }

@@ -7,7 +7,7 @@ import { age, moment } from "../words.ts";
 const STEPS = 200;
 const REFRESH_MS = 5000;
 
-/** Slider over the history, with a mark for each change of policies. The recent past has more room. */
+/** The time slider, with a mark for each policy change. Its scale is finer for recent times. */
 export function Slider({ at }: { at: string }) {
   const { value: timeline } = useAnswer<Timeline | null>("timeline", REFRESH_MS);
   const [dragged, setDragged] = useState<number>();

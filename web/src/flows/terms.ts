@@ -1,4 +1,4 @@
-/** Reads and edits the text of a filter. The service validates it. Pure. */
+/** Parses and edits the text of a flow filter. hubble validates it. No I/O. */
 import type { Link, Party, Row } from "../messages.ts";
 
 export type Term = [option: string, value: string];
@@ -34,7 +34,7 @@ export function valuesOf(filter: string, option: string): string[] {
     .map((each) => each.value);
 }
 
-/** Set an option, or remove it if the value is empty. Its other values go, because they would widen the filter. */
+/** Set an option, or remove it if the value is empty. Old values would be ORed, so drop them. */
 export function withTerm(filter: string, term: Term, isNegated = false): string {
   const [option, value] = term;
   const kept = parse(filter).filter(

@@ -1,14 +1,14 @@
-/** Stream of a view's links and rows. However fast it comes, the page is drawn a few times a second. */
+/** Receives the stream of map links and table rows, and limits redraws to a few per second. */
 import { useLayoutEffect, useState } from "preact/hooks";
 import { useEvent } from "../address.ts";
 import { messagesOf, path, Refusal, request } from "../api.ts";
 import type { Link, Row, Update, Volume } from "../messages.ts";
 
-/** Rows that are kept, for a focus to choose from. */
+/** Number of rows to keep, so that some remain when the map is focused on one workload. */
 const MAX_ROWS = 2000;
 const DRAW_MS = 300;
 const RETRY_MS = 2000;
-/** Silence after which a stream is taken for dead; the service speaks every few seconds. */
+/** Time without updates after which the stream is reopened. hubble sends one every 2 s. */
 const SILENCE_MS = 30_000;
 
 export interface Feed {
@@ -48,7 +48,7 @@ async function read(call: string, signal: AbortSignal, show: (feed: Feed) => voi
       notices = update.notices;
       nowMs = update.now_ms;
       if (links.size > 1.1 * drawnLinks) {
-        clearTimeout(timer); // a map that is still filling doesn't wait
+        clearTimeout(timer); // draw immediately while the map is still growing
         [timer, drawn] = [0, -Infinity];
       }
       timer ||= window.setTimeout(draw, Math.max(0, drawn + DRAW_MS - performance.now()));
@@ -60,7 +60,7 @@ async function read(call: string, signal: AbortSignal, show: (feed: Feed) => voi
   }
 }
 
-/** Follow a view, or read that of a past time. A tab that nobody sees costs the cluster nothing. */
+/** Follow live flows, or load those of a past time. A hidden tab closes its stream. */
 export function useFeed(filter: string, at: string): Feed {
   const [feed, setFeed] = useState(NOTHING);
   const [isHidden, setHidden] = useState(document.hidden);
@@ -75,7 +75,7 @@ export function useFeed(filter: string, at: string): Feed {
       } catch (error) {
         if (stop.signal.aborted) return;
         if (error instanceof Refusal) return setFeed({ ...NOTHING, error: error.message });
-        setFeed((last) => ({ ...last, error: `Not up to date, trying again: ${(error as Error).message}` }));
+        setFeed((last) => ({ ...last, error: `Updates stopped, reconnecting: ${(error as Error).message}` }));
         setTimeout(follow, RETRY_MS * (0.5 + Math.random()));
       }
     }

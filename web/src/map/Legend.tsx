@@ -37,7 +37,7 @@ export function Legend({ children }: { children: ComponentChildren }) {
               The latest connection was allowed. A wider arrow carries more bytes.
             </Entry>
             <Entry sign={<span class="key dropped">dropped</span>}>The latest connection was blocked.</Entry>
-            <Entry sign={<span class="key audit">audit</span>}>It passed only because of audit mode.</Entry>
+            <Entry sign={<span class="key audit">audit</span>}>Denied, but forwarded in audit mode.</Entry>
             <Entry sign={<span class="key idle">idle</span>}>No traffic for {IDLE_SECONDS} seconds or more.</Entry>
             <Entry sign={<span class="counter">2</span>}>Two links to this workload or namespace are dropped.</Entry>
             <Entry sign={<span class="tag">80/TCP</span>}>Connections to this port are dropped.</Entry>

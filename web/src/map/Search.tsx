@@ -8,7 +8,7 @@ export function beginSearch() {
   document.getElementById("search")!.focus();
 }
 
-/** Search among all workloads, folded or not; the one that is chosen gets the focus of the map. */
+/** Searches all workloads, including folded ones, and focuses the map on the selection. */
 export function Search({ names }: { names: string[] }) {
   const [text, setText] = useState("");
   const found = text
@@ -48,7 +48,7 @@ export function Search({ names }: { names: string[] }) {
               </button>
             </li>
           ))}
-          {!found.length && <li class="empty">None on this map</li>}
+          {!found.length && <li class="empty">No matching workload</li>}
         </ul>
       )}
     </form>

@@ -13,7 +13,7 @@ import { useLayout } from "./useLayout.ts";
 import { useViewport } from "./useViewport.ts";
 
 const VERDICTS = ["forwarded", "dropped", "audit"];
-/** Wires beyond which the forwarded ones step back. */
+/** Number of arrows above which the forwarded arrows are dimmed. */
 const CROWD = 40;
 const UPRIGHT = matchMedia("(width < 900px) and (orientation: portrait)");
 

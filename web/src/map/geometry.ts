@@ -1,4 +1,4 @@
-/** Words between the map and its layout, which runs in a worker. */
+/** Types and sizes that the map shares with its layout code, which runs in a web worker. */
 
 export const CARD = { width: 176, height: 60 };
 export const ARROW = 8;
@@ -9,7 +9,7 @@ export interface Point {
   y: number;
 }
 
-/** Rectangle by its upper left corner. */
+/** A rectangle, positioned by its upper left corner. */
 export type Box = Point & Size;
 
 export interface Size {
@@ -31,7 +31,7 @@ export interface Route {
 export interface Layout {
   width: number;
   height: number;
-  /** Cards have room for an icon, and wires for a text. */
+  /** Whether cards have space for an icon, and arrows for a text label. */
   isRoomy: boolean;
   cards: Map<string, Box>;
   groups: Map<string, Box>;

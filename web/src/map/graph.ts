@@ -1,8 +1,8 @@
-/** Links between workloads, folded into a picture that stays readable however many they are. Pure. */
+/** Groups workloads and their links into a graph that stays readable at any size. No I/O. */
 import type { Link, Verdict, Volume } from "../messages.ts";
 import { split } from "../words.ts";
 
-/** Workloads up to which namespaces begin unfolded. */
+/** With at most this many workloads, namespaces start unfolded. */
 const FEW = 24;
 export const MAX_IN_GROUP = 20;
 export const MAX_NAMESPACES = 24;
@@ -12,17 +12,17 @@ export const IDLE_SECONDS = 30;
 
 export interface Card {
   id: string;
-  /** `rest` stands for those that have no room. */
+  /** A `rest` card represents all workloads beyond the limits. */
   kind: "workload" | "entity" | "namespace" | "rest";
   title: string;
   /** Kind of a workload, such as `Deployment`, if it is known. */
   ownerKind?: string;
-  /** Namespace whose frame it is in, if it is in one. */
+  /** The namespace whose frame contains the card; empty if there is none. */
   group: string;
   members: number;
-  /** Links towards it that are dropped. */
+  /** Number of dropped links to this card. */
   denied: number;
-  /** Ports at which it takes connections. */
+  /** Ports on which the card's workloads accept connections. */
   ports: Set<string>;
   rate: number;
 }
@@ -59,7 +59,7 @@ export function endsOf(links: Link[]): string[] {
   return [...new Set(links.flatMap((link) => [link.source, link.destination]))];
 }
 
-/** Return the card of each end; those that come first keep a card of their own. */
+/** Assign each workload or entity to a card. Those beyond the limits share a card. */
 function deal(ends: string[], focus: string, toggled: string[], picked: string[]): Map<string, Card> {
   const dealt = new Map<string, Card>();
   function add(members: string[], id: string, kind: Card["kind"], title: string, group = "") {

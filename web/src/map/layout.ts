@@ -1,11 +1,11 @@
-/** Layered layout by dagre: who begins connections stands before who takes them. Pure. */
+/** Lays out the map in layers with dagre, with clients before their servers. No I/O. */
 import dagre from "@dagrejs/dagre";
 import { curveBumpX, curveBumpY, line } from "d3-shape";
 import { ARROW, type Box, CARD, type Layout, type Point, type Route, type Shape, type Size } from "./geometry.ts";
 import { layOutRing } from "./ring.ts";
 
 const FRAME = { side: 10, top: 25 };
-/** Cards beyond which each has its name alone, so that all stay legible. */
+/** Above this number of cards, a card shows only its name, so that all stay legible. */
 const MANY = 12;
 const STYLES = {
   roomy: { size: CARD, rankdir: "LR", nodesep: 20, edgesep: 26, ranksep: 104 },
@@ -13,7 +13,7 @@ const STYLES = {
   upright: { size: { width: 104, height: 58 }, rankdir: "TB", nodesep: 14, edgesep: 20, ranksep: 72 },
 } as const;
 
-/** Lay out in layers, unless those would have to be shown far smaller than a ring. */
+/** Lay out in layers, or as a ring if the layers would be more than twice as wide or tall. */
 export function layOut(shape: Shape): Layout {
   const [layers, ring] = [layOutLayers(shape), layOutRing(shape)];
   return Math.max(layers.width / ring.width, layers.height / ring.height) > 2 ? ring : layers;
@@ -70,9 +70,9 @@ function frame(boxes: Box[]): Box {
   return { x, y, width, height: Math.max(...boxes.map((box) => box.y + box.height)) + FRAME.side - y };
 }
 
-/** Move the ends of wires apart that meet one side of a card, in an order in which they don't cross. */
+/** Spread out the arrows that meet one side of a card, in an order that avoids crossings. */
 function spread(ways: Point[][], size: Size, isUpright: boolean) {
-  const [along, across, room] = isUpright
+  const [along, across, space] = isUpright
     ? (["y", "x", size.width - 30] as const)
     : (["x", "y", size.height - 6] as const);
   const ends = ways.flatMap((stops) => [
@@ -82,7 +82,7 @@ function spread(ways: Point[][], size: Size, isUpright: boolean) {
   ends.sort((a, b) => a.next[across] - b.next[across]);
   for (const side of Map.groupBy(ends, ({ card, next }) => `${card.x} ${card.y} ${next[along] > card[along]}`).values())
     for (const [place, { stops, at, card }] of side.entries())
-      stops[at] = { ...card, [across]: card[across] + room * ((place + 0.5) / side.length - 0.5) };
+      stops[at] = { ...card, [across]: card[across] + space * ((place + 0.5) / side.length - 0.5) };
 }
 
 /** Return a route that runs straight beside cards and bends between layers; `stops` are centres. */
@@ -103,7 +103,7 @@ function wire(stops: Point[], size: Size, isUpright: boolean): Route {
   };
 }
 
-/** Return the route among the pods of one workload, on the side where dagre leaves room for it. */
+/** Return the arrow from a workload to itself, on the side where dagre leaves space for it. */
 function loop({ x, y, width, height }: Box, isUpright: boolean): Route {
   return isUpright
     ? { path: `M${x + width},${y + 10}c28,0 28,28 ${ARROW},28`, label: { x: x + width + 24, y: y + height / 2 } }

@@ -1,4 +1,4 @@
-/** Layout of a mesh, which has no layers: cards in two arcs that face each other. Pure. */
+/** Lays out a densely connected graph as two arcs of cards that face each other. No I/O. */
 import { ARROW, type Box, type Layout, type Route, type Shape } from "./geometry.ts";
 
 export function layOutRing({ cards, edges, isUpright }: Shape): Layout {
@@ -12,7 +12,7 @@ export function layOutRing({ cards, edges, isUpright }: Shape): Layout {
   }
   const boxes = new Map(cards.map(([id], index) => [id, place(index)]));
 
-  /** Return a point before the inner side of a card; wires leave above and arrive below. */
+  /** Return a point in front of a card's inner side. Arrows leave above and arrive below. */
   function before(id: string, distance: number, down: number) {
     const { x, y } = boxes.get(id)!;
     return { x: x < width / 2 ? x + size.width + distance : x - distance, y: y + size.height / 2 + down };

@@ -1,4 +1,4 @@
-/** Shapes of the map; each is a button, for pointer and keyboard. */
+/** The map's frames, cards and arrows. Each is a button for both pointer and keyboard. */
 import { ICONS } from "../shell/parts.tsx";
 import { bytes, count, shorten, split } from "../words.ts";
 import { type Box, CARD, LABEL, type Route } from "./geometry.ts";
@@ -52,14 +52,14 @@ export function CardShape(props: {
   const isWide = box.width === CARD.width;
   const isTall = box.height > 40;
   const facts = [namePorts(card.ports), card.rate && `${bytes(card.rate)}/s`].filter(Boolean);
-  const room = box.width > 120 ? 15 : 11;
+  const chars = box.width > 120 ? 15 : 11;
   // A long DNS name continues on the second line.
-  const wrapAt = isDnsName && isTall && card.title.length > room ? card.title.indexOf(".") : card.title.length;
+  const wrapAt = isDnsName && isTall && card.title.length > chars ? card.title.indexOf(".") : card.title.length;
   const detail = isMany
     ? count(card.members, "workload")
-    : shorten(card.title.slice(wrapAt), room + 4) ||
+    : shorten(card.title.slice(wrapAt), chars + 4) ||
       facts.slice(isWide && facts.join("").length < 18 ? 0 : -1).join(" · ");
-  const lines = isTall ? [box.height > 52 && shorten(card.ownerKind ?? "", room + 3), detail].filter(Boolean) : [];
+  const lines = isTall ? [box.height > 52 && shorten(card.ownerKind ?? "", chars + 3), detail].filter(Boolean) : [];
   const top = box.height / 2 + 5 - 7.5 * lines.length;
   const action =
     card.kind === "namespace"
@@ -83,7 +83,7 @@ export function CardShape(props: {
       {isWide && <rect class="tile" x={9} y={box.height / 2 - 15} width={30} height={30} rx={8} />}
       {isWide && <path class="icon" d={ICONS[icon]} transform={`translate(16 ${box.height / 2 - 8})`} />}
       <text x={isWide ? 47 : 11} y={top}>
-        {shorten(card.title.slice(0, wrapAt), room)}
+        {shorten(card.title.slice(0, wrapAt), chars)}
       </text>
       {lines.map((text, index) => (
         <text x={isWide ? 47 : 11} y={top + 15 * (index + 1)} class="detail">

@@ -5,7 +5,7 @@ import type { Graph } from "./graph.ts";
 
 const worker = new Worker(new URL("./worker.ts", import.meta.url), { type: "module" });
 
-/** Lay a graph out when its shape changes; of the shapes that come meanwhile, only the last. */
+/** Recompute the layout when the graph changes. Changes during a computation are coalesced. */
 export function useLayout(graph: Graph, isUpright: boolean): Answer<Layout> {
   const [answer, setAnswer] = useState<Answer<Layout>>({});
   const job = useRef({ shape: "", isDone: true });

@@ -3,7 +3,7 @@ import { zoom, zoomIdentity, zoomTransform } from "d3-zoom";
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Layout } from "./geometry.ts";
 
-/** Room for the tools above the picture and the legend below it. */
+/** Space for the tools above the map and the legend below it. */
 const MARGIN = { top: 40, bottom: 32, side: 8 };
 const STEPS: Record<string, [number, number]> = {
   ArrowLeft: [60, 0],
@@ -12,7 +12,7 @@ const STEPS: Record<string, [number, number]> = {
   ArrowDown: [0, -60],
 };
 
-/** Pan and zoom. The picture is kept fitted until somebody moves it, and again for a new subject. */
+/** Pan and zoom. The map is fitted until the user moves it, and again when `subject` changes. */
 export function useViewport(layout: Layout | undefined, subject: string) {
   const svg = useRef<SVGSVGElement>(null);
   const [isMoved, setMoved] = useState(false);
@@ -22,9 +22,9 @@ export function useViewport(layout: Layout | undefined, subject: string) {
   function fit() {
     if (!layout || isMoved || !svg.current) return;
     const { width, height } = svg.current.getBoundingClientRect();
-    const room = height - MARGIN.top - MARGIN.bottom;
-    const scale = Math.min(1.1, (width - 2 * MARGIN.side) / layout.width, room / layout.height);
-    const [x, y] = [(width - scale * layout.width) / 2, MARGIN.top + (room - scale * layout.height) / 2];
+    const space = height - MARGIN.top - MARGIN.bottom;
+    const scale = Math.min(1.1, (width - 2 * MARGIN.side) / layout.width, space / layout.height);
+    const [x, y] = [(width - scale * layout.width) / 2, MARGIN.top + (space - scale * layout.height) / 2];
     behaviour.transform(canvas(), zoomIdentity.translate(x, y).scale(scale));
   }
 

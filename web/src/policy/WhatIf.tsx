@@ -15,7 +15,7 @@ spec:
     - fromEndpoints:
         - matchLabels: {app: cart}`;
 
-/** Trial of policies on the recorded flows, as `cilia policy diff` makes it. */
+/** Evaluates draft policies against the recorded flows, as `cilia policy diff` does. */
 export function WhatIf({ draft, onDraft }: { draft: string; onDraft: (text: string) => void }) {
   const [answer, setAnswer] = useState<Answer<Trial> & { text?: string }>({});
   const [isBusy, setBusy] = useState(false);

@@ -7,9 +7,9 @@ import { policyName } from "../words.ts";
 
 const STATES = { forwarded: "allowed", dropped: "denied", audit: "audit" };
 
-/** Explanation of a flow by the policies of now, or of the slider's time. */
+/** Explains a flow with the current policies, or with those at the slider's time. */
 export function Why(props: { question: Question; at: string; onTry: (policy: string) => void }) {
-  const [question] = useState(props.question); // a link's changes with each pod that uses it
+  const [question] = useState(props.question); // kept, because a link's question changes with each pod
   const { value, error } = useAnswer<Explanation>(path("explain", { ...question, at: props.at }));
   if (!value) return error ? <Problem text={error} /> : <p class="muted">Evaluating policies…</p>;
   const stopping = value.sides.filter((side) => side.verdict !== "forwarded");
@@ -26,7 +26,7 @@ export function Why(props: { question: Question; at: string; onTry: (policy: str
           <div class={`ruling ${side.verdict}`}>
             <h4 class="line">
               <span class="grows">
-                {side.direction === "egress" ? "Leaving" : "Entering"} <Name name={side.subject} />
+                {side.direction === "egress" ? "Egress of" : "Ingress of"} <Name name={side.subject} />
               </span>
               <Badge state={STATES[side.verdict]} />
             </h4>

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact";
 import { split } from "../words.ts";
 
-/** Strokes on a grid of 16 by 16. */
+/** SVG paths on a 16 by 16 grid. */
 export const ICONS = {
   workload: "M8 1.5l5.7 3.2v6.6L8 14.5l-5.7-3.2V4.7zM2.5 4.8L8 8l5.5-3.2M8 8v6.3",
   group: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
@@ -37,7 +37,7 @@ export function IconButton({ icon, label, onClick }: { icon: IconName; label: st
   );
 }
 
-/** A verdict or a state, by colour, sign and word. */
+/** Shows a verdict or a state with a colour, an icon and its name. */
 export function Badge({ state }: { state: string }) {
   const isGood = ["forwarded", "allowed", "ok", "ready"].includes(state);
   const sign = isGood ? "check" : ["audit", "warning", "straggler"].includes(state) ? "warning" : "close";
