@@ -24,7 +24,7 @@ PAGES: Final = ROOT / "docs" / "screens"
 CLUSTER: Final = "screens"
 WIDTHS: Final = (80, 200)
 _PROGRESS: Final = re.compile(
-    r"^(waiting|connecting|stopping|restarting|testing|checking|reading|judging|evaluating)\b.*\n", re.M
+    r"^(waiting|connecting|stopping|restarting|testing|checking|reading|evaluating)\b.*\n", re.M
 )
 """Remarks on what takes long, which a busy machine has more of."""
 _RANDOM: Final = re.compile(r"cilia-test-\w+|\S*\d\S*")

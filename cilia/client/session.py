@@ -195,7 +195,7 @@ class Session:
         async def deliver(message: "Msg") -> None:
             found = read(message.data)
             if "*" in subject and getattr(found, "node", None) not in message.subject.split("."):
-                return  # a node that speaks for another
+                return  # a node must not publish in the name of another node
             await arrived.put(found)
 
         await self.bus.subscribe(subject, deliver)

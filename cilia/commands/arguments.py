@@ -89,7 +89,7 @@ def noun(nouns: Nouns, name: str) -> Nouns:
         description=summary[0].upper() + summary[1:] + ".",
         epilog=also,
     )
-    return parser.add_subparsers(title="verbs", dest="verb", required=True, metavar="VERB")
+    return parser.add_subparsers(title="subcommands", dest="verb", required=True, metavar="SUBCOMMAND")
 
 
 def add_output(parser: argparse.ArgumentParser, result: object, *more: str, default: str = "table") -> None:
@@ -103,7 +103,7 @@ def add_output(parser: argparse.ArgumentParser, result: object, *more: str, defa
     forms = (*more, *FORMS)
     summary = f"output format: {', '.join(forms)}=TEMPLATE (default {default})"
     read = partial(parse_output, forms)
-    parser.add_argument("-o", "--output", type=read, default=Output(default), metavar="FORM", help=summary)
+    parser.add_argument("-o", "--output", type=read, default=Output(default), metavar="FORMAT", help=summary)
     parser.set_defaults(result=result, forms=forms)
 
 
@@ -189,7 +189,9 @@ def add_dry_run(parser: argparse.ArgumentParser) -> None:
 def add_allow_unenforced(parser: argparse.ArgumentParser) -> None:
     """Add ``--allow-unenforced``."""
     parser.add_argument(
-        "--allow-unenforced", action="store_true", help="accept fields that are not enforced yet (docs/policy.md)"
+        "--allow-unenforced",
+        action="store_true",
+        help="accept policy fields that Cilia does not enforce yet (docs/policy.md)",
     )
 
 
@@ -200,7 +202,7 @@ def add_since(parser: argparse.ArgumentParser) -> None:
         type=parse_since,
         default=0,
         metavar="AGE",
-        help="only flows seen in the last 24h, 7d, or since a time such as 2026-01-31T12:00",
+        help="only flows newer than an age such as 24h or 7d, or a time such as 2026-01-31T12:00",
     )
 
 
@@ -217,7 +219,7 @@ def parse_output(forms: Sequence[str], text: str) -> Output:
         raise argparse.ArgumentTypeError(f"{text!r} is not one of {', '.join(forms)}=TEMPLATE{near}")
     if not equals:
         return Output(form)
-    from cilia.commands.screen.jsonpath import parse_template  # and with it a parser of its own
+    from cilia.commands.screen.jsonpath import parse_template  # loads jsonpath-ng, so only on demand
 
     try:
         return Output(form, parse_template(template))
@@ -243,14 +245,14 @@ def parse_count(text: str) -> int:
     return min(int(text), sys.maxsize)
 
 
-def parse_number(most: int, text: str) -> int:
+def parse_number(maximum: int, text: str) -> int:
     """Parse an integer from zero to ``maximum``.
 
     Raises:
         BadNumber: The text is not such an integer.
     """
-    if not (text.isascii() and text.isdecimal()) or int(text) > most:
-        raise BadNumber(text, f"a whole number from 0 to {most}")
+    if not (text.isascii() and text.isdecimal()) or int(text) > maximum:
+        raise BadNumber(text, f"a whole number from 0 to {maximum}")
     return int(text)
 
 

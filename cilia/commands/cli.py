@@ -75,13 +75,13 @@ def _end_on_sigterm(number: int, frame: Any) -> NoReturn:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command; returns its exit code."""
-    atexit.register(gc.freeze)  # a last search for garbage takes a tenth of a command's time
+    atexit.register(gc.freeze)  # skips the final garbage collection, a tenth of a command's time
     guard_terminals()
     words, kind = arrange(sys.argv[1:] if argv is None else argv)
     nouns = words[:1] if words and words[0] in NOUNS else words
     arguments = build_parser(nouns).parse_args(words, argparse.Namespace(kind=kind))
     signal.signal(signal.SIGTERM, _end_on_sigterm)
-    from cilia.commands.endings import run_to_end  # help and wrong usage need none of it
+    from cilia.commands.endings import run_to_end  # not needed for --help and usage errors
 
     return run_to_end(arguments)
 

@@ -41,7 +41,7 @@ def run_to_end(arguments: argparse.Namespace) -> int:
         # would otherwise print an error at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 0
-    except OSError as error:  # a file or process: no room, no permission
+    except OSError as error:  # for example a full disk, or a missing permission
         advice = "; this needs root" if isinstance(error, PermissionError) and os.geteuid() else ""
         return _fail(f"{f'{error.filename}: ' if error.filename else ''}{error.strerror or error}{advice}", 1)
     except KeyboardInterrupt:

@@ -122,7 +122,7 @@ class CommandLine(NamedTuple):
 def arrange(argv: Sequence[str]) -> CommandLine:
     """Reorder the arguments as command, subcommand, options."""
     rest = [
-        "--dry-run=server" if word == "--dry-run" and after not in DRY_RUNS else word  # or it took what follows
+        "--dry-run=server" if word == "--dry-run" and after not in DRY_RUNS else word  # else it consumes a name
         for word, after in pairwise((*argv, ""))
     ]
     if rest[:1] == ["--version"]:
@@ -131,7 +131,7 @@ def arrange(argv: Sequence[str]) -> CommandLine:
     if rest[:1] == ["help"]:
         rest = [*rest[1:], "--help"]
     head, options = list[str](), list[str]()
-    while rest and len(head) < (3 if head[:1] == ["at"] else 2):  # its verb follows a time
+    while rest and len(head) < (3 if head[:1] == ["at"] else 2):  # 'at' has a time before its subcommand
         if not rest[0].startswith("-"):
             head.append(rest.pop(0))
         elif length := _length_of_option(rest[0]):
@@ -139,7 +139,7 @@ def arrange(argv: Sequence[str]) -> CommandLine:
             del rest[:length]
         else:
             break
-    head[:1] = [SYNONYMS.get(word, word) for word in head[:1]]  # also behind --cluster
+    head[:1] = [SYNONYMS.get(word, word) for word in head[:1]]  # the command may follow --cluster
     if head and (line := _for_any_kind(*head[:2])):
         return CommandLine([*line.words, *options, *rest], line.kind)
     if head and head[0] in VERBS_FIRST:

@@ -13,7 +13,7 @@ from cilia.client.data import as_data, dump_yaml
 from cilia.commands.screen.tables import lay_out
 from cilia.commands.screen.terminal import fold, show, width_of
 
-PATIENCE_SECONDS: Final = 1.0
+SLOW_SECONDS: Final = 1.0
 """Time after which a waiting command prints what it is waiting for."""
 _is_announced = ContextVar("is_announced", default=False)
 
@@ -94,7 +94,7 @@ def note_if_slow(text: str) -> Iterator[None]:
     if _is_announced.get():
         yield
         return
-    token, timer = _is_announced.set(True), threading.Timer(PATIENCE_SECONDS, note, (text,))
+    token, timer = _is_announced.set(True), threading.Timer(SLOW_SECONDS, note, (text,))
     timer.start()
     try:
         yield

@@ -16,7 +16,7 @@ GLOBALS: Final = (
     ("--nats", "URL", "NATS URL of a cluster that is not local (default: $CILIA_NATS_URLS)"),
     ("--tls", "DIRECTORY", "directory with your TLS credentials (default: $CILIA_TLS, or the local cluster's)"),
 )
-_NO_CHOICE: Final = re.compile(r"argument (COMMAND|VERB): invalid choice: '(.*)' \(choose from (.*)\)")
+_NO_CHOICE: Final = re.compile(r"argument (COMMAND|SUBCOMMAND): invalid choice: '(.*)' \(choose from (.*)\)")
 
 
 class Formatter(argparse.RawDescriptionHelpFormatter):
@@ -46,7 +46,7 @@ class Parser(argparse.ArgumentParser):
         """
         if self._is_parsing or self.get_default("run") is None:
             return super().parse_known_args(args, namespace)
-        self._is_parsing = True  # argparse comes back here, twice
+        self._is_parsing = True  # parse_known_intermixed_args calls this method twice
         try:
             if {"-h", "--help"} & set(args):
                 self.print_help()
@@ -64,8 +64,10 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print the error and a pointer to ``--help``, and exit with code 2."""
         if wrong := _NO_CHOICE.fullmatch(message):
-            known = re.findall(r"[\w-]+", wrong[3]) if wrong[1] == "VERB" else [*MEANINGS, *VERBS_FIRST, *SYNONYMS]
+            known = (
+                re.findall(r"[\w-]+", wrong[3]) if wrong[1] == "SUBCOMMAND" else [*MEANINGS, *VERBS_FIRST, *SYNONYMS]
+            )
             message = f"unknown command {wrong[2]!r}{suggest(wrong[2], known)}"
-        elif message.endswith(("required: COMMAND", "required: VERB")):
+        elif message.endswith(("required: COMMAND", "required: SUBCOMMAND")):
             self.exit(2, self.format_help())
         self.exit(2, fold(f"cilia: {message}\nsee '{self.prog} --help'\n", width_of(sys.stderr)))

@@ -61,7 +61,7 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
     credentials = arguments.tls or from_environment(arguments, "CILIA_TLS")
     async with AsyncExitStack() as stack:
         if is_kubernetes(arguments):
-            from cilia.commands.kubernetes.access import open_access  # no other cluster needs it
+            from cilia.commands.kubernetes.access import open_access  # loaded only for Kubernetes
 
             cluster, urls, found = stack.enter_context(open_access(cluster_named(arguments)))
             urls, credentials = tuple(arguments.nats.split(",")) if arguments.nats else urls, credentials or found

@@ -26,7 +26,7 @@ class Clients:
         if not certificate:
             return "a client certificate is required"
         name = common_name(certificate)
-        with suppress(ValueError):  # an authority that isn't ours names clients as it likes
+        with suppress(ValueError):  # a third-party CA may use names that are not Cilia's principals
             if read_principal(name).role not in PEOPLE:
                 return f"{name} is neither an admin nor an observer"
         return f"the certificate of {name} is revoked" if int(certificate["serialNumber"], 16) in self._revoked else ""

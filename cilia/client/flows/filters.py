@@ -39,8 +39,8 @@ L7_OPTIONS: Final = (
     ("dns-query", "NAME", "DNS lookups of a name or pattern"),
     ("http-status", "CODE", "HTTP responses with a status, such as 404 or 5+"),
     ("http-method", "METHOD", "HTTP flows with a method, such as GET"),
-    ("http-path", "REGEX", "HTTP flows whose path contains a match"),
-    ("http-url", "REGEX", "HTTP flows whose URL contains a match"),
+    ("http-path", "REGEX", "HTTP flows whose path matches a regular expression"),
+    ("http-url", "REGEX", "HTTP flows whose URL matches a regular expression"),
     ("http-header", "HEADER", "HTTP requests with a logged header, as name:value"),
 )
 FLAGS: Final = {name.lower(): 1 << bit for bit, name in enumerate(TCP_FLAGS)}
@@ -86,9 +86,9 @@ def _choose(choices: Mapping[str, T], text: str) -> T:
     return choices[text.lower()]
 
 
-def _number(text: str, most: int) -> int:
-    if not text.isdecimal() or int(text) > most:
-        raise ValueError(f"{text!r} is not a number from 0 to {most}")
+def _number(text: str, maximum: int) -> int:
+    if not text.isdecimal() or int(text) > maximum:
+        raise ValueError(f"{text!r} is not a number from 0 to {maximum}")
     return int(text)
 
 
@@ -106,12 +106,12 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
         cluster, _, own = text.partition("/")
         return [replace(peer, labels=_of_cluster(cluster)) for peer in read_peers(term._replace(text=own), namespaces)]
     names = (text,) if "/" in text else tuple(f"{namespace}/{text}" for namespace in namespaces)
-    beginnings = tuple(f"{name.removesuffix('*')}*" for name in names)
+    name_prefixes = tuple(f"{name.removesuffix('*')}*" for name in names)
     match term.subject:
         case "pod":
-            return [PeerFilter(pods=beginnings)]
+            return [PeerFilter(pods=name_prefixes)]
         case "service":
-            return [PeerFilter(services=beginnings)]
+            return [PeerFilter(services=name_prefixes)]
         case "namespace":
             return [PeerFilter(pods=(f"{parse_namespace(text)}/*",))]
         case "workload":
@@ -232,25 +232,41 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
     ):
         add(*short, f"--{subject}", const=Term(subject, "either", ""), metavar=value, help=summary)
         for side in ("source", "destination"):
-            add(SIDES[side] + subject, const=Term(subject, side, ""), metavar=value, help=f"... as the {side}")
+            add(
+                SIDES[side] + subject,
+                const=Term(subject, side, ""),
+                metavar=value,
+                help=f"like --{subject}, but only as the {side}",
+            )
     for option, side in (("--endpoint", "either"), ("--from", "source"), ("--to", "destination")):
         summary = (
-            "a pod, workload, address or entity, as shown in the output" if side == "either" else f"... as the {side}"
+            "a pod, workload, address or entity, as shown in the output"
+            if side == "either"
+            else f"like --endpoint, but only as the {side}"
         )
         add(option, const=Term("endpoint", side, ""), metavar="NAME", help=summary)
     for side, option in (("either", "--peer-cluster"), ("source", "--from-cluster"), ("destination", "--to-cluster")):
         summary = (
             f"pods of a mesh cluster; '{THIS_CLUSTER}' is the local cluster"
             if side == "either"
-            else f"... as the {side}"
+            else f"like --peer-cluster, but only as the {side}"
         )
         add(option, const=Term("cluster", side, ""), metavar="NAME", help=summary)
-    add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="FORWARDED, DROPPED, AUDIT")
+    add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="verdict: FORWARDED, DROPPED or AUDIT")
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
-    add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record, l7")
     add(
-        "--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, dns, http, tls, ..."
+        "-t",
+        "--type",
+        const=Term("type", "", ""),
+        metavar="TYPE",
+        help="event type: policy-verdict, drop, trace, record or l7",
+    )
+    add(
+        "--protocol",
+        const=Term("protocol", "", ""),
+        metavar="NAME",
+        help="protocol, such as tcp, udp, icmp, icmpv6, dns, http or tls",
     )
     for subject, value, summary in L7_OPTIONS:
         add(f"--{subject}", const=Term(subject, "", ""), metavar=value, help=summary)
@@ -267,9 +283,14 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
         help="drop reason, such as POLICY_DENIED",
     )
     add("--ip-version", const=Term("ip-version", "", ""), metavar="4|6", help="only this IP version")
-    add("--traffic-direction", const=Term("traffic-direction", "", ""), metavar="SIDE", help="ingress, egress")
+    add(
+        "--traffic-direction",
+        const=Term("traffic-direction", "", ""),
+        metavar="SIDE",
+        help="direction: ingress or egress",
+    )
     add("--reply", const=Term("reply", "", ""), nargs=0, help="only reply packets")
-    add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="seen by this node")
+    add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="flows that this node reported")
     group.add_argument("-A", "--all-namespaces", action="store_true", help="all namespaces (same as omitting -n)")
 
 

@@ -25,10 +25,10 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
     else:
         yield Check("agents", Level.OK, ready)
     if survey.summarized:
-        source = f"{count(survey.summarized, 'agent')} shown as of the latest heartbeat; --fresh asks every agent"
+        source = f"{count(survey.summarized, 'agent')} shown as of the latest heartbeat; --fresh queries every agent"
         yield Check("heartbeats", Level.OK, source)
     for node in unready:
-        yield Check(node, Level.ERROR, _ailment(node, survey.agents[node], survey.stale.get(node), now_ns))
+        yield Check(node, Level.ERROR, _describe_problem(node, survey.agents[node], survey.stale.get(node), now_ns))
     if len({each.settings for each in answers.values()} - {""}) > 1:
         yield Check("agents", Level.WARNING, "settings differ between nodes: see 'cilia config diff'")
     for node, answer in answers.items():
@@ -37,7 +37,7 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
         yield from (Check(node, Level.WARNING, remark) for remark in _remarks(answer))
 
 
-def _ailment(node: NodeName, answer: AgentStatus | Failure, staleness: Staleness | None, now_ns: int) -> str:
+def _describe_problem(node: NodeName, answer: AgentStatus | Failure, staleness: Staleness | None, now_ns: int) -> str:
     if isinstance(answer, AgentStatus):
         return f"{answer.state}: {answer.ailment or 'its tables are not synced yet'}"
     if isinstance(answer, Refused):

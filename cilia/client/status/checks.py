@@ -25,20 +25,20 @@ def check_control_plane(survey: Survey) -> Iterator[Check]:
     """Yield the checks of the control plane, with dependencies such as etcd first."""
     yield check_kvstore(member for some in survey.replicas.values() for each in some for member in each.kvstore)
     yield from (check_service(service, replicas) for service, replicas in survey.replicas.items() if service in WITHOUT)
-    if watchers := survey.replicas.get("kubernetes"):  # agents that need one say so themselves
+    if watchers := survey.replicas.get("kubernetes"):  # optional; agents report it if they miss it
         yield check_service("kubernetes", watchers)
     for service, replicas in survey.replicas.items():
         for text in sorted({text for each in replicas for text in each.warnings}):
             yield Check(service, Level.WARNING, text)
-    if relays := survey.replicas.get("hubble"):  # a cluster may have none
-        ailments = sorted(f"{each.replica}: {each.ailment}" for each in relays if each.ailment)
+    if relays := survey.replicas.get("hubble"):  # the component is optional
+        problems = sorted(f"{each.replica}: {each.ailment}" for each in relays if each.ailment)
         yield Check(
-            "hubble", Level.WARNING if ailments else Level.OK, "; ".join((*ailments, count(len(relays), "replica")))
+            "hubble", Level.WARNING if problems else Level.OK, "; ".join((*problems, count(len(relays), "replica")))
         )
     yield from check_stored_values(each for some in survey.replicas.values() for each in some)
     yield from check_policies(survey.policies)
     if survey.findings is None and survey.replicas["operator"]:
-        yield Check("operator", Level.WARNING, "failed to read its warnings")
+        yield Check("operator", Level.WARNING, "failed to read the operator's warnings about the cluster")
     for key, finding in sorted((survey.findings or {}).items()):
         kind, _, subject = key.partition("/")
         yield Check(kind, Level.WARNING, f"{subject}: {finding.text}")
@@ -76,10 +76,10 @@ def check_service(service: str, replicas: Sequence[ReplicaStatus]) -> Check:
         return Check(service, Level.ERROR, f"no replica responds; {WITHOUT[service]}")
     expected = max(len(replicas), *(each.expected_replicas for each in replicas))
     leaders = [each.replica for each in replicas if each.leading]
-    ailments = sorted(f"{each.replica}: {each.ailment}" for each in replicas if each.ailment)
+    problems = sorted(f"{each.replica}: {each.ailment}" for each in replicas if each.ailment)
     state = f"{len(replicas)} of {count(expected, 'replica')}, {name_some(leaders) or 'none'} is leading"
-    is_well = leaders and not ailments and len(replicas) == expected
-    return Check(service, Level.OK if is_well else Level.ERROR, "; ".join((*ailments, state)))
+    is_healthy = leaders and not problems and len(replicas) == expected
+    return Check(service, Level.OK if is_healthy else Level.ERROR, "; ".join((*problems, state)))
 
 
 def check_stored_values(replicas: Iterable[ReplicaStatus]) -> Iterator[Check]:

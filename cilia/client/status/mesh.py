@@ -65,7 +65,7 @@ def _judge(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Le
         )
         yield Level.ERROR, f"{standing.reach}{age}; {reason}"
     if remote.refused:
-        yield Level.WARNING, f"{count(remote.refused, 'row')} refused; {name_some(remote.refusals)}"
+        yield Level.WARNING, f"{count(remote.refused, 'imported row')} refused; {name_some(remote.refusals)}"
     if remote.expires_ns and left_ns < SOON_NS:
-        level, verb = (Level.WARNING, "ends") if left_ns > 0 else (Level.ERROR, "ended")
+        level, verb = (Level.WARNING, "expires") if left_ns > 0 else (Level.ERROR, "expired")
         yield level, f"its certificate {verb} on {format_time(remote.expires_ns).split()[0]}; {renewal} renews it"

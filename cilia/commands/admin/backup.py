@@ -24,7 +24,7 @@ class NotWritten(Failure):
     """The backup file cannot be written."""
 
     def __init__(self, path: Path, error: OSError) -> None:
-        super().__init__(f"{path}: {error.strerror}; nothing was written")
+        super().__init__(f"failed to save the backup to {path}: {error.strerror}; nothing was written")
 
 
 def add_parser(nouns: Nouns) -> None:

@@ -64,5 +64,5 @@ def _describe_values(parser: argparse.ArgumentParser) -> None:
             action.choices = parser.get_default("forms")
         elif action.metavar in ("FILE", "PATH", "DIRECTORY") or action.dest in ("file", "directory", "config"):
             action.complete = shtab.FILE  # type: ignore[attr-defined]
-        elif not (action.option_strings or action.choices):  # zsh would complete no option before it
+        elif not (action.option_strings or action.choices):  # else zsh completes no option before it
             action.complete = {"zsh": "()"}  # type: ignore[attr-defined]

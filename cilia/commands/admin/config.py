@@ -52,11 +52,11 @@ def add_parser(nouns: Nouns) -> None:
         help="setting, named as in 'config view', and its new value",
     )
     for parser in (view, diff, change):
-        whose = parser.add_mutually_exclusive_group()
+        target = parser.add_mutually_exclusive_group()
         if parser is not diff:
-            whose.add_argument("--node", metavar="NAME", help="only the agent on this node (default: all agents)")
+            target.add_argument("--node", metavar="NAME", help="only the agent on this node (default: all agents)")
         summary = "select the replicas of this component instead of the agents: %(choices)s"
-        whose.add_argument("--service", choices=sorted((*TABLES, "hubble")), metavar="NAME", help=summary)
+        target.add_argument("--service", choices=sorted((*TABLES, "hubble")), metavar="NAME", help=summary)
     add_output(view, list[Settings])
     add_output(diff, list[Row])
 

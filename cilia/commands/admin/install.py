@@ -41,7 +41,7 @@ def add_parser(nouns: Nouns) -> None:
         default="",
         metavar="NODE,...",
         help=(
-            "nodes that run Cilia's control plane and store its keys (default: "
+            "nodes that run Cilia's control plane and store its private keys (default: "
             "up to three Kubernetes control-plane nodes)"
         ),
     )

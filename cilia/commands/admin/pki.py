@@ -59,7 +59,10 @@ def add_parser(nouns: Nouns) -> None:
     )
     for parser, count in ((init, "*"), (issue, "+")):
         parser.add_argument(
-            "principals", nargs=count, metavar="PRINCIPAL", help="agent.NODE, admin.NAME, observer.NAME"
+            "principals",
+            nargs=count,
+            metavar="PRINCIPAL",
+            help="holder of a certificate: agent.NODE, admin.NAME or observer.NAME",
         )
         parser.add_argument(
             "--hosts",
@@ -88,7 +91,12 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia pki revoke agent.node4 && cilia pki issue agent.node4\n",
         run_revoke,
     )
-    revoke.add_argument("principals", nargs="+", metavar="PRINCIPAL", help="agent.NODE, admin.NAME, policy, ...")
+    revoke.add_argument(
+        "principals",
+        nargs="+",
+        metavar="PRINCIPAL",
+        help="holder of a certificate: agent.NODE, admin.NAME, or a component such as policy",
+    )
     state = _command(verbs, "status", "list certificates and their expiry dates", "  cilia pki status\n", run_status)
     add_output(state, list[CertificateView], "name")
     authorize = _command(

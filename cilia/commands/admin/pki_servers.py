@@ -88,9 +88,9 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
         local = find_cluster(directory.cluster)
         enter(local.hub_path)
         nats = local.nats
-    asker = Principal(Role.OPERATOR)  # it may ask for certificates, and looks after them otherwise
-    config = BusConfig(urls=tuple(nats.split(",")), tls=directory.of(asker), connect_seconds=HANDSHAKE_SECONDS)
-    async with connect_bus(config, cluster=directory.cluster, name=f"{asker}.pki") as bus:
+    caller = Principal(Role.OPERATOR)  # this role has the permission to query certificates
+    config = BusConfig(urls=tuple(nats.split(",")), tls=directory.of(caller), connect_seconds=HANDSHAKE_SECONDS)
+    async with connect_bus(config, cluster=directory.cluster, name=f"{caller}.pki") as bus:
         asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
         nodes = [NodeName(each.name) for each in asked if each.role is Role.AGENT]
         of_agents = await Fanout(bus, "certificate", Empty(), OwnCertificate).ask(nodes, HANDSHAKE_SECONDS)

@@ -79,7 +79,9 @@ def restore(arguments: argparse.Namespace) -> None:
     if arguments.data_dir:
         for option, value in (("--control-plane", arguments.control_plane), ("--timeout", arguments.timeout)):
             if value is not None:
-                raise BadInput(f"{option} {value}", "it is for Kubernetes, and cannot be combined with --data-dir")
+                raise BadInput(
+                    f"{option} {value}", "this option is only for Kubernetes, and cannot be combined with --data-dir"
+                )
         _restore_directory(arguments)
     elif is_kubernetes(arguments):
         _restore_installation(arguments)
@@ -99,7 +101,7 @@ def _restore_installation(arguments: argparse.Namespace) -> None:
     for option, value, default in (("--name", arguments.name, "default"), ("--peers", arguments.peers, "")):
         if value != default:
             raise BadInput(
-                f"{option} {value}", "it needs --data-dir; on Kubernetes, --control-plane selects the members"
+                f"{option} {value}", "this option needs --data-dir; on Kubernetes, --control-plane selects the members"
             )
     _check_file(arguments.file)
     programs = programs_for(cluster_named(arguments))
@@ -114,7 +116,7 @@ def _restore_installation(arguments: argparse.Namespace) -> None:
 
 def _restore_directory(arguments: argparse.Namespace) -> None:
     """Replace the data directory, and keep the old data under a new name."""
-    data: Path = arguments.data_dir.resolve()  # another disk, perhaps
+    data: Path = arguments.data_dir.resolve()  # it may be a symlink to another disk
     peers = arguments.peers or f"{arguments.name}=http://localhost:2380"
     own = dict(peer.partition("=")[::2] for peer in peers.split(",")).get(arguments.name)
     if not own:
@@ -124,19 +126,19 @@ def _restore_directory(arguments: argparse.Namespace) -> None:
         raise NoRestore(f"neither {' nor '.join(PROGRAMS)} is installed")
     _check_file(arguments.file)
     _require_stopped(data)
-    mounted = data.is_mount()  # and so can't be renamed; what is in it can
+    mounted = data.is_mount()  # a mount point cannot be renamed, but its contents can
     fresh = (data if mounted else data.parent) / f"{data.name}.new-{os.getpid()}"
     member = (f"--name={arguments.name}", f"--initial-cluster={peers}", f"--initial-advertise-peer-urls={own}")
     command = (program, "snapshot", "restore", str(arguments.file), f"--data-dir={fresh}", *member)
     try:
         with note_if_slow(f"unpacking {arguments.file}"):
             _run(command)
-        former = _replace(data / MEMBER, fresh / MEMBER) if mounted else _replace(data, fresh)
+        previous = _replace(data / MEMBER, fresh / MEMBER) if mounted else _replace(data, fresh)
     except OSError as error:
         raise NoRestore(f"{data}: {error.strerror}") from error
     finally:
         shutil.rmtree(fresh, ignore_errors=True)
-    note(f"restored {data} from the backup{f'; the previous data is in {former}' if former else ''}. Start etcd")
+    note(f"restored {data} from the backup{f'; the previous data is in {previous}' if previous else ''}. Start etcd")
 
 
 def _run(command: Sequence[str]) -> None:
@@ -176,12 +178,12 @@ def _replace(data: Path, fresh: Path) -> Path | None:
     if not data.exists():
         fresh.rename(data)
         return None
-    former = data.with_name(f"{data.name}.{time.strftime('%Y%m%dT%H%M%S')}")
+    previous = data.with_name(f"{data.name}.{time.strftime('%Y%m%dT%H%M%S')}")
     try:
-        data.rename(former)
+        data.rename(previous)
         fresh.rename(data)
-    except BaseException:  # an interruption, too: etcd would begin with nothing
+    except BaseException:  # also on Ctrl-C, or etcd would start with no data
         if not data.exists():
-            former.rename(data)
+            previous.rename(data)
         raise
-    return former
+    return previous

@@ -80,7 +80,7 @@ class Check:
         self.ways = (*find_ways(parties), *find_service_ways(parties, exposures))
         self._session = session
         self._drops = drops
-        self._turns = {party.node: asyncio.Semaphore(AT_ONCE) for party in parties}
+        self._semaphores = {party.node: asyncio.Semaphore(AT_ONCE) for party in parties}
         self._reached: set[Way] = set()
 
     async def run(self, steps: Sequence[Step] = STEPS) -> AsyncIterator[tuple[Step, list[Result]]]:
@@ -108,7 +108,7 @@ class Check:
 
     async def _attempt(self, step: Step, way: Way) -> Result:
         passes = step.passes(way)
-        async with self._turns[way.source.node]:
+        async with self._semaphores[way.source.node]:
             for _ in range(TRIES):
                 outcome = await self._try(way, PASS_SECONDS if passes else DENIAL_SECONDS)
                 drop = None if outcome.reached else await self._drops.find(way, outcome)
@@ -175,10 +175,10 @@ class Drops:
         """Receive the drop events of a namespace's pods, until cancelled."""
         ours = FlowFilter(either=PeerFilter(pods=(f"{namespace}/*",)), verdicts=(FlowVerdict.DROPPED,))
 
-        async def tell() -> None:
+        async def set_listening() -> None:
             listening.set()
 
-        async for batch in session.observe(ObserveFlows((ours,)), tell):
+        async for batch in session.observe(ObserveFlows((ours,)), set_listening):
             self._flows.extend(batch.flows)
             self._news.notify()
 

@@ -48,9 +48,9 @@ Tried = TypedDict(
 class NoNodes(Failure):
     """A selected node is not alive, or the cluster has no live node."""
 
-    def __init__(self, wanted: Sequence[str], heard: Sequence[str]) -> None:
+    def __init__(self, wanted: Sequence[str], alive: Sequence[str]) -> None:
         what = f"node {', '.join(wanted)} is unknown or stale" if wanted else "no live node found"
-        super().__init__(f"{what}; live nodes: {', '.join(heard) or 'none'}")
+        super().__init__(f"{what}; live nodes: {', '.join(alive) or 'none'}")
 
 
 def parse_world(text: str) -> Party:
@@ -125,7 +125,9 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
         open_check(session, nodes, arguments.world, keep=arguments.keep) as check,
         watch_encryption(session, check.namespace, nodes) as encryption,
     ):
-        note(f"{len(check.ways)} paths between {', '.join(node.name for node in nodes)}, in {check.namespace}")
+        note(
+            f"{len(check.ways)} paths between {', '.join(node.name for node in nodes)}, in namespace {check.namespace}"
+        )
         async for step, found in check.run():
             results += found
             lines = [*describe_step(step, found)]
@@ -149,13 +151,13 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
 
 async def _choose(arguments: argparse.Namespace, session: Session) -> list[Node]:
     stale = await session.stale_nodes()
-    heard = [node for node in await session.nodes() if node.name not in stale]
+    alive = [node for node in await session.nodes() if node.name not in stale]
     if stale:
         note(f"not tested, because these nodes are stale: {', '.join(sorted(stale))}")
-    wanted = [node for node in heard if node.name in arguments.nodes] if arguments.nodes else heard[: arguments.most]
+    wanted = [node for node in alive if node.name in arguments.nodes] if arguments.nodes else alive[: arguments.most]
     missing = set(arguments.nodes) - {node.name for node in wanted}
     if missing or not wanted:
-        raise NoNodes(sorted(missing), [node.name for node in heard])
+        raise NoNodes(sorted(missing), [node.name for node in alive])
     return wanted
 
 

@@ -47,7 +47,9 @@ class EncryptionCheck:
         flows = await self._read_flows()
         after = await _ask_agents(self.session, [*self.before])
         paths = Counter(end.node for each in crossed for end in (each.way.source, each.way.destination))
-        faults = {node: _judge_counters(node, self.before[node], after[node], least) for node, least in paths.items()}
+        faults = {
+            node: _judge_counters(node, self.before[node], after[node], minimum) for node, minimum in paths.items()
+        }
         judged, unseen = list[Result](), 0
         for result in crossed:
             way = result.way

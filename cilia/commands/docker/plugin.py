@@ -98,7 +98,7 @@ class Plugin:
         for key, value in (request.options or {}).items():
             if not key.startswith(_DOCKERS) or key.endswith(".ifname"):
                 raise BadInput(
-                    f"driver option {key}={value}", "a container has no driver options; only its network has"
+                    f"driver option {key}={value}", "a container has no driver options; set them on its network"
                 )
         node = select_node((await read_network(request.network_id)).options, self._nodes)
         free = await self._session.ask_node(node, "docker-addresses", Empty(), FreeAddresses)

@@ -27,7 +27,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Endpoint
 from cilia.errors import BadInput, Failure
 
-PATIENCE_SECONDS: Final = 86_400.0
+JOIN_CONNECT_SECONDS: Final = 86_400.0
 """Time for which ``join`` waits for NATS. It runs as a daemon, which may start before NATS."""
 _LABEL: Final = re.compile(r"[\w./-]+=[\w.-]*", re.ASCII)
 
@@ -64,7 +64,7 @@ def add_verbs(verbs: Nouns) -> None:
     join.add_argument(
         "--only-named", action="store_true", help=f"only containers whose label {CLUSTER} names this cluster"
     )
-    join.set_defaults(connect_seconds=PATIENCE_SECONDS)
+    join.set_defaults(connect_seconds=JOIN_CONNECT_SECONDS)
     relabel = command(
         verbs,
         "relabel",
@@ -128,7 +128,7 @@ def _add_create(verbs: Nouns) -> None:
     _add_labels(create, parse_labels)
     summary = "request this IP address; at most one per family"
     create.add_argument("--address", dest="addresses", action="append", default=[], metavar="ADDRESS", help=summary)
-    summary = "its workload in flows, such as Deployment/web (default: guessed from the name)"
+    summary = "workload to show for this endpoint in flows, such as Deployment/web (default: guessed from the name)"
     create.add_argument("--owner", default="", metavar="KIND/NAME", help=summary)
     add_output(create, LocalEndpoint, "name")
 

@@ -102,7 +102,7 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
     wait("wait", NAMED, POLICY_KIND)
     wait("wait", "--for=condition=Established", POLICY_KIND)
     if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
-        put_release(programs, installed_values(programs) or {})  # now the chart finds its policy's kind
+        put_release(programs, installed_values(programs) or {})  # the CRD exists now, so the chart adds its policy
     ours = "--selector=app.kubernetes.io/name=cilia"
     wait(
         "rollout", "status", "deployments,daemonsets", f"{ours},app.kubernetes.io/component notin (agent,bgp,dns,proxy)"

@@ -204,7 +204,7 @@ def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]
 
     called = {name: {name, *name.split("/")} for name in known}
     for names in called.values():
-        names.update([name.rsplit("-", 1)[0] for name in names])  # a service is all of its replicas
+        names.update([name.rsplit("-", 1)[0] for name in names])  # a component's name selects all replicas
         if CONTROL_PLANE in names:
             names.update(MERGED)
     words = set().union(*called.values())
@@ -242,7 +242,7 @@ def down(arguments: argparse.Namespace) -> None:
         except (NoSuchCluster, DamagedStateFile):
             if name not in names_on_disk() and not namespaces_of(Layout(name)):
                 raise
-            remove(Layout(name))  # its record is lost
+            remove(Layout(name))  # its state file is missing or damaged
         else:
             with note_if_slow(f"stopping cluster {name!r}"):
                 for problem in () if arguments.all else leave(cluster):

@@ -38,22 +38,24 @@ down.
 
 async def join_containers(arguments: argparse.Namespace, session: Session) -> None:
     """Connect running and newly started containers that have the label. Print each outcome once."""
-    told: dict[str, str] = {}
-    ours = {session.cluster} if arguments.only_named else {session.cluster, None}
+    reported: dict[str, str] = {}
+    clusters = {session.cluster} if arguments.only_named else {session.cluster, None}
     async with watch_starts(NODE) as starts:
         while not starts.at_eof():
             ids = await list_containers(NODE)
-            states = dict(zip(ids, await asyncio.gather(*(_join(session, each, ours) for each in ids)), strict=True))
-            for text in (text for container_id, text in states.items() if text and told.get(container_id) != text):
+            states = dict(
+                zip(ids, await asyncio.gather(*(_join(session, each, clusters) for each in ids)), strict=True)
+            )
+            for text in (text for container_id, text in states.items() if text and reported.get(container_id) != text):
                 note(text)
-            told = states
+            reported = states
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPEAT_SECONDS):
                     await starts.read(READ_BYTES)
     raise Unavailable("the container engine", "it closed the connection")
 
 
-async def _join(session: Session, container_id: str, ours: Collection[str | None]) -> str:
+async def _join(session: Session, container_id: str, clusters: Collection[str | None]) -> str:
     """Connect a container if its cluster label is in ``clusters``, and describe the outcome."""
     name = container_id[:12]
     try:
@@ -61,13 +63,13 @@ async def _join(session: Session, container_id: str, ours: Collection[str | None
         name, labels = container.name, container.config.labels or {}
         image_labels = await read_image_labels(container.image)
         refuse_inherited(name, labels, image_labels)
-        if labels.get(CLUSTER) not in ours:
+        if labels.get(CLUSTER) not in clusters:
             return ""
         request = describe_endpoint(name, labels, container.netns(), image_labels=image_labels)
         await session.ask_node(NodeName(labels[NODE]), "endpoint-create", request, LocalEndpoint)
     except NotConnectable as failure:
         return str(failure)
-    except Failure as failure:  # it has gone, or is tried again
+    except Failure as failure:  # the next round retries, if the container still exists
         return f"container {name!r}: {failure}"
     return f"container {name!r} is connected as {request.namespace}/{request.name} on {labels[NODE]}"
 

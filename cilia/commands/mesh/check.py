@@ -51,7 +51,7 @@ async def check(arguments: argparse.Namespace, session: Session) -> int:
     ours, now_ns = await _read(session), time.time_ns()
     names, local = dict.fromkeys((*staying(ours.report), *arguments.others)), cluster_names()
     answers = await asyncio.gather(*(_ask(name, arguments.others) for name in names if name not in local))
-    answers += [await _ask(name, ()) for name in names if name in local]  # each in its namespace
+    answers += [await _ask(name, ()) for name in names if name in local]  # serially: each enters a netns
     reached = {each.report.membership.name: each for each in (ours, *answers) if isinstance(each, _Answer)}
     reports = {name: each.report for name, each in reached.items()}
     checks = [found for report in reports.values() for found in check_cluster(report, now_ns)]

@@ -157,15 +157,15 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
     The timers keep their stored values unless an option sets them.
     """
     claims = way.invitation.membership
-    former = remotes_of(way.report).get(claims.name)
-    if arguments.keeps_claims:  # it runs unattended, and a cluster that was taken over claims more
-        if former is None or former.remote.leave_seconds:
+    previous = remotes_of(way.report).get(claims.name)
+    if arguments.keeps_claims:  # 'rotate' runs unattended, so it must not accept a compromised cluster's claims
+        if previous is None or previous.remote.leave_seconds:
             raise BadInput(claims.name, f"{way.session.cluster} is not connected to this cluster")
-        return Connect(former.remote, way.invitation.credentials)
+        return Connect(previous.remote, way.invitation.credentials)
     say(f"{claims.name}: {describe_claims(claims)}; exported at {','.join(way.invitation.endpoints)}")
-    if former and (changed := describe_difference(former.remote.membership, claims)):
+    if previous and (changed := describe_difference(previous.remote.membership, claims)):
         warn(f"{claims.name} now has {changed}")
-    timers = {field: getattr(former.remote, field) for field in TIMERS} if former else {}
+    timers = {field: getattr(previous.remote, field) for field in TIMERS} if previous else {}
     timers |= {field: seconds for field in TIMERS if (seconds := getattr(arguments, field)) is not None}
     return Connect(Remote(claims, way.invitation.endpoints, **timers), way.invitation.credentials)
 

@@ -56,7 +56,7 @@ def hand_over(arguments: argparse.Namespace, session: Session, name: str) -> Ite
 
 def revoke(arguments: argparse.Namespace, session: Session, name: str) -> None:
     """Revoke all certificates issued to a remote cluster, or warn that the user must do so."""
-    if session.credentials is None or is_kubernetes(arguments):  # neither has a list
+    if session.credentials is None or is_kubernetes(arguments):  # there is no revocation list
         return
     principal = Principal(Role.PEER, name)
     try:

@@ -32,7 +32,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
     """Remove both directions of a connection."""
-    if ":" in arguments.other:  # a context of kubectl: only the cluster knows its name
+    if ":" in arguments.other:  # k8s:CONTEXT does not contain the cluster's name
         async with open_other(arguments.other) as other:
             name = other.cluster
     else:
@@ -62,5 +62,5 @@ async def _leave(arguments: argparse.Namespace, session: Session, name: str, gra
         note(f"{session.cluster} {done}")
     else:
         warn(f"{session.cluster} is not connected to {name!r}{suggest(name, remotes)}")
-    revoke(arguments, session, name)  # an invitation may be out
+    revoke(arguments, session, name)  # even without a connection, an invitation may have been issued
     return name in remotes

@@ -21,9 +21,9 @@ def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
     """Yield the problems between clusters: conflicts, and outdated or missing connections."""
     members = {name: {name, *staying(report)} for name, report in reports.items()}
     sound = {name for name, report in reports.items() if not flaw(report.membership)}
-    everybody = set[str]().union(*members.values())
+    all_clusters = set[str]().union(*members.values())
     for ours, report in reports.items():
-        for name in sorted(everybody - {ours}):
+        for name in sorted(all_clusters - {ours}):
             theirs, known = reports.get(name), remotes_of(report).get(name)
             part, advice = f"{ours} <- {name}", f"'cilia --cluster {ours} mesh connect {name}'"
             if (

@@ -39,7 +39,7 @@ def add_verbs(verbs: Nouns) -> None:
     """Add the subcommand."""
     summary = "print an invitation for another cluster's admin; it contains a private key"
     parser = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
-    parser.add_argument("other", metavar="CLUSTER", help="the name of the other cluster")
+    parser.add_argument("other", metavar="CLUSTER", help="name of the cluster to invite")
     add_directory(parser)
 
 
@@ -58,7 +58,7 @@ async def invite(arguments: argparse.Namespace, session: Session) -> None:
 async def fit_report(session: Session) -> MeshReport:
     """Return a cluster's mesh report. Fail if it has no remote cluster and may not join a mesh."""
     report = await survey(session)
-    if report.unfit and not report.remotes:  # or one conflict would stop the renewal of all certificates
+    if report.unfit and not report.remotes:  # in a mesh, a conflict must not block certificate renewal
         raise Failure(f"{session.cluster} can't be part of a mesh: {report.unfit}")
     return report
 

@@ -21,6 +21,6 @@ def describe_claims(membership: Membership) -> str:
 
 def describe_difference(before: Membership, after: Membership) -> str:
     """Describe the properties that have changed; return an empty string if none has."""
-    former = claims_of(before)
-    changed = [(name, value) for name, value in claims_of(after).items() if value != former[name]]
-    return "; ".join(f"{name} {value} instead of {former[name]}" for name, value in changed)
+    previous = claims_of(before)
+    changed = [(name, value) for name, value in claims_of(after).items() if value != previous[name]]
+    return "; ".join(f"{name} {value} instead of {previous[name]}" for name, value in changed)

@@ -45,7 +45,7 @@ def add_verb(verbs: Nouns) -> None:
     for flags, metavar, read, summary in (
         (("-f", "--filename"), "PATH", str, "file, directory or - to check instead of the cluster"),
         (("--values",), "FILE", str, "Cilium's Helm values, instead of those that the check finds"),
-        (("--var",), "NAME=VALUE", parse_pair, "value of ${NAME} in the files"),
+        (("--var",), "NAME=VALUE", parse_pair, "value to substitute for ${NAME} in the files"),
         (("--pod-network",), "CIDR", parse_network, "pod network, instead of the one in Cilium's values"),
     ):
         parser.add_argument(
@@ -94,7 +94,9 @@ def _check_files(arguments: argparse.Namespace) -> MigrationReport:
         installations = find_installations(repository)
     report = build_report(repository.documents, installations, pod_networks=arguments.pod_network, unread=unread)
     if not report.findings:
-        raise BadInput(", ".join(arguments.filename), "found nothing of Cilium; pass Helm values with --values")
+        raise BadInput(
+            ", ".join(arguments.filename), "found no Cilium objects or configuration; pass Helm values with --values"
+        )
     return report
 
 
@@ -125,7 +127,9 @@ def _print(report: MigrationReport, *, shows_all: bool) -> None:
 def _write_values(report: MigrationReport, path: Path) -> None:
     texts = {yaml.safe_dump(values) for values in report.values.values()}
     if len(texts) != 1:
-        found = f"different installations of Cilium ({', '.join(report.values)})" if texts else "no values of Cilium"
+        found = (
+            f"different installations of Cilium ({', '.join(report.values)})" if texts else "no Helm values of Cilium"
+        )
         raise BadInput("--write-values", f"found {found}; select one with -f or --values")
     try:
         with path.open("x", encoding="utf-8") as file:

@@ -83,7 +83,9 @@ def clean(arguments: argparse.Namespace) -> int:
     else:
         first = int(is_local)
         rows = [(at.node, at.outcome, at.kind, ": ".join(filter(None, (at.name, at.reason))))[first:] for at in items]
-        arguments.output.table(("node", "outcome", "kind", "detail")[first:], rows, empty="found nothing of Cilium")
+        arguments.output.table(
+            ("node", "outcome", "kind", "detail")[first:], rows, empty="Cilium has left nothing to remove"
+        )
     return int(any(each.outcome is Outcome.FAILED for each in items))
 
 

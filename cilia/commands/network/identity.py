@@ -43,7 +43,7 @@ class IdentityView(Struct, frozen=True):
 def add_parser(nouns: Nouns) -> None:
     """Add the command."""
     examples = "  cilia identity list -n shop -l app=web\n  cilia identity get 4711\n"
-    for parser in add_listing(noun(nouns, "identity"), with_session(show), IdentityView, "identities", examples):
+    for parser in add_listing(noun(nouns, "identity"), with_session(show), IdentityView, "list identities", examples):
         add_scope(parser)
         add_selector(parser)
 

@@ -95,7 +95,7 @@ async def check_tables(arguments: argparse.Namespace, session: Session) -> int:
     if arguments.output.is_data:
         arguments.output.data([ContradictionView(*each) for each in found])
     elif found:
-        arguments.output.table(("address", "what is wrong"), found, empty="")
+        arguments.output.table(("address", "problem"), found, empty="")
     else:
         note(
             f"{len(endpoints)} endpoints and {len(nodes)} nodes: no address is duplicated or outside its node's blocks"

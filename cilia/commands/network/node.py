@@ -26,7 +26,7 @@ class NodeView(Node, frozen=True):
 def add_parser(nouns: Nouns) -> None:
     """Add the command."""
     verbs = noun(nouns, "node")
-    for parser in add_listing(verbs, with_session(show), NodeView, "nodes", "  cilia node list -l zone=a\n"):
+    for parser in add_listing(verbs, with_session(show), NodeView, "list nodes", "  cilia node list -l zone=a\n"):
         add_selector(parser)
     delete = command(
         verbs,

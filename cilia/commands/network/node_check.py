@@ -56,7 +56,7 @@ def add_verb(verbs: Nouns) -> None:
         metavar="CIDR",
         help="a pod or Service network of the cluster; repeatable",
     )
-    parser.add_argument("--etcd", metavar="HOST:PORT", help="check this etcd too")
+    parser.add_argument("--etcd", metavar="HOST:PORT", help="also check the etcd server at this address")
     parser.add_argument("--directory", type=Path, help="credentials for etcd, from 'cilia pki' (default: $CILIA_PKI)")
     add_output(parser, list[HostFinding])
 

@@ -33,8 +33,10 @@ def add_parser(nouns: Nouns) -> None:
     """Add the command. Its subcommands follow the time argument."""
     summary = NOUNS["at"].summary
     parser = nouns.add_parser("at", help=summary, description=f"{summary.capitalize()}.")
-    parser.add_argument("time", type=_parse_time, metavar="TIME", help="an age such as 2h, 2026-01-31T12:00, or now")
-    verbs = parser.add_subparsers(title="verbs", dest="verb", required=True, metavar="VERB")
+    parser.add_argument(
+        "time", type=_parse_time, metavar="TIME", help="an age such as 2h, a time such as 2026-01-31T12:00, or now"
+    )
+    verbs = parser.add_subparsers(title="subcommands", dest="verb", required=True, metavar="SUBCOMMAND")
 
     examples = "  cilia at 2h policy\n  cilia at 2h policy shop/web | cilia policy diff -f -\n"
     summary = "list the policies at that time, or print the named ones as YAML"

@@ -35,8 +35,12 @@ def add_parser(nouns: Nouns) -> None:
     add_filters(parser)
     parser.add_argument("--first", type=parse_count, metavar="N", help="show only the oldest N flows")
     parser.add_argument("--all", action="store_true", help="show all flows that the nodes have buffered")
-    parser.add_argument("--dns", action="store_true", help="include DNS queries and answers also in JSON and YAML")
-    parser.add_argument("--http", action="store_true", help="include HTTP and TLS flows also in JSON and YAML")
+    parser.add_argument(
+        "--dns", action="store_true", help="include DNS flows in JSON and YAML, which omit them by default"
+    )
+    parser.add_argument(
+        "--http", action="store_true", help="include HTTP and TLS flows in JSON and YAML, which omit them by default"
+    )
     add_output(parser, Flow, "compact", "dict", "jsonpb", default="compact")
 
 
@@ -48,7 +52,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
         await require_pods(session, arguments.terms)
     code = await printer.run(print_stream(session, agents, Relay(agents).flows(query), "flows", printer.print))
     if not (printer.printed or query.follow):
-        await require_pods(session, arguments.terms)  # only now: one that is gone may have flows
+        await require_pods(session, arguments.terms)  # checked late, because a deleted pod may have flows
         note("no flows")
     return code
 

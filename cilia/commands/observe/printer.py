@@ -103,7 +103,7 @@ class FlowPrinter:
         if width:
             widths[-1] = max(width - sum(widths) - len(GAP) * (len(widths) - 1), MIN_REST)
         else:
-            widths = [max(least, len(cell)) for least, cell in zip(widths, cells, strict=True)]
+            widths = [max(minimum, len(cell)) for minimum, cell in zip(widths, cells, strict=True)]
         if not self.printed:
             show(format_row([*columns], widths), sys.stdout, bold=True)
         show(format_row(cells, widths), sys.stdout)

@@ -66,13 +66,13 @@ async def print_stream(
                     missing.update(nodes)
                     warn(f"no response from {name_some(nodes)}: their {noun} are missing")
                 case _ if session.bus.connected or not isinstance(item, NodeNotice):
-                    _tell(item, noun)
+                    _print_notice(item, noun)
     if missing and not count and missing >= agents.nodes().keys():
         raise Unavailable(name_some(missing), f"no agent returned its {noun}")
     return count
 
 
-def _tell(notice: Notice, noun: str) -> None:
+def _print_notice(notice: Notice, noun: str) -> None:
     match notice:
         case Loss(node, cause, count):
             note(f"{node}: {count} {cause}")

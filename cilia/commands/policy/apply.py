@@ -189,7 +189,7 @@ async def _delete(arguments: argparse.Namespace, session: Session) -> int:
 async def try_to_delete(arguments: argparse.Namespace, session: Session) -> Trial:
     """Check that the selected policies can be deleted."""
     known, arguments = await session.read(POLICIES), copy(arguments)
-    keys = _doomed(arguments, known)
+    keys = _keys_to_delete(arguments, known)
     if imported := {key for key in keys if is_imported(known[key].author)}:
         if arguments.names:
             raise BadInput(display_key(min(imported)), "comes from Kubernetes; delete it with kubectl")
@@ -200,7 +200,7 @@ async def try_to_delete(arguments: argparse.Namespace, session: Session) -> Tria
     return Trial(PoliciesChanged(Revision(0), tuple(plan)), request)
 
 
-def _doomed(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:
+def _keys_to_delete(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:
     if not (arguments.names and arguments.ignore_not_found):
         return select_keys(arguments, known)
     there = []

@@ -51,7 +51,7 @@ def run(arguments: argparse.Namespace) -> int:
     """Run all cases."""
     cluster = read_cluster(arguments)
     if not cluster.description.cases:
-        raise BadInput(arguments.file, "no cases")
+        raise BadInput(arguments.file, "the file has no cases; list the expected verdicts under 'cases'")
     with note_if_slow("evaluating the cases"):
         results = run_cases(cluster)
     if arguments.output.is_data:

@@ -207,7 +207,7 @@ async def note_realisation(session: Session, realised: Realised) -> None:
 
 
 async def await_realised(
-    session: Session, revision: Revision, timeout_seconds: float, *, owner: str = "policy", whose: str = ""
+    session: Session, revision: Revision, timeout_seconds: float, *, owner: str = "policy", name_prefix: str = ""
 ) -> Realised:
     """Wait until the nodes have acknowledged a revision, or until the timeout. Print the
     stragglers.
@@ -224,14 +224,14 @@ async def await_realised(
         realised = await session.bus.request(subject, request, Realised, timeout=seconds + 5)
         if realised.complete or loop.time() >= deadline:
             return realised
-        late = name_some(whose + node for node in realised.stragglers)
-        note(f"waiting for {late or f'the {whose}{owner} component to see the revision'}")
+        late = name_some(name_prefix + node for node in realised.stragglers)
+        note(f"waiting for {late or f'the {name_prefix}{owner} component to see the revision'}")
 
 
 async def _stale_nodes(session: Session) -> dict[NodeName, Staleness]:
     try:
         return await session.stale_nodes()
-    except Unavailable:  # the stragglers' names are worth more than why they are late
+    except Unavailable:  # the stragglers are still listed, without the reason
         return {}
 
 
@@ -254,9 +254,9 @@ def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness]
     if not times:
         return f"revision {realised.revision} affects no endpoint"
     slowest = max(realised.nodes, key=lambda node: node.milliseconds)
-    whom = f" for {count(endpoints, 'endpoint')}" if endpoints else ""
+    scope = f" for {count(endpoints, 'endpoint')}" if endpoints else ""
     return (
-        f"revision {realised.revision} is in effect{whom} on {count(len(times), 'node')}: "
+        f"revision {realised.revision} is in effect{scope} on {count(len(times), 'node')}: "
         f"median {percentile(times, 50):.1f} ms, 99th percentile {percentile(times, 99):.1f} ms, "
         f"slowest {slowest.milliseconds:.1f} ms ({slowest.node})"
     ) + (f", of which {realised.storing_milliseconds:.1f} ms to store it" if realised.storing_milliseconds else "")

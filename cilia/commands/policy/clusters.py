@@ -171,14 +171,14 @@ async def _find_revision(session: Session, mark: str) -> Revision | None:
 
 async def _follow(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ClusterChange:
     """Wait for a change with ``--wait``, and return its report. Stragglers get a cluster prefix."""
-    dry, realised, whose = is_dry(arguments), None, f"{session.cluster}/"
+    dry, realised, name_prefix = is_dry(arguments), None, f"{session.cluster}/"
     warnings = await find_warnings(session, changed, dry=dry)
     if arguments.wait and not dry:
-        found = await _outcome(await_realised(session, changed.revision, arguments.timeout, whose=whose))
+        found = await _outcome(await_realised(session, changed.revision, arguments.timeout, name_prefix=name_prefix))
         if isinstance(found, Failure):
             warnings, realised = (*warnings, str(found)), Realised(changed.revision, False, (), ())
         else:
-            realised = replace(found, stragglers=tuple(NodeName(whose + node) for node in found.stragglers))
+            realised = replace(found, stragglers=tuple(NodeName(name_prefix + node) for node in found.stragglers))
     report = ChangeReport(changed.revision, changed.changes, changed.forecast, dry, warnings, realised)
     return ClusterChange(session.cluster, report)
 

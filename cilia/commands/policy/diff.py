@@ -62,7 +62,9 @@ def add_verbs(verbs: Nouns) -> None:
     )
     add_files(diff, required=False)
     add_namespace(diff)
-    diff.add_argument("--delete", action="append", default=[], metavar="NAME", help="policy to remove; repeatable")
+    diff.add_argument(
+        "--delete", action="append", default=[], metavar="NAME", help="simulate the deletion of this policy; repeatable"
+    )
     diff.add_argument(
         "--fail-on",
         type=FailOn,

@@ -82,7 +82,7 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
         peer.add_argument(f"--{side}", metavar="NAME", help=END if side == "from" else f"a DNS name, {END}")
         peer.add_argument(f"--{side}-labels", metavar="KEY=VALUE,...", help="a hypothetical pod with these labels")
         parser.add_argument(
-            f"--{side}-namespace", metavar="NAME", help="namespace of that pod (default: the value of -n)"
+            f"--{side}-namespace", metavar="NAME", help=f"namespace for --{side}-labels (default: the value of -n)"
         )
     parser.add_argument("--port", help="destination port: 80/TCP, a named port such as http/TCP, or 8/ICMP")
     parser.add_argument(
@@ -93,7 +93,10 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
         help="name by which the source looked up the destination; repeatable",
     )
     parser.add_argument(
-        "--query", default="", metavar="NAME", help="a DNS query for this name to the destination (default port 53/UDP)"
+        "--query",
+        default="",
+        metavar="NAME",
+        help="explain a DNS query for this name to the destination (default port 53/UDP)",
     )
     parser.add_argument("--method", default="", help="method of an HTTP request (default GET)")
     parser.add_argument("--path", default="", help="path of an HTTP request, with its query (default /)")
@@ -131,7 +134,7 @@ def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
         labels = tuple(filter(None, (values[f"{side}_labels"] or "").split(",")))
         name = "" if labels else values[side] or next(words, "")
         if not name and not labels:
-            raise BadInput(f"--{side}", f"is missing: {END}")
+            raise BadInput(f"--{side}", f"is missing: specify {END}")
         name, port = name.removeprefix("reserved:").removeprefix("identity "), ""
         if found := _WITH_PORT.fullmatch(name):
             name, port = found["ipv6"] or found["name"], found["port"]
@@ -142,7 +145,7 @@ def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
     if arguments.query and "/" not in port:
         port += "/UDP"
     if not port:
-        raise BadInput("--port", "is missing, such as 80/TCP or 8/ICMP")
+        raise BadInput("--port", "is missing: specify a port such as 80/TCP or 8/ICMP")
     if surplus := next(words, ""):
         raise BadInput(surplus, "unexpected argument: a flow has only a source, a destination and a port")
     return ExplainFlow(

@@ -104,7 +104,7 @@ def _files(path: str, *, recursive: bool) -> Iterator[str]:
         yield path
         return
     below = (each.relative_to(path) for each in Path(path).glob("**/*" if recursive else "*") if not each.is_dir())
-    found = sorted(each for each in below if each.suffix in SUFFIXES and "/." not in f"/{each}")  # hidden: copies
+    found = sorted(each for each in below if each.suffix in SUFFIXES and "/." not in f"/{each}")  # skips hidden
     if not found:
         raise BadInput(
             path,

@@ -30,9 +30,13 @@ def add_verbs(verbs: Nouns) -> None:
         "exit codes: 0 exact, 1 a recorded flow is lost or extra traffic is allowed, 2 invalid input\n",
     )
     parser.add_argument("--from-flows", action="store_true", required=True, help="generate from recorded flows")
-    parser.add_argument("-n", "--namespace", default="", help="for the workloads of this namespace")
-    parser.add_argument("--workload", default="", metavar="NAMESPACE/NAME", help="for this workload")
-    parser.add_argument("-l", "--labels", default="", metavar="KEY=VALUE,...", help="for workloads with these labels")
+    parser.add_argument("-n", "--namespace", default="", help="only for the workloads of this namespace")
+    parser.add_argument(
+        "--workload", default="", metavar="NAMESPACE/NAME", help="generate policies only for this workload"
+    )
+    parser.add_argument(
+        "-l", "--labels", default="", metavar="KEY=VALUE,...", help="only for workloads with these labels"
+    )
     parser.add_argument(
         "--most-addresses",
         type=parse_count,
@@ -59,7 +63,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 
 def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
-    """Generate policies, and print how they fared in a check against the recorded flows."""
+    """Generate policies, verify them against the recorded flows, and print both."""
     try:
         labels = parse_labels(filter(None, arguments.labels.split(",")))
     except BadLabel as error:
@@ -76,7 +80,7 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     )
     if not proposal.policies:
         raise BadInput("policy generate", "no allowed flow was recorded for a matching workload")
-    if arguments.output.is_data and arguments.output.form != "yaml":  # YAML is what can be applied
+    if arguments.output.is_data and arguments.output.form != "yaml":  # -o yaml prints only the policies
         arguments.output.data(proposal)
     else:
         print(yaml.safe_dump_all(proposal.policies, sort_keys=False, allow_unicode=True), end="")
@@ -85,7 +89,7 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
         note(each)
     if any("toFQDNs" in rule for policy in proposal.policies for rule in policy["spec"]["egress"]):
         note(
-            "toFQDNs allows only addresses that were looked up under a DNS rule: a pod that had none loses its "
+            "toFQDNs allows only addresses that were looked up under a DNS rule: a pod without such a rule so far loses its "
             "connections until it looks the names up again, so apply the policies in audit mode first"
         )
     return int(not proposal.proof.is_exact)
@@ -93,8 +97,8 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
 
 def _note(proof: Proof) -> None:
     note(
-        f"verified by the policy engine: {count(proof.kept, 'side')} of recorded allowed flows stay allowed, "
-        f"{proof.refused} others that were tried are denied"
+        f"verified by the policy engine: the policies still allow {count(proof.kept, 'recorded flow')} "
+        f"(ingress and egress count separately), and deny {count(proof.refused, 'other tested flow')}"
     )
     for title, flows in (("NOT KEPT", proof.lost), ("OPENED", proof.opened)):
         for flow in flows:

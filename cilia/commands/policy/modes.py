@@ -31,14 +31,14 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "mode",
         with_session(show_or_set_mode),
-        "show or set the enforcement mode: deny by default where a policy isolates a pod, always, or never",
+        "show or set the enforcement mode, which decides whether pods deny traffic by default",
         "  cilia policy mode\n  cilia policy mode always --wait\n",
     )
     mode.add_argument(
         "mode",
         nargs="?",
         choices=[each.value for each in Mode],
-        help="new mode; with 'never', no policy has any effect",
+        help="default: only pods that a policy selects deny by default; always: all pods do; never: no policy has any effect",
     )
     audit = command(
         verbs,

@@ -88,7 +88,7 @@ def with_recorded(
 
     def command(arguments: argparse.Namespace) -> int | None:
         recorded = _from_files(arguments) if arguments.flows else asyncio.run(_from_cluster(arguments))
-        with note_if_slow(f"judging {count(len(recorded.flows), 'flow')}"):
+        with note_if_slow(f"evaluating {count(len(recorded.flows), 'flow')}"):
             return run(arguments, recorded)
 
     return command
@@ -121,7 +121,7 @@ async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
         for key, each in parsed.items():
             if each.problem:
                 warn(
-                    f"{display_key(key)} is unreadable and is evaluated as it is enforced, failing closed: {each.problem}"
+                    f"{display_key(key)} is unreadable, so it fails closed here as it does on the nodes: {each.problem}"
                 )
         options = enforcement_among(parsed.values()).unaudited(Options(cluster=session.cluster))
         services = cache(lambda: asyncio.run(_fetch_services(arguments)))

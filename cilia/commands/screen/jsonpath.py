@@ -65,7 +65,7 @@ def _path(text: str) -> Callable[[Any], list[Any]]:
         root = {"items": data} if isinstance(data, list) and steps.startswith(".items") else data
         try:
             return [found.value for found in path.find(root)]
-        except (LookupError, TypeError):  # an index of what is no list
+        except (LookupError, TypeError):  # the path indexes a value that is not a list
             return []
         except re.error as error:
             raise BadInput(text, f"invalid regular expression: {error}") from error

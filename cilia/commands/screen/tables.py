@@ -41,13 +41,15 @@ def _total(widths: Sequence[int]) -> int:
     return sum(widths) + len(GAP) * (len(widths) - 1)
 
 
-def _narrow(cells: Sequence[Sequence[str]], widths: list[int], room: int) -> list[int]:
+def _narrow(cells: Sequence[Sequence[str]], widths: list[int], max_width: int) -> list[int]:
     """Shrink the widest columns until the table fits. Words are split only as a last resort."""
-    if _total(widths) <= room:
+    if _total(widths) <= max_width:
         return widths
     words = [max(len(word.rstrip()) for word in _WORD.findall(" ".join(column))) for column in zip(*cells, strict=True)]
-    for least in (words, [1] * len(widths)):
-        while _total(widths) > room and (yielding := [at for at, each in enumerate(least) if widths[at] > each]):
+    for min_widths in (words, [1] * len(widths)):
+        while _total(widths) > max_width and (
+            yielding := [at for at, each in enumerate(min_widths) if widths[at] > each]
+        ):
             widths[max(yielding, key=widths.__getitem__)] -= 1
     return widths
 

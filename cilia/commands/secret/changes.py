@@ -38,13 +38,17 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia secret create generic roots --from-file ca.crt=roots.pem --replace\n"
     )
     parser = command(verbs, "create", create, "create a secret from files", examples)
-    parser.add_argument("type", choices=("generic", "tls"), help="tls requires --cert and --key")
+    parser.add_argument("type", choices=("generic", "tls"), help="type of the secret; tls requires --cert and --key")
     parser.add_argument("name", metavar="NAME", help="name, or namespace/name")
     parser.add_argument("--cert", metavar="FILE", help=f"PEM certificate chain, stored as {CERTIFICATE}")
     parser.add_argument("--key", metavar="FILE", help=f"PEM private key, stored as {PRIVATE_KEY}")
     for option, metavar, summary in (
-        ("--from-file", "[ITEM=]FILE", "item from a file, or with ITEM=- from standard input; repeatable"),
-        ("--from-literal", "ITEM=VALUE", "item with this value, which the process list shows; repeatable"),
+        ("--from-file", "[ITEM=]FILE", "add an item from a file; ITEM=- reads standard input; repeatable"),
+        (
+            "--from-literal",
+            "ITEM=VALUE",
+            "add an item with this value, which other users can see in the process list; repeatable",
+        ),
     ):
         parser.add_argument(option, action="append", default=[], metavar=metavar, help=summary)
     parser.add_argument("--replace", action="store_true", help="overwrite the secret if it exists")

@@ -53,7 +53,7 @@ def add_verbs(verbs: Nouns) -> None:
     delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
     for thing in ("slice", "pool"):
         delete.add_argument(
-            f"--{thing}", action="append", default=[], metavar="NAME", help=f"{thing} to delete; repeatable"
+            f"--{thing}", action="append", default=[], metavar="NAME", help=f"name of a {thing} to delete; repeatable"
         )
     add_files(delete, required=False, things="services")
     add_change(delete, ServicesReport)
@@ -62,11 +62,13 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia service mark shop/catalog 10.244.1.7 --weight 10\n"
     )
     mark = command(
-        verbs, "mark", mark_backend, "override a backend's state or weight for as long as it is a backend", examples
+        verbs, "mark", mark_backend, "override a backend's state or weight until it leaves the Service", examples
     )
     mark.add_argument("name", metavar="SERVICE", help=NAME)
     mark.add_argument("backend", metavar="BACKEND", help="backend address, pod name, or CLUSTER/POD")
-    mark.add_argument("--state", choices=MARKS, metavar="STATE", help=f"{', '.join(MARKS)}; active clears the override")
+    mark.add_argument(
+        "--state", choices=MARKS, metavar="STATE", help=f"new state: {', '.join(MARKS)}; active clears the override"
+    )
     mark.add_argument(
         "--weight",
         type=partial(parse_number, MAX_WEIGHT),

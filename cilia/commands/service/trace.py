@@ -59,9 +59,12 @@ def add_verbs(verbs: Nouns) -> None:
     )
     summary = "show which backend a client would get, why, and the policy verdict"
     parser = command(verbs, "trace", with_session(trace), summary, examples)
-    parser.add_argument("--from", dest="client", required=True, help="a pod, node/NAME, or an address")
+    parser.add_argument("--from", dest="client", required=True, help="the client: a pod, node/NAME, or an address")
     parser.add_argument(
-        "--to", required=True, metavar="FRONTEND", help="ADDRESS:PORT or SERVICE[:PORT], optionally with /UDP"
+        "--to",
+        required=True,
+        metavar="FRONTEND",
+        help="the destination: ADDRESS:PORT or SERVICE[:PORT], optionally with /UDP",
     )
     parser.add_argument("--node", metavar="NAME", help="node at which an external client arrives (default: any)")
     port = partial(parse_number, 0xFFFF)

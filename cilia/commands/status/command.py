@@ -36,7 +36,7 @@ def add_parser(nouns: Nouns) -> None:
     parser.add_argument("--brief", action="store_true", help="print only the summary line")
     parser.add_argument("--strict", action="store_true", help="also exit with code 1 for warnings")
     parser.add_argument("--wait", action="store_true", help="repeat the check until it succeeds")
-    fresh = f"ask every agent; by default, a cluster of over {SMALL_CLUSTER_NODES} nodes is shown as of its heartbeats"
+    fresh = f"query every agent; by default, above {SMALL_CLUSTER_NODES} nodes, their last heartbeats are used"
     parser.add_argument("--fresh", action="store_true", help=fresh)
     add_seconds(parser, "--timeout", 300.0, "timeout for --wait (default %(default)s)")
     add_output(parser, StatusReport)
@@ -47,13 +47,13 @@ async def show(arguments: argparse.Namespace) -> int:
     codes = {Verdict.OK: 0, Verdict.WARNING: int(arguments.strict), Verdict.DEGRADED: 1, Verdict.UNREACHABLE: 3}
     if is_only_kubernetes(arguments):
         arguments.cluster = KUBERNETES
-    clock, told = asyncio.get_running_loop().time, ""
+    clock, reported = asyncio.get_running_loop().time, ""
     deadline = clock() + arguments.timeout
     with note_if_slow("waiting for unresponsive components"):
         while codes[(report := await _examine(arguments)).verdict] and arguments.wait and clock() < deadline:
-            if report.summary != told:
-                told = report.summary
-                note(f"waiting: {told}")
+            if report.summary != reported:
+                reported = report.summary
+                note(f"waiting: {reported}")
             await asyncio.sleep(PAUSE_SECONDS)
     if arguments.output.is_data:
         arguments.output.data(report)
@@ -81,27 +81,27 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
 
 
 def _print(output: Output, report: StatusReport) -> None:
-    most = None if output.form == "wide" else MAX_ROWS
-    checks = merge_similar(report.checks) if most and len(report.checks) > most else report.checks
+    max_rows = None if output.form == "wide" else MAX_ROWS
+    checks = merge_similar(report.checks) if max_rows and len(report.checks) > max_rows else report.checks
     agents = report.agents
-    if most and len(agents) > most:
-        shown = LARGE_CLUSTER_ROWS if len(agents) > SMALL_CLUSTER_NODES else most
+    if max_rows and len(agents) > max_rows:
+        shown = LARGE_CLUSTER_ROWS if len(agents) > SMALL_CLUSTER_NODES else max_rows
         agents = tuple(sorted(agents, key=lambda agent: agent.state is AgentState.READY)[:shown])
     say()
-    rows = [(check.part, check.level.upper(), check.detail) for check in checks[:most]]
+    rows = [(check.part, check.level.upper(), check.detail) for check in checks[:max_rows]]
     output.table(("part", "state", "detail"), rows, empty="")
     if report.agents:
         say()
         columns = ("node", "state", "endpoints", "tables", "memory", "up", "address", "pod cidrs")
         output.table(columns, [*map(_row, agents)], empty="", extra=columns[-2:])
-    if matrix := draw_matrix(report.agents, None if most is None else terminal.width_of(sys.stdout)):
+    if matrix := draw_matrix(report.agents, None if max_rows is None else terminal.width_of(sys.stdout)):
         say()
         terminal.show(matrix[0], sys.stdout, bold=True)
         terminal.show("\n".join(matrix[1:]), sys.stdout)
     if faults := find_faults(report.agents):
         say()
-        output.table(("node", "is", "from", "probes"), faults[:most], empty="")
-    if most and max(len(report.checks), len(report.agents), len(faults)) > most:
+        output.table(("node", "is", "from", "probes"), faults[:max_rows], empty="")
+    if max_rows and max(len(report.checks), len(report.agents), len(faults)) > max_rows:
         note("long tables are shortened; -o wide shows all rows")
 
 

@@ -36,7 +36,7 @@ class Collection:
                 return await reading
         except TimeoutError:
             self.failures[name] = f"timed out after {self.seconds:g} s"
-        except Exception as error:  # a part's border: the archive is for when things are broken
+        except Exception as error:  # a sysdump must work on a broken cluster, whatever fails
             self.failures[name] = str(error) or type(error).__name__
         return None
 

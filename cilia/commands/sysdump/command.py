@@ -77,7 +77,7 @@ def dump(arguments: argparse.Namespace) -> None:
     if arguments.file == STDOUT and sys.stdout.isatty():
         raise OnTerminal
     collection = Collection(arguments.timeout)
-    with note_if_slow("collecting"):
+    with note_if_slow("collecting diagnostics"):
         cluster = asyncio.run(_collect(arguments, collection))
     name = f"cilia-sysdump-{cluster}-{time.strftime('%Y%m%dT%H%M%S')}"
     path = arguments.file or Path(f"{name}.tar.gz")

@@ -95,13 +95,13 @@ async def _collect_service(session: Session, collection: Collection, service: st
 
 
 async def _collect_optional(session: Session, collection: Collection, service: str) -> None:
-    with suppress(Refused, Unavailable):  # a cluster may have none
+    with suppress(Refused, Unavailable):  # the component is optional
         for report in await session.ask_replicas(service, "report", Empty(), Report):
             _put_report(collection, f"services/{service}/{report.name}", report)
 
 
 async def _collect_mesh(session: Session, collection: Collection) -> None:
-    with suppress(Refused, Unavailable):  # likewise
+    with suppress(Refused, Unavailable):  # the mesh component is optional
         collection.put("mesh.json", await session.request("mesh", "survey", Empty(), MeshReport))
         await collection.add(f"tables/{REMOTE_NODES.name}.json", _rows(session, REMOTE_NODES))
 
@@ -135,7 +135,7 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
     if any(each.name in PACKED_MAPS for each in maps.maps):  # older agents lack the maps and the call
         await collection.add(f"{folder}/fqdn.json", ask("fqdn-list", ListFqdns(expired=True), FqdnPage))
     for each in maps.maps:
-        if each.entries >= 0 and each.name not in PACKED_MAPS:  # a ring or an index has none to show
+        if each.entries >= 0 and each.name not in PACKED_MAPS:  # some maps, such as rings, cannot be listed
             asking = ask("map-get", MapQuery(each.name, ENTRIES), MapContents)
             await collection.add(f"{folder}/maps/{each.name}.json", asking)
 

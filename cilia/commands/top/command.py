@@ -60,7 +60,7 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
     excluded = (*wanted.excluded, FlowFilter(kinds=(FlowKind.TRACE,)))
     wanted = replace(wanted, excluded=excluded, records_seconds=RECORDS_SECONDS, rate=RATE)
     async with observe(session.bus, wanted) as backlog:
-        await _collect(backlog, Tally(), 1 + LAG_SECONDS - time.time() % 1)  # records of a part of a second
+        await _collect(backlog, Tally(), 1 + LAG_SECONDS - time.time() % 1)  # discards the first partial second
         await note_listening()
         began = time.monotonic()
         for _ in itertools.islice(itertools.count(), arguments.count):
@@ -98,7 +98,7 @@ def _print(arguments: argparse.Namespace, frame: TrafficFrame) -> None:
     size = None
     if arguments.output.form != "wide" and clear_screen(sys.stdout):
         columns, lines = os.get_terminal_size(sys.stdout.fileno())
-        size = (columns or 80, (lines or 24) - 1)  # room for a warning
+        size = (columns or 80, (lines or 24) - 1)  # leaves a line for a warning
     summary, heading, rest = lay_out_frame(frame, arguments.by, size)
     show(summary, sys.stdout)
     show(heading, sys.stdout, bold=True)

@@ -66,8 +66,8 @@ def lay_out_frame(frame: TrafficFrame, by: str, size: tuple[int, int] | None) ->
     summary = "{}  {} flows/s  {} drops/s  {}/s".format(format_time(frame.time_ns), *_numbers(frame.total))
     notes = [f"warning: rates are understated, {count(frame.missed, 'event')} missed"] if frame.missed else []
     rows = frame.rows
-    if size and len(rows) > (room := max(size[1] - 3 - len(notes), 1)):  # the cursor has a line too
-        rows, notes = rows[: room - 1], [f"and {len(rows) - room + 1:,} more", *notes]
+    if size and len(rows) > (max_rows := max(size[1] - 3 - len(notes), 1)):  # the cursor has a line too
+        rows, notes = rows[: max_rows - 1], [f"and {len(rows) - max_rows + 1:,} more", *notes]
     titles = ("SOURCE", "DESTINATION") if by == "pair" else (by.upper(),)
     names = [titles, *((row.name, row.peer)[: len(titles)] for row in rows)]
     numbers = [("FLOWS/S", "DROPS/S", "BYTES/S"), *map(_numbers, rows)]

@@ -30,7 +30,7 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia trace shop/db\n  cilia trace -n shop db --count 1 --timeout 30 -o json\n\n"
         "Run this as root on the pod's node. It needs bcc (python3-bpfcc).\n",
     )
-    parser.add_argument("name", metavar="POD", help="[namespace/]name")
+    parser.add_argument("name", metavar="POD", help="pod to trace, as [namespace/]name")
     add_namespace(parser)
     parser.add_argument("--count", type=parse_count, metavar="N", help="exit after N lines")
     add_seconds(parser, "--timeout", None, "exit after this time; exit code 3 if --count is not reached")

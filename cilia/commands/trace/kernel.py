@@ -32,7 +32,7 @@ def read_facts(btf: Btf) -> KernelFacts:
     named = {each.name: each for each in btf.records.values() if each.kind in (Kind.STRUCT, Kind.ENUM, Kind.TYPEDEF)}
     try:
         prototype = btf.records[btf.records[named["btf_trace_kfree_skb"].size].size]
-        macros = {"TRACEPOINT_ARGUMENTS": len(prototype.rest) - 1}  # the first is the probe's own
+        macros = {"TRACEPOINT_ARGUMENTS": len(prototype.rest) - 1}  # the first argument is the probe's data
         for name, members in _MEMBERS.items():
             offsets = dict(_offsets(btf, named[name]))
             macros |= {f"{name}_{member}".upper(): offsets[member] for member in members}

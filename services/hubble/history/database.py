@@ -63,7 +63,7 @@ class Database:
         self._readers = asyncio.Lock()
         self._connection: Connection | None = None
         self._inode = 0
-        self._trouble = ""
+        self._last_error = ""
         self.counters = DatabaseCounters()
         self.used_bytes = 0
 
@@ -98,15 +98,15 @@ class Database:
         except (OSError, sqlite3.DatabaseError, msgspec.DecodeError, UnsupportedFormat) as error:
             self._fail(error)
             raise Unavailable("history", f"{self._path.name}: {error}") from error
-        if self._trouble and sql.total_changes > changes:
+        if self._last_error and sql.total_changes > changes:
             log.info("history database %s is writable again", self._path)
-            self._trouble = ""
+            self._last_error = ""
         return result
 
     def _fail(self, error: Exception) -> None:
         self.counters.failures += 1
-        if self._trouble != str(error):
-            self._trouble = str(error)
+        if self._last_error != str(error):
+            self._last_error = str(error)
             log.error("failed to access history database %s: %s", self._path, error)
         if getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
             self._disconnect()
@@ -174,8 +174,8 @@ def excess_bytes(sql: Connection, limit_bytes: int) -> int:
     """
     path = scalar(sql, "SELECT file FROM pragma_database_list")
     own = scalar(sql, "PRAGMA page_count") * scalar(sql, "PRAGMA page_size")
-    room = max(own + max(shutil.disk_usage(path).free - 2 * LOG_BYTES, 0), 1 << 20)
-    return max(used_bytes(sql) - int(min(limit_bytes, room) * 0.9), 0)
+    available = max(own + max(shutil.disk_usage(path).free - 2 * LOG_BYTES, 0), 1 << 20)
+    return max(used_bytes(sql) - int(min(limit_bytes, available) * 0.9), 0)
 
 
 def find_cut(oldest: Iterable[tuple[int, int]], size_bytes: int) -> int:

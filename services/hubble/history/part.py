@@ -68,7 +68,7 @@ async def _feed(bus: Bus, wanted: ObserveFlows, archive: FlowArchive) -> None:
         while True:
             if (batch := await backlog.get()) is not None:
                 archive.offer(batch)
-                await archive.make_room()
+                await archive.flush_if_filling()
 
 
 def _read_uptime(recorder: TimelineRecorder, sql: Connection) -> tuple[Span, ...]:
@@ -86,7 +86,7 @@ async def _survey(archive: FlowArchive, recorder: TimelineRecorder, replica: str
 
 async def _recall(archive: FlowArchive, recorder: TimelineRecorder, request: RecallFlows) -> RecalledFlows:
     page = await archive.recall(request)
-    with suppress(Unavailable):  # the other file's trouble
+    with suppress(Unavailable):  # a failure of the timeline must not fail a flow query
         return with_downtime(page, request, await recorder.database.read(partial(_read_uptime, recorder)))
     return with_downtime(page, request, ())
 
@@ -98,5 +98,5 @@ def _measure(metrics: Metrics, archive: FlowArchive, recorder: TimelineRecorder)
         metrics.gauge(
             "history_bytes", "bytes in use in a history database", partial(getattr, database, "used_bytes"), file=name
         )
-    text = "time since the timeline was last written"
+    text = "time since the history of policies and endpoints was last written"
     metrics.gauge("history_lag_seconds", text, lambda: (time.time_ns() - recorder.written_ns) / 1e9)

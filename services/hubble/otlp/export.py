@@ -46,7 +46,7 @@ class ExportCounters:
     exported: int = counter("flows accepted by the OTLP collector")
     failed: int = counter("flows that the OTLP collector rejected or did not acknowledge")
     lost: int = counter("flows lost before export because a buffer was full or the rate limit was exceeded")
-    refusals: int = counter("export streams refused by an agent that was at its stream limit")
+    refusals: int = counter("flow streams for the OTLP export that an agent refused at its stream limit")
 
 
 class FlowExport:
@@ -128,6 +128,6 @@ class FlowExport:
 async def _rejected(answer: ClientResponse) -> int:
     try:
         said = ExportLogsServiceResponse.FromString(await answer.content.read(ANSWER_BYTES))
-    except (DecodeError, ClientError, TimeoutError):  # it has taken them all the same
+    except (DecodeError, ClientError, TimeoutError):  # the 2xx status means that it accepted them
         return 0
     return max(0, said.partial_success.rejected_log_records)

@@ -77,7 +77,7 @@ class Gate:
         if request.headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
             raise web.HTTPForbidden(
                 text="cross-site requests are not allowed"
-            )  # by <img>: with certificate, without Origin
+            )  # an <img> request has the certificate, but no Origin
         if not self.admits(request):
             raise web.HTTPUnauthorized(text="the token is missing or wrong", headers={"WWW-Authenticate": "Bearer"})
 

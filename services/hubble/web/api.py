@@ -18,7 +18,7 @@ from services.hubble.web.overview import Surveyor
 from services.hubble.web.policies import explain, read_timeline
 from services.hubble.web.what_if import judge
 
-PATIENCE_SECONDS: Final = 20.0
+BROWSER_TIMEOUT_SECONDS: Final = 20.0
 """Timeout for a browser to accept an update, or to send a request body."""
 MAX_EXPLANATIONS: Final = 4
 
@@ -51,7 +51,7 @@ class Api:
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "X-Accel-Buffering": "no"})
 
         async def send(update: Update) -> None:
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(BROWSER_TIMEOUT_SECONDS):
                 await response.prepare(request)
                 await response.write(msgspec.json.encode(update) + b"\n")
 
@@ -61,7 +61,7 @@ class Api:
             if not response.prepared:
                 response = web.Response(status=503, text=str(errors.exceptions[0]))
             elif request.transport:
-                request.transport.abort()  # or what nobody reads would be kept
+                request.transport.abort()  # frees the output that the browser has not read
         return response
 
     async def _connection(self, request: web.Request) -> web.Response:
@@ -82,7 +82,7 @@ class Api:
         return _answer(await explain(self.feed.session, question, read_time(request.query.get("at", ""))))
 
     async def _what_if(self, request: web.Request) -> web.Response:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(BROWSER_TIMEOUT_SECONDS):
             text = await request.read()
         return _answer(await judge(self.diff_command, text))
 
@@ -91,17 +91,17 @@ def _answer(message: object) -> web.Response:
     return web.Response(body=msgspec.json.encode(message) + b"\n", content_type="application/json")
 
 
-def _bounded(call: Handler, most: int) -> Handler:
+def _bounded(call: Handler, limit: int) -> Handler:
     """Wrap a handler to limit its concurrent requests, and to turn failures into text responses."""
-    places = asyncio.Semaphore(most)
+    semaphore = asyncio.Semaphore(limit)
 
     async def answer(request: web.Request) -> web.StreamResponse:
-        if places.locked():
+        if semaphore.locked():
             return web.Response(
-                status=503, text=f"hubble is busy: {request.path} is at its limit of concurrent requests ({most})"
+                status=503, text=f"hubble is busy: {request.path} is at its limit of concurrent requests ({limit})"
             )
         try:
-            async with places:
+            async with semaphore:
                 return await call(request)
         except (BadInput, msgspec.ValidationError) as error:
             return web.Response(status=400, text=str(error))

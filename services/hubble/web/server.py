@@ -95,9 +95,9 @@ def _evict(gate: Gate, connections: list[web.RequestHandler], admitted: Admitted
     for gone in admitted.keys() - connections:
         del admitted[gone]
     revoked = [each for each, request in admitted.items() if not gate.admits(request)]
-    for stranger in revoked + [each for each in connections if each not in admitted][:-MAX_STRANGERS]:
-        if stranger.transport:
-            stranger.transport.abort()
+    for connection in revoked + [each for each in connections if each not in admitted][:-MAX_STRANGERS]:
+        if connection.transport:
+            connection.transport.abort()
 
 
 def _application(gate: Gate, api: Api, admitted: Admitted) -> web.Application:
@@ -114,7 +114,7 @@ def _application(gate: Gate, api: Api, admitted: Admitted) -> web.Application:
 
     async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
         response.headers.update(HEADERS)
-        if request.path.startswith("/assets/") and response.status == 200:  # named by their content
+        if request.path.startswith("/assets/") and response.status == 200:  # their names have a content hash
             response.headers["Cache-Control"] = "max-age=31536000, immutable"
 
     application = web.Application(middlewares=[guard], client_max_size=MAX_BODY_BYTES)

@@ -28,7 +28,7 @@ rows.
 RECORDS_SECONDS: Final = 2.0
 PERIODS: Final = 5
 """Number of record intervals over which traffic volumes are averaged."""
-_AILMENTS: Final = {
+_PROBLEMS: Final = {
     NodeState.UNAVAILABLE: "the agent does not respond",
     NodeState.BUSY: "the agent has too many observers",
 }
@@ -53,7 +53,7 @@ class View:
         self._periods = deque[tuple[float, dict[Pair, int]]](maxlen=PERIODS)
         self._period_began = now
         self._losses = Counter[LossCause]()
-        self._ailing: dict[NodeName, NodeState] = {}
+        self._failing: dict[NodeName, NodeState] = {}
 
     @property
     def is_waiting(self) -> bool:
@@ -73,8 +73,8 @@ class View:
             case Loss(_, cause, count):
                 self._losses[cause] += count
             case NodeNotice(state, nodes):
-                states = self._ailing | dict.fromkeys(nodes, state)
-                self._ailing = {node: each for node, each in states.items() if each in _AILMENTS}
+                states = self._failing | dict.fromkeys(nodes, state)
+                self._failing = {node: each for node, each in states.items() if each in _PROBLEMS}
             case Caveat(text):
                 self.remarks.append(f"{text[:1].upper()}{text[1:]}.")
             case Horizon(_, nodes):
@@ -105,9 +105,9 @@ class View:
 
     def _notices(self) -> list[str]:
         notices = [*self.remarks]
-        for state, ailment in _AILMENTS.items():
-            if nodes := [node for node, each in self._ailing.items() if each is state]:
-                notices.append(f"No flows are shown from {name_some(nodes)}: {ailment}.")
+        for state, problem in _PROBLEMS.items():
+            if nodes := [node for node, each in self._failing.items() if each is state]:
+                notices.append(f"No flows are shown from {name_some(nodes)}: {problem}.")
         if self._losses:
             notices.append(f"Not shown: {', '.join(f'{count:,} {cause}' for cause, count in self._losses.items())}.")
         if self.links.refused:

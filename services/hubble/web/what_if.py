@@ -22,7 +22,7 @@ from services.hubble.web.messages import Trial
 SECONDS: Final = 120.0
 MEMORY_BYTES: Final = 2 << 30
 NICENESS: Final = 5
-_PROGRESS: Final = ("connecting", "waiting", "reading", "judging")
+_PROGRESS: Final = ("connecting", "waiting", "reading", "evaluating")
 
 
 def diff_command(cluster: str, nats: BusConfig) -> tuple[str, ...]:
@@ -46,7 +46,7 @@ async def judge(command: Sequence[str], text: bytes) -> Trial:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("CILIA_", "COLUMNS"))}
     process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment)
     try:
-        with suppress(ProcessLookupError, PermissionError):  # it has ended, or has stricter bounds
+        with suppress(ProcessLookupError, PermissionError):  # it has exited, or already has stricter limits
             resource.prlimit(process.pid, resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
             os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
         async with asyncio.timeout(SECONDS):
@@ -63,4 +63,4 @@ async def judge(command: Sequence[str], text: bytes) -> Trial:
     if process.returncode == BadInput.exit_code:
         mistakes = [line.removeprefix("<stdin>:").strip() for line in lines if line.startswith("<stdin>:")]
         raise BadInput("policy", "\n".join(mistakes or lines[-1:]))
-    raise Unavailable("what-if", lines[-1] if lines else "its process was killed")
+    raise Unavailable("what-if", lines[-1] if lines else "the process that evaluates the policy was killed")

@@ -26,7 +26,7 @@ def cluster(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch)
 @pytest.fixture(autouse=True)
 def plain_screen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Have no remarks on what takes long: that goes by the real clock, and machines are busy."""
-    monkeypatch.setattr("cilia.commands.output.PATIENCE_SECONDS", 600.0)
+    monkeypatch.setattr("cilia.commands.output.SLOW_SECONDS", 600.0)
 
 
 @pytest.fixture

@@ -34,7 +34,7 @@ def every_parser() -> Iterator[argparse.ArgumentParser]:
 WRONG_USAGE = [
     ((), "COMMAND"),
     (("bogus",), "'bogus'"),
-    (("policy",), "VERB"),
+    (("policy",), "SUBCOMMAND"),
     (("policy", "bogus"), "'bogus'"),
     (("policy", "apply"), "-f/--file"),
     (("policy", "wait", "soon"), "'soon'"),
@@ -102,7 +102,7 @@ def test_the_global_option_names_the_cluster_for_every_noun(cilia: Cilia) -> Non
 
 def test_a_bus_that_refuses_exits_with_3_and_says_where(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("cilia.commands.session.CONNECT_SECONDS", 0.5)
-    monkeypatch.setattr("cilia.commands.output.PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("cilia.commands.output.SLOW_SECONDS", 0.1)
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         url = f"nats://127.0.0.1:{held.getsockname()[1]}"

@@ -150,7 +150,7 @@ def test_values_are_written_once_and_only_for_one_installation(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("option", "data", "expected"),
     [
-        ("-f", b"", "found nothing of Cilium"),
+        ("-f", b"", "found no Cilium objects or configuration"),
         ("-f", b"a: [", "not valid YAML"),
         ("-f", b"a: \xe9", "save the file as UTF-8"),
         ("--values", b"- a", "must be a mapping"),

@@ -49,7 +49,7 @@ async def test_only_what_takes_long_is_announced(
 ) -> None:
     with note_if_slow("quick"):
         pass
-    monkeypatch.setattr("cilia.commands.output.PATIENCE_SECONDS", 0.01)
+    monkeypatch.setattr("cilia.commands.output.SLOW_SECONDS", 0.01)
     said: list[str] = []
     monkeypatch.setattr("cilia.commands.output.note", said.append)
     with note_if_slow("slow"), note_if_slow("a part of it"):

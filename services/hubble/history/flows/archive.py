@@ -51,7 +51,7 @@ class FlowArchive:
         if batch.flows or self._backlog.gaps:
             self._offered.set()
 
-    async def make_room(self) -> None:
+    async def flush_if_filling(self) -> None:
         """Write early if flows arrive in a burst, as they do after an outage."""
         if self._backlog.is_filling:
             await self.flush()
@@ -80,7 +80,7 @@ class FlowArchive:
         """Write the backlog, or count it as lost if that fails. Then enforce the age and size
         limits.
         """
-        async with self._writing:  # or callers would queue backlogs in front of a slow disk
+        async with self._writing:  # otherwise batches would pile up while the disk is slow
             count = await self._write()
             with suppress(Unavailable):
                 await self._trim(count)

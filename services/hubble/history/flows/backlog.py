@@ -28,12 +28,12 @@ REPORT_NS: Final = 1_500_000_000
 class FlowCounters:
     """Counters of the flows that the archive has written, lost or removed."""
 
-    written: int = counter("flows written to the archive")
-    missed: int = counter("flows lost, rate-limited or skipped before they reached the archive")
-    refusals: int = counter("archive streams refused by an agent that was at its stream limit")
+    written: int = counter("flows written to the flow history")
+    missed: int = counter("flows lost, rate-limited or skipped before they reached the flow history")
+    refusals: int = counter("flow streams for the history that an agent refused at its stream limit")
     dropped: int = counter("flows not archived because the disk was too slow or the write failed")
     invalid: int = counter("flows not archived because of an invalid time, address, port or size")
-    removed: int = counter("flows removed from the archive by its age or size limit")
+    removed: int = counter("flows removed from the flow history by its age or size limit")
 
 
 class Backlog:
@@ -42,10 +42,10 @@ class Backlog:
     def __init__(self, age_ns: int, counters: FlowCounters, limit_bytes: int = BACKLOG_BYTES) -> None:
         self._age_ns, self._counters, self._limit_bytes = age_ns, counters, limit_bytes
         self._flows: list[Placed] = []
-        self._room = limit_bytes
+        self._free_bytes = limit_bytes
         self._held = Counter[str]()
         self._latest: dict[str, tuple[int, int]] = {}  # node -> time and place of its last flow
-        self._heard_ns: dict[NodeName, int] = {}
+        self._last_flow_ns: dict[NodeName, int] = {}
         self.since_ns = 0
         """Unix time from which flows are expected."""
         self.gaps: dict[NodeName, HistoryGap] = {}
@@ -56,7 +56,7 @@ class Backlog:
     @property
     def is_filling(self) -> bool:
         """Whether a few more batches could exceed a node's quota."""
-        return self._room < self._limit_bytes * 3 // 4
+        return self._free_bytes < self._limit_bytes * 3 // 4
 
     def offer(self, batch: FlowBatch, now_ns: int) -> None:
         """Queue the flows that fit. A node may not use more space than remains free for the
@@ -71,11 +71,11 @@ class Backlog:
             has_ends = _is_end(flow.source, flow.source_port) and _is_end(flow.destination, flow.destination_port)
             if not (has_ends and flow.time_ns in times and size <= FLOW_BYTES):
                 self._counters.invalid += 1
-            elif self._held[flow.node] + size > self._room:
+            elif self._held[flow.node] + size > self._free_bytes:
                 self.drop(flow)
             else:
                 self._held[flow.node] += size
-                self._room -= size
+                self._free_bytes -= size
                 self._flows.append((self._place(flow), flow))
                 if flow.sequence == 1 and batch.position and batch.position.run.is_first:
                     self.first_flows[flow.node] = self._flows[-1][0]
@@ -96,17 +96,17 @@ class Backlog:
         """
         until_ns = batch.position.now_ns if batch.position else now_ns
         first_ns, last_ns = (batch.flows[0].time_ns, batch.flows[-1].time_ns) if batch.flows else (until_ns, until_ns)
-        since_ns = self._heard_ns.get(batch.node, self.since_ns)
+        since_ns = self._last_flow_ns.get(batch.node, self.since_ns)
         if not batch.lost:
             since_ns = max(since_ns, first_ns - REPORT_NS)
         if (batch.lost or batch.skipped or batch.is_refused) and until_ns in times:
             self.add_gap(HistoryGap(max(min(since_ns, first_ns, until_ns - 1), times.start), until_ns, batch.node))
         if batch.flows:
-            self._heard_ns[batch.node] = last_ns
+            self._last_flow_ns[batch.node] = last_ns
 
     def take(self) -> list[Placed]:
         """Remove and return all queued flows."""
-        flows, self._flows, self._room = self._flows, [], self._limit_bytes
+        flows, self._flows, self._free_bytes = self._flows, [], self._limit_bytes
         if flows:
             self._latest = {node: self._latest[node] for node in self._held}
         self._held.clear()

@@ -66,12 +66,12 @@ def _merge_flows(request: RecallFlows, pages: Sequence[RecalledFlows]) -> tuple[
             if page.next == following or step * place < step * following:
                 placed.setdefault(flow_key(flow), (place, flow))
     first, last = period_of(request, following)
-    found, room = list[Flow](), PAGE_BYTES
+    found, free_bytes = list[Flow](), PAGE_BYTES
     for place, group in groupby(sorted(placed.values(), key=lambda each: step * each[0]), itemgetter(0)):
         flows = [flow for _, flow in group]
         # A guessed place may be outside the page, and is then no valid cursor.
-        if found and first < place < last and (room <= 0 or len(found) + len(flows) > request.last):
+        if found and first < place < last and (free_bytes <= 0 or len(found) + len(flows) > request.last):
             return found, place
         found += flows
-        room -= len(msgspec.json.encode(flows))
+        free_bytes -= len(msgspec.json.encode(flows))
     return found, following

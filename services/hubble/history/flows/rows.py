@@ -14,12 +14,12 @@ SCHEMA: Final = f"""
 CREATE TABLE IF NOT EXISTS archive (since INTEGER, serial INTEGER);  -- one row
 CREATE TABLE IF NOT EXISTS terms (
     id INTEGER PRIMARY KEY, json TEXT UNIQUE, uses INTEGER DEFAULT 0,
-    node INTEGER  -- which brought it, and bears its weight while it stays
+    node INTEGER  -- the node that first used it; its size counts against that node
 );
 CREATE TABLE IF NOT EXISTS nodes (
     id INTEGER PRIMARY KEY, name TEXT UNIQUE,
     weight INTEGER DEFAULT 0,  -- bytes, roughly, of its flows and terms
-    since INTEGER DEFAULT 0    -- older flows of it had to make room
+    since INTEGER DEFAULT 0    -- its older flows were evicted
 );
 CREATE TABLE IF NOT EXISTS flows (
     place INTEGER,   -- its time, or a few ns more where a node gave several flows the same
@@ -83,7 +83,7 @@ class Row(NamedTuple):
 
 _decode_term: Final = msgspec.json.Decoder(Flow | Peer).decode
 _decode_numbers: Final = msgspec.json.Decoder(tuple[int, int, int, tuple[int, int, int, int, int, bool] | None]).decode
-_NOBODY: Final = Peer()
+_NO_PEER: Final = Peer()
 _UNSPECIFIED: Final = {4: Peer("0.0.0.0"), 6: Peer("::")}
 """Placeholder sources for contexts, so that a context keeps the IP family of its flows."""
 
@@ -100,7 +100,7 @@ def encode_terms(flow: Flow) -> tuple[str, str, str]:
     source_labels = _with_owner(flow.source_labels, flow.source_owner)
     destination_labels = _with_owner(flow.destination_labels, flow.destination_owner)
     return (
-        to_json(between(context, _UNSPECIFIED[flow.family] if flow.source or flow.destination else _NOBODY, _NOBODY)),
+        to_json(between(context, _UNSPECIFIED[flow.family] if flow.source or flow.destination else _NO_PEER, _NO_PEER)),
         to_json((flow.source, flow.source_identity, flow.source_endpoint, source_labels)),
         to_json((flow.destination, flow.destination_identity, flow.destination_endpoint, destination_labels)),
     )

@@ -66,15 +66,15 @@ class Search:
         """Return the next flows. A page ends between sort keys, so that any replica can
         continue.
         """
-        found, room = list[Placed](), PAGE_BYTES
+        found, free_bytes = list[Placed](), PAGE_BYTES
         for place, flows in self._places():
             if found and len(found) + len(flows) > self._request.last:
                 return self._answer(found, place)
             for flow in flows[: max(self._request.last, 0)]:
-                if room > -PAGE_BYTES:  # only forged times crowd one place so
+                if free_bytes > -PAGE_BYTES:  # only forged times put this much under one sort key
                     found.append((place, flow))
-                    room -= len(msgspec.json.encode(flow))
-            if room <= 0 or len(found) >= self._request.last or self._clock() > self._began + PAGE_SECONDS:
+                    free_bytes -= len(msgspec.json.encode(flow))
+            if free_bytes <= 0 or len(found) >= self._request.last or self._clock() > self._began + PAGE_SECONDS:
                 return self._answer(found, place + self._step)
         return self._answer(found, 0)
 

@@ -54,8 +54,8 @@ def read_page(sql: Connection, table: Table[K, V], request: ListAt) -> Page[tupl
     """
     _require_covered(sql, request.time_ns)
     held = "versions WHERE kind = ?1 AND key > ?2 AND since <= ?3 AND ?3 < until ORDER BY key LIMIT ?4"
-    most = POLICY_ROWS if table.name == POLICIES.name else ROWS
-    found = select(sql, "key, row", held, table.name, request.after, request.time_ns, most)
+    max_rows = POLICY_ROWS if table.name == POLICIES.name else ROWS
+    found = select(sql, "key, row", held, table.name, request.after, request.time_ns, max_rows)
     items, size, last = list[Any](), 0, ""
     for key, row in found:
         size += len(row.encode())
@@ -63,7 +63,7 @@ def read_page(sql: Connection, table: Table[K, V], request: ListAt) -> Page[tupl
             return Page(tuple(items), last)
         items.append((msgspec.json.decode(key, type=table.key), msgspec.json.decode(row, type=table.row)))
         last = key
-    return Page(tuple(items), last if len(found) == most else "")
+    return Page(tuple(items), last if len(found) == max_rows else "")
 
 
 def _require_covered(sql: Connection, time_ns: int) -> None:

@@ -15,7 +15,7 @@ _SIZES: Final = f"SELECT until, length(row) + 100 AS size FROM versions WHERE un
 SCHEMA: Final = f"""
 CREATE TABLE IF NOT EXISTS spans (began INTEGER PRIMARY KEY, since INTEGER, until INTEGER);
 CREATE TABLE IF NOT EXISTS versions (
-    kind TEXT, key TEXT, since INTEGER, until INTEGER, row TEXT,  -- it held in [since, until)
+    kind TEXT, key TEXT, since INTEGER, until INTEGER, row TEXT,  -- valid in [since, until)
     PRIMARY KEY (kind, key, until)
 );
 CREATE INDEX IF NOT EXISTS ended ON versions (until) WHERE until < {FOREVER};

@@ -45,8 +45,8 @@ def test_an_upgrade_stops_no_member_that_the_quorum_needs(
         ("backup", "no pod of cilia-nats is ready"),
         ("backup --directory pki", "--directory pki: "),
         ("restore /no/such --yes", "/no/such: No such file"),
-        ("restore db --name a", "--name a: it needs --data-dir"),
-        ("restore db --data-dir /no/such --control-plane a", "--control-plane a: it is for Kubernetes"),
+        ("restore db --name a", "--name a: this option needs --data-dir"),
+        ("restore db --data-dir /no/such --control-plane a", "--control-plane a: this option is only for Kubernetes"),
         ("pki rotate", "--authority: it is required"),
     ],
 )

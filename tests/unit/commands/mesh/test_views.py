@@ -56,9 +56,9 @@ def test_a_whole_mesh_has_no_fault_nor_has_one_whose_others_cannot_be_asked(full
             "error",
             "connecting; check that north:2378 is reachable from the importing cluster",
         ),
-        ({"refused": 2, "refusals": ("a: b",)}, "warning", "2 rows refused; a: b"),
+        ({"refused": 2, "refusals": ("a: b",)}, "warning", "2 imported rows refused; a: b"),
         ({"expires_ns": time.time_ns() + 9 * DAY_NS}, "warning", "'cilia --cluster west mesh rotate north' renews it"),
-        ({"expires_ns": DAY_NS}, "error", "its certificate ended on 1970"),
+        ({"expires_ns": DAY_NS}, "error", "its certificate expired on 1970"),
     ],
 )
 def test_a_fault_between_two_others_is_found(full: Mesh, fields: dict[str, Any], level: str, said: str) -> None:

@@ -98,7 +98,7 @@ async def test_a_node_pays_for_its_terms_also_when_the_flows_that_brought_them_a
         assert (await kept(archive))[:1000] == [*range(1000)]
 
 
-async def test_terms_that_only_other_nodes_still_use_make_room_too(tmp_path: Path) -> None:
+async def test_terms_that_only_other_nodes_still_use_flush_if_filling_too(tmp_path: Path) -> None:
     async with opened(tmp_path, mebibytes=1) as archive:
         await write(archive, [*bulky(range(800)), *bulky(range(800), node="other")])
         assert archive.database.used_bytes <= 1 << 20

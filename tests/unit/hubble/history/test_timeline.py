@@ -136,7 +136,7 @@ def test_many_rows_and_large_ones_come_in_pages(recording: Recording, count: int
     assert recording.at(12) == recording.rows
 
 
-def test_the_oldest_versions_make_room_and_what_still_holds_stays(recording: Recording) -> None:
+def test_the_oldest_versions_flush_if_filling_and_what_still_holds_stays(recording: Recording) -> None:
     recording.put(12, "lasting", "1")
     for second in range(12, 300):
         recording.put(second, "restless", f"{second:10000}")

@@ -66,7 +66,7 @@ async def test_files_are_for_all_under_a_strict_policy_and_nothing_beside_them(c
             assert answer.status == 401
 
 
-async def test_silent_strangers_make_room_and_viewers_stay(
+async def test_silent_strangers_flush_if_filling_and_viewers_stay(
     client: ClientSession, port: int, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "MAX_STRANGERS", 1)

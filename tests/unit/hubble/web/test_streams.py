@@ -70,7 +70,7 @@ async def test_a_viewer_who_does_not_read_is_cut_off(
 
     sources.items.put_nowait([])
     async with client.get("/api/flows"):
-        monkeypatch.setattr(api, "PATIENCE_SECONDS", 0.05)
+        monkeypatch.setattr(api, "BROWSER_TIMEOUT_SECONDS", 0.05)
         await wait_until(is_cut_off)
 
 

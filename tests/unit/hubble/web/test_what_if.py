@@ -23,7 +23,7 @@ async def test_a_body_is_bounded(client: ClientSession) -> None:
 
 async def test_warnings_are_kept_and_our_settings_are_not_inherited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CILIA_TLS", "/listeners")
-    trial = await judge(["sh"], b'echo "[$CILIA_TLS]"; echo judging 9 flows >&2; echo warning: skipped >&2')
+    trial = await judge(["sh"], b'echo "[$CILIA_TLS]"; echo evaluating 9 flows >&2; echo warning: skipped >&2')
     assert (bytes(trial.diff), trial.notes) == (b"[]", ["warning: skipped"])
 
 

@@ -24,7 +24,7 @@ def generate(*arguments: str) -> tuple[int, dict[str, Any], str]:
 def test_what_was_allowed_is_allowed_by_the_workloads_labels_and_nothing_else(flows: str) -> None:
     code, found, said = generate("--flows", flows, "--namespace", "shop")
     assert code == 0, said
-    assert "10 sides of recorded allowed flows stay allowed" in said
+    assert "the policies still allow 10 recorded flows" in said
     assert found.keys() == {"web", "db"}
     assert found["db"]["spec"] == {
         "endpointSelector": {"matchLabels": {"app": "db"}},
