@@ -1,6 +1,8 @@
-"""The one place that calls the kernel's bpf(2), through libbpf.
+"""Loads BPF objects, and accesses their maps, programs and links through libbpf.
 
-Objects are compiled at build time (tools/build.py) and loaded here; maps and links are pinned so
-that they outlive the process. Every call is synchronous and releases the GIL; those that wait for
-RCU or RTNL say so, and belong in a worker thread.
+This is the only package that calls bpf(2). The objects are compiled at build time (tools/build.py).
+Maps and links are pinned, so that they outlive the process.
+
+Every call is synchronous and releases the GIL. Calls that wait for an RCU grace period or for the
+RTNL lock are documented as such, and must run in a worker thread.
 """

@@ -18,13 +18,13 @@ PAGE = mmap.PAGESIZE
 
 
 class ArrayMemory:
-    """The memory of one array; the mapping lives until close, also beyond the map's descriptor."""
+    """A memory-mapped BPF array. The mapping stays valid after the map's descriptor is closed."""
 
     def __init__(self, array: Map[int, Any]) -> None:
         """Map the array into this process.
 
         Raises:
-            KernelError: It isn't mappable.
+            KernelError: mmap failed, for example because the array lacks BPF_F_MMAPABLE.
         """
         self._name = array.name
         self._count = array.info.max_entries
@@ -42,7 +42,7 @@ class ArrayMemory:
         return bytes(ffi.buffer(self._memory, self._stride_bytes * self._count))
 
     def written(self) -> Iterator[int]:
-        """Find the elements that aren't zero, in order."""
+        """Return the indexes of the non-zero elements, in ascending order."""
         words, stride = self.copy(), self._stride_bytes
         zero = bytes(stride)
         return (index for index in range(self._count) if words[index * stride : (index + 1) * stride] != zero)
@@ -64,18 +64,18 @@ class ArrayMemory:
         lib.cilia_store_u64(self._at(index, offset, 8), value)
 
     def add_u32(self, index: int, value: int = 1, offset: int = 0) -> int:
-        """Add to the 32-bit word, which wraps, and give the sum."""
+        """Atomically add to a 32-bit value, with wrap-around, and return the new value."""
         return int(lib.cilia_add_u32(self._at(index, offset, 4), value))
 
     def add_each_u32(self, indexes: range, value: int = 1, offset: int = 0) -> None:
-        """Add to the 32-bit word of each element of a range; only each add by itself is atomic."""
+        """Add to a 32-bit value in each element of a range. Each addition is atomic by itself."""
         if not indexes:
             return
         self._at(indexes[-1], offset, 4)  # raises IndexError before anything is changed
         lib.cilia_add_each_u32(self._at(indexes[0], offset, 4), self._stride_bytes, len(indexes), value)
 
     def close(self) -> None:
-        """Give the mapping back; harmless when repeated."""
+        """Unmap the array. Further calls do nothing."""
         if self._memory != ffi.NULL:
             lib.cilia_unmap_memory(self._memory, self._size)
             self._memory = ffi.NULL

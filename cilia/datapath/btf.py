@@ -48,7 +48,7 @@ FORMS: Final = {
     Kind.VARIABLE: "I",
     Kind.DECLARATION_TAG: "i",
 }
-"""Format of the data behind the common part."""
+"""``struct`` format of the data that follows a type's common header."""
 
 MEMBER_FORMS: Final = {
     Kind.STRUCT: "III",
@@ -58,18 +58,18 @@ MEMBER_FORMS: Final = {
     Kind.SECTION: "III",
     Kind.ENUM64: "III",
 }
-"""Format of the data behind the common part, for each member."""
+"""``struct`` format of each member that follows a type's common header."""
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One type in the raw form.
+    """One type, as it is encoded in BTF.
 
     Attributes:
-        size: In bytes, or the number of the type it refers to.
-        kind_flag: Of a struct, that it has bitfields; of an enum, that it is signed (compilers
-            before LLVM 15 don't say so).
-        rest: What follows, one tuple a member.
+        size: The size in bytes, or the ID of the referenced type, depending on the kind.
+        kind_flag: A struct has bitfields, or an enum is signed. Compilers before LLVM 15 do not set
+            the flag for enums.
+        rest: The data after the common header, with one tuple per member.
     """
 
     kind: Kind
@@ -80,13 +80,13 @@ class Record:
 
 
 class Btf:
-    """The types of one object or map, by number."""
+    """The types of one object or map, indexed by type ID."""
 
     def __init__(self, raw: bytes) -> None:
-        """Read the raw form.
+        """Parse raw BTF.
 
         Raises:
-            UnsupportedType: It isn't BTF, or has a kind of type that came later.
+            UnsupportedType: The data is not BTF, or contains an unknown kind of type.
         """
         magic, _, _, length, type_at, type_length, text_at, text_length = HEADER.unpack_from(raw)
         if magic != MAGIC:
@@ -96,7 +96,7 @@ class Btf:
         self.records: Mapping[int, Record] = dict(enumerate(self._read(types), 1))
 
     def text(self, offset: int) -> str:
-        """Return the name at ``offset``; empty for what is anonymous."""
+        """Return the name at an offset of the string table. Anonymous types have an empty name."""
         return self._text[offset : self._text.index(b"\0", offset)].decode()
 
     def _read(self, types: bytes) -> Iterator[Record]:
@@ -107,7 +107,7 @@ class Btf:
             try:
                 kind = Kind(info >> 24 & 0x1F)
             except ValueError as unknown:
-                raise UnsupportedType(f"BTF kind {info >> 24 & 0x1F}") from unknown
+                raise UnsupportedType(f"unsupported BTF kind {info >> 24 & 0x1F}") from unknown
             once, each = FORMS.get(kind), MEMBER_FORMS.get(kind)
             form = struct.Struct("=" + (once or each or ""))
             count = (info & 0xFFFF) if each else int(bool(once))
@@ -116,10 +116,10 @@ class Btf:
             yield Record(kind, self.text(name), size, bool(info >> 31), rest)
 
     def type(self, number: int) -> Type:
-        """Return a type by its number.
+        """Return the type with the given ID.
 
         Raises:
-            UnsupportedType: A pointer, a union, a float.
+            UnsupportedType: The type is or contains another kind, such as a pointer or a union.
         """
         one = self.records[number]
         match one.kind:
@@ -142,15 +142,15 @@ class Btf:
             case Kind.STRUCT:
                 return self.struct(one)
             case kind:
-                raise UnsupportedType(f"{kind.name} {one.name}")
+                raise UnsupportedType(f"unsupported BTF type {kind.name} {one.name}")
 
     def enum(self, one: Record) -> Enum:
-        """Return an enum of its record."""
+        """Convert a BTF record into an enum."""
         mask = -1 if one.kind_flag else (1 << 8 * one.size) - 1
         return Enum(one.name, one.size, tuple((self.text(name), value & mask) for name, value in one.rest))
 
     def struct(self, one: Record) -> Struct:
-        """Return a struct of its record."""
+        """Convert a BTF record into a struct."""
         members = []
         for name, number, offset in one.rest:
             bits = (offset & 0xFFFFFF, offset >> 24) if one.kind_flag else (offset, 0)

@@ -11,16 +11,16 @@ from typing import Final, Self
 from cilia.datapath.programs import Program
 
 CLOCK_MONOTONIC_COARSE: Final = 6
-"""Clock of <time.h> that ``time`` has no name for; it steps once a jiffy."""
+"""ID of the clock that advances once per jiffy. Python's ``time`` module does not define it."""
 TICKS_PER_SECOND: Final = round(1 / time.clock_getres(CLOCK_MONOTONIC_COARSE))
-"""The kernel's CONFIG_HZ, and so the rate of the coarse clock (bpf/lib/base/clock.h).
+"""The kernel's CONFIG_HZ, which is the rate of the coarse clock (bpf/lib/base/clock.h).
 
-CLK_TCK, of ``sysconf``, is 100 whatever it is.
+``sysconf(CLK_TCK)`` cannot be used, because it returns 100 regardless of CONFIG_HZ.
 """
 TICKS_WRAP: Final = 1 << 32
-"""The coarse clock is read modulo this."""
+"""The coarse clock wraps around at this value."""
 FRAME: Final = bytes(64)
-"""A frame for a program that reads none of it."""
+"""Dummy packet for test runs of the clock program, which ignores its input."""
 
 
 def ktime_ns() -> int:
@@ -30,7 +30,7 @@ def ktime_ns() -> int:
 
 @dataclass(frozen=True, slots=True)
 class CoarseClock:
-    """The coarse clock of the programs, read by one of them."""
+    """Reads the kernel's jiffies by running a BPF program."""
 
     program: Program
     """``read_clock`` of bpf/cilia.c."""
@@ -42,9 +42,9 @@ class CoarseClock:
 
 @dataclass(frozen=True, slots=True)
 class UnixClock:
-    """Turns ktime into Unix time.
+    """Converts timestamps from bpf_ktime_get_ns() into Unix time.
 
-    Take a new one now and then: steps of the wall clock change the distance.
+    Create a new instance periodically, because a step of the wall clock changes the offset.
     """
 
     offset_ns: int
@@ -52,8 +52,9 @@ class UnixClock:
 
     @classmethod
     def now(cls) -> Self:
-        """Measure the offset. The quickest of three readings counts, because an interrupted one is
-        wrong by more than a packet takes between two nodes.
+        """Measure the offset, using the fastest of three readings.
+
+        The error of an interrupted reading would exceed the latency between two nodes.
         """
         readings = [(ktime_ns(), time.time_ns(), ktime_ns()) for _ in range(3)]
         before, unix, after = min(readings, key=lambda each: each[2] - each[0])

@@ -1,8 +1,8 @@
-"""Conversion of values from one layout of a C type to another, field by field and by name.
+"""Converts map keys and values to a new C layout during an upgrade, matching fields by name.
 
-A field that only the new layout has is zero, one that only the old one had is dropped. Integers may
-change their width, their sign and their byte order as long as their value fits; arrays are matched
-by index, and elements that the new one lacks must be zero.
+Added fields are set to zero, and removed fields are dropped. An integer may change its width, sign
+and byte order if its value still fits. Array elements are matched by index. If an array shrinks,
+the removed elements must be zero.
 """
 
 import sys
@@ -24,7 +24,7 @@ class DoesNotFit(DatapathError):
 
 
 class Field(NamedTuple):
-    """An integer in a type: its path, offset and encoding; ``width`` in bits."""
+    """The path, offset and encoding of an integer inside a C type. ``width`` is in bits."""
 
     path: str
     """Names and indexes, such as ``side[1].packets``."""
@@ -34,7 +34,7 @@ class Field(NamedTuple):
     is_network_order: bool
 
     def get(self, data: bytes) -> int:
-        """Read it; little-endian hosts put the first bitfield into the lowest bits."""
+        """Read the field. Little-endian hosts store the first bitfield in the lowest bits."""
         first, last = self.bit_offset // 8, (self.bit_offset + self.width + 7) // 8
         if self.is_network_order:
             return int.from_bytes(data[first:last], "big", signed=self.is_signed)
@@ -42,7 +42,7 @@ class Field(NamedTuple):
         return value - (1 << self.width) if self.is_signed and value >> self.width - 1 else value
 
     def put(self, data: bytearray, value: int) -> None:
-        """Write it over zeros, or over what was there; raises DoesNotFit."""
+        """Overwrite the field in ``data``. Raises DoesNotFit if the value is out of range."""
         low, high = (-(1 << self.width - 1), 1 << self.width - 1) if self.is_signed else (0, 1 << self.width)
         if not low <= value < high:
             raise DoesNotFit(self.path, value)
@@ -56,7 +56,7 @@ class Field(NamedTuple):
 
 
 def fields_of(kind: Type, path: str = "", bit_offset: int = 0, bit_width: int = 0) -> Iterator[Field]:
-    """Give every integer of a type, in order; padding isn't among them."""
+    """Yield all integer fields of a type in order, without implicit padding."""
     match kind:
         case Integer():
             yield Field(path, bit_offset, bit_width or 8 * kind.size, kind.is_signed, kind.is_network_order)
@@ -70,7 +70,7 @@ def fields_of(kind: Type, path: str = "", bit_offset: int = 0, bit_width: int = 
 
 
 def is_same(old: Type, new: Type) -> bool:
-    """Tell whether two types call the same bytes by the same names; names of types don't matter."""
+    """Return True if two types have the same layout and field names. Type names are ignored."""
     match old, new:
         case Integer(), Integer():
             return (old.size, old.is_signed, old.is_network_order) == (new.size, new.is_signed, new.is_network_order)
@@ -93,19 +93,19 @@ def _is_same_member(old: Member, new: Member) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Conversion:
-    """Recipe that turns values of one type into another's; runs of bytes are copied at once."""
+    """A precomputed conversion between two types. Adjacent unchanged fields are copied together."""
 
     old_size: int
     new_size: int
     runs: tuple[tuple[int, int, int], ...]
-    """Offset in the old, offset in the new, and length of what is copied, in bytes."""
+    """Byte ranges that are copied unchanged, as (old offset, new offset, length)."""
     reencoded: tuple[tuple[Field, Field], ...]
     truncated: tuple[Field, ...]
-    """Fields of elements that arrays have no more; they must be zero."""
+    """Fields of array elements that the new layout lacks. They must be zero."""
 
     @property
     def is_identity(self) -> bool:
-        """Tell whether nothing changes."""
+        """Whether the conversion leaves every value unchanged."""
         return self.old_size == self.new_size and self.runs == ((0, 0, self.new_size),)
 
     def __call__(self, data: bytes) -> bytes:
@@ -122,7 +122,7 @@ class Conversion:
 
 
 def conversion(old: Type, new: Type) -> Conversion:
-    """Work out how values of type ``old`` become values of type ``new``."""
+    """Compute the conversion of values from type ``old`` to type ``new``."""
     if is_same(old, new):
         return Conversion(old.size, new.size, ((0, 0, new.size),), (), ())
     sources = {field.path: field for field in fields_of(old)}

@@ -1,4 +1,4 @@
-"""File descriptors of kernel objects: owned by one Python object, pinned by path."""
+"""Imports the libbpf binding, and wraps the file descriptors of BPF maps, programs and links."""
 
 import errno
 import os
@@ -30,11 +30,11 @@ def checked(result: int, operation: str) -> int:
 
 
 def get_pinned(path: Path) -> int:
-    """Open what is pinned at ``path``; the caller owns the descriptor.
+    """Open the object that is pinned at ``path``. The caller must close the descriptor.
 
     Raises:
-        NotPinned: Nothing is there.
-        KernelError: It can't be opened.
+        NotPinned: The path does not exist.
+        KernelError: The object cannot be opened.
     """
     fd: int = lib.bpf_obj_get(bytes(path))
     if fd == -errno.ENOENT:
@@ -43,28 +43,29 @@ def get_pinned(path: Path) -> int:
 
 
 class Descriptor:
-    """A kernel object that lives at least as long as this descriptor, its pin, or another holder of
-    it.
+    """The file descriptor of a BPF object.
+
+    The kernel keeps the object while any descriptor, pin or other object refers to it.
     """
 
     def __init__(self, fd: int) -> None:
-        """Take over ``fd``."""
+        """Take ownership of ``fd``."""
         self._fd = fd
 
     def fileno(self) -> int:
         return self._fd
 
     def close(self) -> None:
-        """Give the descriptor back; harmless when repeated."""
+        """Close the descriptor. Further calls do nothing."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
 
     def pin(self, path: Path) -> None:
-        """Keep the object at ``path`` on a BPF file system, beyond the life of this process.
+        """Pin the object at ``path`` on a BPF file system, so that it outlives this process.
 
         Raises:
-            KernelError: EEXIST if something is pinned there already.
+            KernelError: EEXIST if the path already exists.
         """
         checked(lib.bpf_obj_pin(self._fd, bytes(path)), f"pin {path}")
 

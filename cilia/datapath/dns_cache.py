@@ -1,4 +1,7 @@
-"""Reads the pods' DNS caches (bpf/maps/dns_cache.h). A pod is known by its veth's ifindex."""
+"""Reads the BPF maps that store the DNS responses of each pod (bpf/maps/dns_cache.h).
+
+A pod is identified by the ifindex of its veth. Its records are stored in sets (hash buckets).
+"""
 
 import struct
 from collections.abc import Callable, Collection, Iterator
@@ -18,13 +21,13 @@ class LearntAddress(NamedTuple):
 
     name: str
     address: bytes
-    """16 bytes; IPv4 is mapped."""
+    """16 bytes. An IPv4 address is stored as an IPv4-mapped IPv6 address."""
     learnt_ns: int
     expires_ns: int
-    """End of the TTL and the grace period. An expired record stays until its room is needed."""
+    """End of the TTL plus the grace period. An expired record stays until it is evicted."""
     ttl_seconds: int
     is_trusted: bool
-    """The answer came under a DNS rule, so ``toFQDNs`` applies to it."""
+    """A DNS rule covered the lookup, so ``toFQDNs`` applies to the address."""
 
 
 def address_set(address: bytes, sets: int) -> int:
@@ -81,7 +84,7 @@ class DnsCaches:
         return {key.ifindex for key in self._caches.keys()}  # noqa: SIM118
 
     def sweep(self, gone: Collection[int]) -> dict[str, int]:
-        """Delete all that is stored for some pods; returns the entries that remain in each map."""
+        """Delete all entries of the pods in ``gone``. Return the remaining count of each map."""
         remaining = {}
         for each in self._maps:
             keys = list(each.keys())

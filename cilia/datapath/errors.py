@@ -1,17 +1,17 @@
-"""Errors between Python and the kernel's BPF.
+"""Exceptions raised while loading BPF objects and accessing maps.
 
 DatapathError
-|- KernelError           a call failed; errno
-|  |- LoadFailed         with the end of the verifier's log
-|  `- MapError           with the map, the operation and the key
-|     `- MapFull         with how much of a batch is done
-|- NotPinned             nothing at that path
-|- MapMismatch           a map isn't laid out as wanted
-|- CannotMigrate         its entries can't be converted to another layout
-|- UnsupportedType       a type that can't stand in a map
+|- KernelError           a system call failed; has the errno
+|  |- LoadFailed         has the end of the verifier's log
+|  `- MapError           has the map, the operation and the key
+|     `- MapFull         has the number of batch entries that were written
+|- NotPinned             no object is pinned at a path
+|- MapMismatch           a map has an unexpected layout
+|- CannotMigrate         a map's entries cannot be converted to a new layout
+|- UnsupportedType       a C type is not supported in maps
 |- WrongArchitecture     an object was built for another processor
 |- UnknownName           an object has no such variable, map or program
-`- VariableMismatch      a value doesn't fit its variable
+`- VariableMismatch      a value does not fit its variable
 """
 
 import errno as errnos
@@ -20,41 +20,41 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 ENOTSUPP = 524
-"""The kernel's own "operation not supported", which the C library has no words for."""
+"""The kernel-internal errno for "operation not supported", which strerror() does not know."""
 
 
 def describe(errno: int) -> str:
-    """Give ``ENOENT: No such file or directory`` for 2."""
+    """Format an errno, for example 2 as ``ENOENT: No such file or directory``."""
     if errno == ENOTSUPP:
         return "ENOTSUPP: Not supported by the kernel"
     return f"{errnos.errorcode.get(errno, errno)}: {os.strerror(errno)}"
 
 
 class DatapathError(Exception):
-    """Root of what this package raises."""
+    """Base class of this package's exceptions."""
 
 
 class KernelError(DatapathError):
-    """A call failed.
+    """A system call or a libbpf call failed.
 
     Attributes:
-        operation: What was tried, in words.
+        operation: Description of the operation that failed.
         errno: Positive error number.
     """
 
     def __init__(self, operation: str, errno: int, detail: str = "") -> None:
-        super().__init__(f"{operation}: {describe(errno)}{detail}")
+        super().__init__(f"failed to {operation}: {describe(errno)}{detail}")
         self.operation = operation
         self.errno = errno
 
 
 class LoadFailed(KernelError):
-    """The kernel or libbpf refused an object.
+    """The kernel or libbpf rejected an object file.
 
     Attributes:
-        object: File.
-        program: The program refused; empty where it isn't about one.
-        log: End of what libbpf and the verifier said.
+        object: Path of the object file.
+        program: Name of the rejected program; empty if the failure concerns no single program.
+        log: End of the log of libbpf and the verifier.
     """
 
     def __init__(self, object_file: Path, program: str, errno: int, log: str) -> None:
@@ -66,26 +66,26 @@ class LoadFailed(KernelError):
 
 
 class MapError(KernelError):
-    """A map refused an operation.
+    """An operation on a map failed.
 
     Attributes:
-        map: Its name.
-        key: The packed key; empty where the operation has none.
+        map: Name of the map.
+        key: The packed key; empty if the operation has no key.
     """
 
     def __init__(self, map_name: str, operation: str, errno: int, key: bytes = b"", detail: str = "") -> None:
         at = f", key {key.hex()}" if key else ""
-        super().__init__(f"map {map_name}: {operation}{at}", errno, detail)
+        super().__init__(f"{operation} map {map_name}{at}", errno, detail)
         self.map = map_name
         self.key = key
 
 
 class MapFull(MapError):
-    """A map has no room for another entry.
+    """An entry cannot be added because the map is full.
 
     Attributes:
-        max_entries: Its capacity.
-        done: How many elements of the batch, from its front, are in the map.
+        max_entries: Capacity of the map.
+        done: Number of entries at the start of the batch that were written.
     """
 
     def __init__(self, map_name: str, max_entries: int, errno: int, *, key: bytes, done: int) -> None:
@@ -103,34 +103,34 @@ class NotPinned(DatapathError):
 
 
 class MapMismatch(DatapathError):
-    """A map exists but isn't laid out as wanted.
+    """A map exists, but has an unexpected layout or size.
 
     Attributes:
-        map: Its name.
-        differences: What differs -> (present, wanted).
+        map: Name of the map.
+        differences: The actual and the expected value of each property that differs.
     """
 
     def __init__(self, map_name: str, differences: Mapping[str, tuple[object, object]]) -> None:
         words = ", ".join(f"{what} is {present}, wanted {wanted}" for what, (present, wanted) in differences.items())
-        super().__init__(f"map {map_name}: {words}")
+        super().__init__(f"incompatible map {map_name}: {words}")
         self.map = map_name
         self.differences = dict(differences)
 
 
 class CannotMigrate(DatapathError):
-    """Entries of a map don't fit into the layout that is wanted.
+    """The entries of a map cannot be converted to its new layout.
 
     Attributes:
-        map: Its name.
+        map: Name of the map.
     """
 
     def __init__(self, map_name: str, reason: str) -> None:
-        super().__init__(f"map {map_name}: {reason}")
+        super().__init__(f"cannot migrate map {map_name}: {reason}")
         self.map = map_name
 
 
 class UnsupportedType(DatapathError):
-    """A type that can't stand in a map or an event, such as a pointer or a union."""
+    """A C type, such as a pointer or a union, is not supported in maps and events."""
 
 
 class WrongArchitecture(DatapathError):
@@ -146,11 +146,11 @@ class WrongArchitecture(DatapathError):
 
 
 class UnknownName(DatapathError):
-    """An object has nothing of that name.
+    """An object file has no variable, map or program with the requested name.
 
     Attributes:
         kind: "variable", "map" or "program".
-        known: What it has.
+        known: The names of that kind that the object has.
     """
 
     def __init__(self, object_file: Path, kind: str, name: str, known: Iterable[str]) -> None:

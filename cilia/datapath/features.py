@@ -1,4 +1,4 @@
-"""Features of the kernel that the data plane needs, probed before anything is loaded."""
+"""Probes the kernel for the features that the data plane needs, and mounts the BPF file system."""
 
 import os
 from itertools import takewhile
@@ -10,13 +10,14 @@ from cilia.datapath.errors import describe
 BPFFS = Path("/sys/fs/bpf")
 BTF = Path("/sys/kernel/btf/vmlinux")
 KERNEL_CONTEXT = (6, 2)
-"""First kernel with the functions by which programs read its packet buffer."""
+"""First kernel version with the kfuncs that let BPF programs read ``struct sk_buff``."""
 
 
 def mount_points(kind: bytes) -> list[Path]:
-    """Return the places at which file systems of a kind are mounted.
+    """Return the mount points of one file system type.
 
-    Any user may have mounted something somewhere, under a name of any bytes (fusermount).
+    The mount table is parsed as bytes, because any user can create a FUSE mount whose path is not
+    valid UTF-8.
     """
     mounts = (line.split(b" ") for line in Path("/proc/self/mounts").read_bytes().split(b"\n") if line)
     kinds = {target: found for _, target, found, *_ in mounts}  # the last mount covers the others
@@ -24,7 +25,7 @@ def mount_points(kind: bytes) -> list[Path]:
 
 
 def is_bpffs(path: Path) -> bool:
-    """Tell whether a BPF file system is mounted at ``path``."""
+    """Return True if a BPF file system is mounted at ``path``."""
     return path in mount_points(b"bpf")
 
 
@@ -41,7 +42,7 @@ def ensure_bpffs(path: Path = BPFFS) -> None:
 
 
 def has_tcx() -> bool:
-    """Tell whether programs can be attached by TCX links (Linux 6.6) rather than clsact filters."""
+    """Return True if the kernel supports TCX links (Linux 6.6)."""
     return int(lib.cilia_probe_tcx()) == 0
 
 
@@ -52,12 +53,12 @@ def kernel_version() -> tuple[int, int]:
 
 
 def reads_kernel_context(kernel: tuple[int, int] | None = None, btf: Path = BTF) -> bool:
-    """Tell whether programs may read the kernel's own packet buffer (``bpf_cast_to_kern_ctx``)."""
+    """Return True if BPF programs can read ``struct sk_buff`` (``bpf_cast_to_kern_ctx``)."""
     return (kernel or kernel_version()) >= KERNEL_CONTEXT and btf.exists()
 
 
 def missing_features(bpffs: Path = BPFFS) -> tuple[str, ...]:
-    """Return the features that this kernel lacks, a sentence each."""
+    """Return a description of each feature that this kernel lacks."""
     missing = []
     if not BTF.exists():
         missing.append(f"BTF: no {BTF} (CONFIG_DEBUG_INFO_BTF)")

@@ -1,7 +1,7 @@
-"""Names that pinned maps and their members had in format version 1.
+"""Translates the names of pinned maps and struct members in an upgrade from format version 1.
 
-Maps are adopted and converted by name. Without these tables the policy slots would start empty, and
-the pods' traffic would be dropped until the agent has received its policy again.
+Maps are adopted and converted by name. Without these tables, the renamed policy maps would start
+empty, and the pods' traffic would be dropped until the agent has received its policy again.
 """
 
 from collections.abc import Mapping

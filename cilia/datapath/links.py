@@ -14,7 +14,7 @@ from cilia.datapath.errors import NotPinned
 from cilia.datapath.programs import Program
 
 BEFORE_ALL: Final = 1 << 3
-"""BPF_F_BEFORE without a reference, for TCX: in front of what others have at the hook."""
+"""BPF_F_BEFORE. Without a reference program, it attaches before all programs of a TCX hook."""
 
 
 class AttachType(IntEnum):
@@ -41,9 +41,9 @@ class LinkInfo(NamedTuple):
     id: int
     program_id: int
     ifindex: int
-    """Interface index of its device; 0 if it sits on none, or the device is gone."""
+    """Index of the link's device; 0 if it is not a device link, or the device was deleted."""
     cgroup: int
-    """Id of its cgroup, which is the inode of the directory; 0 likewise."""
+    """ID (directory inode) of the link's cgroup; 0 if it has none, or the cgroup was deleted."""
 
 
 class Link(Descriptor):
@@ -51,15 +51,15 @@ class Link(Descriptor):
 
     @classmethod
     def attach(cls, program: Program, hook: AttachType, target: int, flags: int = 0) -> Self:
-        """Put ``program`` at ``hook``. Blocks on RTNL and RCU.
+        """Attach a program to a hook. Blocks on RTNL and RCU.
 
         Args:
             target: Index of the device, or descriptor of the cgroup or of the network namespace.
-            flags: Of the hook, such as XDP_FLAGS_SKB_MODE.
+            flags: Hook-specific flags, such as XDP_FLAGS_SKB_MODE.
 
         Raises:
-            KernelError: ENODEV, EEXIST (the program is there already), EINVAL (no such hook in this
-                kernel).
+            KernelError: ENODEV, EEXIST (the program is already attached), or EINVAL (the kernel
+                lacks the hook).
         """
         fd = lib.cilia_link_create(program.fileno(), target, int(hook), flags)
         return cls(checked(fd, f"attach {program.name} at {hook.name} of {target}"))
@@ -70,14 +70,14 @@ class Link(Descriptor):
         return cls(get_pinned(path))
 
     def update(self, program: Program) -> None:
-        """Replace the present program by ``program``: each packet meets one of the two."""
+        """Replace the program atomically. Every packet runs either the old or the new program."""
         result = lib.bpf_link_update(self.fileno(), program.fileno(), ffi.NULL)
         checked(result, f"replace the program of a link with {program.name}")
 
     def detach(self) -> None:
-        """Take the program out at once; the link stays, empty, until its last holder goes.
+        """Detach the program immediately. Waits for an RCU grace period.
 
-        Waits for RCU.
+        The link itself exists until its last descriptor and pin are gone.
         """
         checked(lib.bpf_link_detach(self.fileno()), "detach a link")
 
@@ -88,13 +88,13 @@ class Link(Descriptor):
 
 
 def ensure_attached(pin: Path, program: Program, hook: AttachType, ifindex: int, flags: int = 0) -> Link:
-    """Have ``program`` at ``hook`` of a device exactly once, by the link pinned at ``pin``.
+    """Ensure that a program is attached to a device's hook exactly once, through a pinned link.
 
-    A link left by an earlier process is adopted and its program replaced; one whose device is gone,
-    or that sits on another device since, is dropped and made anew, with ``flags``.
+    If an earlier process left a link at ``pin``, its program is replaced. If that link's device was
+    deleted or is a different device, the link is recreated with ``flags``.
 
     Raises:
-        KernelError: The device is gone, or something else holds the hook.
+        KernelError: The device does not exist, or another program occupies the hook.
     """
     try:
         link = Link.open_pinned(pin)

@@ -21,13 +21,13 @@ OVERLOAD: Final = 1.02
 
 
 def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int]":
-    """Return the index of a backend for each place.
+    """Return the lookup table, which has the index of a backend in each slot.
 
     Args:
         backends: Name and weight (above 0) of 1 to 65535 backends, sorted by name.
 
     Raises:
-        ValueError: The size is none of MAGLEV_SIZES.
+        ValueError: The size is not in MAGLEV_SIZES.
     """
     if size not in MAGLEV_SIZES:
         raise ValueError(f"{size} is not a valid Maglev table size")
@@ -35,9 +35,9 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
     preferences = []
     for name, weight in backends:
         seed = int.from_bytes(blake2b(name, digest_size=8).digest())
-        dither = seed / (1 << 64)  # else all would get room for one more at the same moment
+        dither = seed / (1 << 64)  # so that the backends' limits do not all round up together
         preferences.append((seed, weight, ceil(OVERLOAD * size * weight / total + dither)))
-    price = 1 << (total // len(backends)).bit_length()  # cost of a turn: about the mean weight, and seldom another
+    price = 1 << (total // len(backends)).bit_length()  # cost of a turn: the mean weight, rounded for stability
     table = array("H", bytes(2 * size))
     lib.cilia_maglev_populate(
         ffi.from_buffer("uint16_t[]", table),
@@ -50,11 +50,11 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
 
 
 def client_hash(address: bytes, port: int) -> int:
-    """Return the hash that gives a client its place, as bpf/lib/lb/backend.h computes it.
+    """Return the hash that selects a client's slot, as bpf/lib/lb/backend.h computes it.
 
     Args:
-        address: ``struct address``.
-        port: In host order; 0 under session affinity.
+        address: The client's address, as a packed ``struct address``.
+        port: The client's port in host byte order; 0 with session affinity.
     """
     mixed = port
     for word in struct.unpack(">4I", address):

@@ -1,4 +1,4 @@
-"""Properties of a map in the kernel, whatever its layout."""
+"""Queries the kernel for the type, sizes and memory use of a BPF map."""
 
 import os
 from pathlib import Path
@@ -13,7 +13,7 @@ class MapInfo(NamedTuple):
 
     id: int
     kind: int
-    """Value of :class:`~cilia.abi.kinds.MapKind`, or of a kind that it doesn't list."""
+    """The map type. It may be a value that :class:`~cilia.abi.kinds.MapKind` does not list."""
     key_size: int
     value_size: int
     max_entries: int
@@ -21,24 +21,24 @@ class MapInfo(NamedTuple):
 
     @property
     def is_per_cpu(self) -> bool:
-        """Tell whether each CPU has a value of its own under a key."""
+        """Whether the map stores a separate value for each CPU."""
         return self.kind in PER_CPU
 
     @property
     def element_bytes(self) -> int:
-        """Bytes that are read or written under one key: the values of all CPUs if each has one."""
+        """Bytes read or written for one key. In a per-CPU map, this covers all CPUs."""
         return padded(self.value_size) * possible_cpus() if self.is_per_cpu else self.value_size
 
 
 def map_info(fd: int) -> MapInfo:
-    """Ask the kernel for the map behind ``fd``; raises KernelError."""
+    """Return the properties of the map with descriptor ``fd``. Raises KernelError."""
     info = ffi.new("struct cilia_map_info *")
     checked(lib.cilia_map_info(fd, info), "get map info")
     return MapInfo(info.id, info.type, info.key_size, info.value_size, info.max_entries, info.flags)
 
 
 def open_map_info(path: Path) -> MapInfo:
-    """Ask for the map pinned at ``path``; raises NotPinned."""
+    """Return the properties of the map pinned at ``path``. Raises NotPinned."""
     fd = get_pinned(path)
     try:
         return map_info(fd)
@@ -47,7 +47,7 @@ def open_map_info(path: Path) -> MapInfo:
 
 
 def memory_bytes(fd: int) -> int:
-    """Give the memory that the map behind ``fd`` takes, as the kernel accounts for it."""
+    """Return a map's memory use, as the kernel reports it in fdinfo."""
     for line in Path(f"/proc/self/fdinfo/{fd}").read_text().splitlines():
         name, _, value = line.partition(":")
         if name == "memlock":
@@ -56,10 +56,10 @@ def memory_bytes(fd: int) -> int:
 
 
 def padded(size: int) -> int:
-    """Round up to 8 bytes, where elements of arrays and values of CPUs begin (arraymap.c)."""
+    """Round up to 8 bytes, the alignment of array elements and per-CPU values (arraymap.c)."""
     return (size + 7) & ~7
 
 
 def possible_cpus() -> int:
-    """Return how many CPUs this machine may ever have; a map per CPU has a value for each."""
+    """Return the number of possible CPUs. A per-CPU map stores a value for each of them."""
     return checked(lib.libbpf_num_possible_cpus(), "count the CPUs")

@@ -15,7 +15,7 @@ Types = tuple[Type, Type]
 """Types of key and value."""
 
 NOTHING = Integer("", 0)
-"""The type of a key or value that there isn't, as in a ring buffer."""
+"""Placeholder type for a map without keys or values, such as a ring buffer."""
 
 
 def types_of_map(fd: int) -> Types | None:
@@ -29,19 +29,19 @@ def types_of_map(fd: int) -> Types | None:
 
 
 def types_of_pinned(path: Path) -> Types | None:
-    """Do as types_of_map for what is pinned at ``path``; raises NotPinned."""
+    """Return the types of a pinned map, or None if it has no BTF. Raises NotPinned."""
     with Descriptor(get_pinned(path)) as pinned:
         return types_of_map(pinned.fileno())
 
 
 def is_same_types(old: Types, new: Types) -> bool:
-    """Tell whether keys and values mean the same bytes by the same names."""
+    """Return True if the keys and the values have the same layouts and field names."""
     return is_same(old[0], new[0]) and is_same(old[1], new[1])
 
 
 @lru_cache(maxsize=4)
 def kernel_btf(number: int) -> Btf:
-    """Return BTF that the kernel holds; numbers aren't used twice."""
+    """Return a BTF object of the kernel by ID. It can be cached, because IDs are not reused."""
     handle = lib.btf__load_from_kernel_by_id(number)
     if handle == ffi.NULL:
         raise KernelError(f"get BTF object {number}", ffi.errno)
@@ -52,7 +52,7 @@ def kernel_btf(number: int) -> Btf:
 
 
 def btf_of_object(handle: Any) -> Btf | None:
-    """Return the BTF of an open object, None if it was compiled without."""
+    """Return the BTF of an open object, or None if it was compiled without BTF."""
     btf = lib.bpf_object__btf(handle)
     return None if btf == ffi.NULL else _parsed(btf)
 
@@ -78,10 +78,11 @@ def _type(btf: Btf, number: int) -> Type:
 
 
 def _with_next_hop_kind(kind: Type) -> Type:
-    """Read ``struct ct_side`` of format version 2 as today's, which has the same bytes.
+    """Replace ``struct ct_side`` of format version 2 with the current, binary-compatible type.
 
-    Its ``is_queued`` was a byte of value 0 or 1, and the upper seven bits are now ``kind``. An
-    upgrade keeps such a table with its old BTF, and today's programs then write kinds into it.
+    In version 2, ``is_queued`` was a byte with the value 0 or 1. Its upper seven bits are now
+    ``kind``. An upgrade keeps the conntrack table with its old BTF, although the current programs
+    write ``kind`` into it.
     """
     match kind:
         case Array():

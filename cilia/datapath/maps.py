@@ -1,4 +1,4 @@
-"""Typed maps: keys and values as :mod:`cilia.abi` has them."""
+"""Accesses BPF maps with typed keys and values, using the struct layouts of :mod:`cilia.abi`."""
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -17,10 +17,10 @@ class Map(RawMap, Generic[K, V]):
     """
 
     def __init__(self, fd: int, layout: MapLayout[K, V]) -> None:
-        """Take over ``fd``.
+        """Take ownership of ``fd``.
 
         Raises:
-            MapMismatch: Its keys or values have other sizes than the layout's.
+            MapMismatch: The map's key size or value size differs from the layout.
         """
         super().__init__(fd, layout.name)
         self._adopt(layout)
@@ -43,24 +43,24 @@ class Map(RawMap, Generic[K, V]):
         return cls(get_pinned(directory / layout.name), layout)
 
     def lookup(self, key: K) -> V | None:
-        """Return the value of ``key`` (in an LPM trie, of the longest prefix over it), or None."""
+        """Return the value of ``key``, or None. An LPM trie returns the longest prefix match."""
         data = self.lookup_bytes(self._pack_key(key))
         return None if data is None else self.layout.value.unpack(data)
 
     def update(self, key: K, value: V) -> None:
-        """Set ``key`` to ``value``, atomically for readers in a hash; raises MapFull, MapError."""
+        """Write an entry. In a hash map, the write is atomic. Raises MapFull or MapError."""
         self.update_bytes(self._pack_key(key), self._pack_value(value))
 
     def delete(self, key: K) -> bool:
-        """Remove ``key``; tell whether it was there."""
+        """Remove ``key``. Return True if it existed."""
         return self.delete_bytes(self._pack_key(key))
 
     def update_many(self, entries: Iterable[tuple[K, V]]) -> int:
-        """Set every key to its value, in order; return their number.
+        """Write entries in order, and return their number.
 
         Raises:
-            MapFull: ``done`` elements from the front are written, and stay.
-            MapError: An element was refused; those before it are written.
+            MapFull: The map is full. The first ``done`` entries remain written.
+            MapError: An entry was rejected. The entries before it remain written.
         """
         keys, values = self._packed(entries)
         count = len(keys) // self.key_bytes
@@ -72,16 +72,16 @@ class Map(RawMap, Generic[K, V]):
         return self.lookup(key) == value and self.delete(key)
 
     def delete_many(self, keys: Iterable[K]) -> int:
-        """Remove every key; return how many were there."""
+        """Remove the keys, and return how many of them existed."""
         return self.delete_packed(b"".join(map(self._pack_key, keys)))
 
     def items(self) -> list[tuple[K, V]]:
-        """Read the whole map; see dump for what others write meanwhile."""
+        """Read all entries. :meth:`dump` describes the effect of concurrent writes."""
         unpack_key, unpack_value = self.layout.key.unpack, self.layout.value.unpack
         return [(unpack_key(key), unpack_value(value)) for key, value in self.pairs()]
 
     def keys(self) -> Iterator[K]:
-        """Walk the keys; see walk for what others remove meanwhile."""
+        """Iterate over the keys. Keys may repeat if entries are deleted concurrently."""
         return map(self.layout.key.unpack, self.walk())
 
     def digest(self) -> int:
@@ -90,7 +90,7 @@ class Map(RawMap, Generic[K, V]):
         return self._digest_packed(keys, values)
 
     def digest_of(self, entries: Iterable[tuple[K, V]]) -> int:
-        """Return the digest of some elements, whether they are there or not."""
+        """Return the digest of the given entries, without reading the map."""
         return self._digest_packed(*self._packed(entries))
 
     def _packed(self, entries: Iterable[tuple[K, V]]) -> tuple[bytearray, bytearray]:

@@ -35,11 +35,11 @@ log = logging.getLogger(__name__)
 
 SWITCHING: Final = "switching"
 OURS: Final = "cilia_"
-"""Prefix of the names of maps; links are pinned beside them."""
+"""Name prefix of Cilia's maps, which distinguishes them from links in the same directory."""
 
 
 def recover(pins: Path) -> None:
-    """Undo, or complete, a migration in which a former process died, before anything is loaded."""
+    """Undo or complete a migration that a previous process left unfinished. Call before loading."""
     shutil.rmtree(pins / NEXT, ignore_errors=True)
     switching = pins / SWITCHING
     if not switching.is_dir():
@@ -55,7 +55,7 @@ def recover(pins: Path) -> None:
 
 
 class Migration:
-    """Migration of the maps that ``objects`` made anew, if it did not find all as it wants them."""
+    """Migrates the maps that the loader recreated because their layout, size or name changed."""
 
     def __init__(self, objects: LoadedObject, pins: Path) -> None:
         self._objects = objects
@@ -64,10 +64,10 @@ class Migration:
         self._transfers: list[Transfer] = []
 
     def copy(self) -> None:
-        """Fill the new maps; on a failure, they are dropped and the old ones stay in force.
+        """Fill the new maps. On failure they are deleted, and the old maps stay in use.
 
         Raises:
-            CannotMigrate, MapFull: An entry doesn't fit into a new map.
+            CannotMigrate, MapFull: An entry does not fit into a new map.
         """
         try:
             for name in (name for name in self._objects.remade if not name.endswith(INDEX)):
@@ -83,12 +83,14 @@ class Migration:
             raise
 
     def commit(self) -> None:
-        """Have a start from now on go forward; to be called right before programs are attached."""
+        """Mark the migration so that a restart completes it. Call just before attaching
+        programs.
+        """
         if self._transfers:
             (self._pins / NEXT).rename(self._pins / SWITCHING)
 
     def finish(self) -> None:
-        """Copy what was written meanwhile, move the pins, and drop maps that the object lacks."""
+        """Copy the latest changes, move the pins, and unpin maps that the object no longer has."""
         for transfer in self._transfers:
             transfer.catch_up()
         for name in sorted(self._objects.remade):
@@ -101,7 +103,7 @@ class Migration:
         self.close()
 
     def close(self) -> None:
-        """Give the maps back."""
+        """Close the descriptors of the old and the new maps."""
         self._transfers.clear()
         self._stack.close()
 

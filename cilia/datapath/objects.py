@@ -34,23 +34,23 @@ OBJECTS = Path(__file__).parent / "objects"
 """Directory of the objects that the build compiles."""
 
 NEXT = "next"
-"""Directory below the pins: maps that are to replace pinned ones (see cilia.datapath.migration)."""
+"""Subdirectory of the pin directory for replacement maps (see cilia.datapath.migration)."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoadOptions:
-    """Options of loading an object.
+    """Options for loading an object file.
 
     Attributes:
-        variables: ``const volatile`` variable -> value. An int is put in the variable's byte order
-            (``__be*`` in network order); bytes must have its size.
-        max_entries: Map -> capacity, instead of the one in the source.
-        pin_directory: On a BPF file system. Each named map is pinned there under its name, or, if
-            it is there already, used as it is.
+        variables: Values of ``const volatile`` variables. An int is stored in the variable's byte
+            order (network order for ``__be*``). Bytes must have the variable's size.
+        max_entries: Map capacities that override those in the source.
+        pin_directory: A directory on a BPF file system. Each named map is pinned there under its
+            name. A map that is already pinned is reused.
         private_maps: Maps that are never pinned.
-        migrate: Make a map that is pinned with another layout or size anew, pinned below NEXT,
-            instead of refusing.
-        programs: Which to load; None means all.
+        migrate: If a pinned map has a different layout or size, create a replacement in the
+            subdirectory NEXT instead of failing.
+        programs: Names of the programs to load; None loads all.
     """
 
     variables: Mapping[str, int | bytes] = field(default_factory=dict)
@@ -63,11 +63,11 @@ class LoadOptions:
 
 @dataclass(frozen=True, slots=True)
 class LoadedObject:
-    """The programs and maps of an object, in the kernel.
+    """The loaded programs and maps of an object file.
 
     Attributes:
-        remade: Maps that are pinned below NEXT, since another layout or size is pinned under their
-            names.
+        remade: Maps that were recreated in the subdirectory NEXT, because the pinned map has a
+            different layout, size or name.
     """
 
     file: Path
@@ -76,37 +76,37 @@ class LoadedObject:
     remade: tuple[str, ...] = ()
 
     def program(self, name: str) -> Program:
-        """Give a program; it belongs to this object. Raises UnknownName."""
+        """Return a program, which the caller must not close. Raises UnknownName."""
         if name not in self.programs:
             raise UnknownName(self.file, "program", name, self.programs)
         return self.programs[name]
 
     def map_fd(self, name: str) -> int:
-        """Give a descriptor of a map, which the caller owns. Raises UnknownName."""
+        """Return a new descriptor of a map, which the caller must close. Raises UnknownName."""
         if name not in self.maps:
             raise UnknownName(self.file, "map", name, self.maps)
         return os.dup(self.maps[name].fileno())
 
     def map(self, layout: MapLayout[K, V]) -> Map[K, V]:
-        """Give a map with a descriptor of its own.
+        """Return a typed map, which the caller must close.
 
-        Raises UnknownName, or MapMismatch for another layout.
+        Raises UnknownName, or MapMismatch if the map has a different layout.
         """
         if layout.kind is MapKind.TABLE:
             return Table(self.map_fd(layout.name), self.map_fd(layout.name + INDEX), layout)
         return Map(self.map_fd(layout.name), layout)
 
     def per_cpu_map(self, layout: MapLayout[K, V]) -> PerCpuMap[K, V]:
-        """Do as ``map`` for a map with a value per CPU."""
+        """Return a typed per-CPU map, which the caller must close."""
         return PerCpuMap(self.map_fd(layout.name), layout)
 
     def array(self, layout: MapLayout[int, V]) -> ArrayMemory:
-        """Give the memory of an array, shared with the programs; raises as ``map`` does."""
+        """Memory-map an array that the BPF programs share. Raises UnknownName or MapMismatch."""
         with self.map(layout) as array:
             return ArrayMemory(array)
 
     def ring(self, layout: RingLayout, *, record_size: int, limit: int) -> RingBuffer:
-        """Give the consumer of a ring buffer (:class:`~cilia.datapath.ring.RingBuffer`)."""
+        """Return the consumer of a ring buffer."""
         return RingBuffer(self.map_fd(layout.name), record_size=record_size, limit=limit, name=layout.name)
 
     def max_entries(self, name: str) -> int:
@@ -115,7 +115,7 @@ class LoadedObject:
             return map_info(held.fileno()).max_entries
 
     def close(self) -> None:
-        """Give every descriptor back; what is pinned or attached stays."""
+        """Close all descriptors. Pinned maps and attached programs stay in the kernel."""
         for one in (*self.programs.values(), *self.maps.values()):
             one.close()
 
@@ -129,15 +129,16 @@ class LoadedObject:
 def load(file: Path, options: LoadOptions | None = None) -> LoadedObject:
     """Load an object file into the kernel.
 
-    libbpf's own copy is released before this returns.
+    libbpf's own copy of the object is freed before this function returns.
 
     Raises:
-        UnknownName, VariableMismatch: ``options`` name what the object lacks, or give what doesn't
-            fit.
-        MapMismatch: A pinned map has another layout, and ``options`` don't migrate. Nothing was
+        UnknownName: ``options`` names a variable, map or program that the object lacks.
+        VariableMismatch: A value does not fit its variable.
+        MapMismatch: A pinned map has a different layout, and ``migrate`` is off. Nothing was
             changed.
         WrongArchitecture: The object is for x86-64, and this processor is not.
-        LoadFailed: With the end of the verifier's log. Maps pinned by this call are unpinned again.
+        LoadFailed: The kernel or libbpf rejected the object. Maps that this call pinned are
+            unpinned again.
     """
     options = options or LoadOptions()
     with _opened(file) as handle:
@@ -168,7 +169,7 @@ def _opened(file: Path) -> Iterator[Any]:
 
 
 def _check_architecture(handle: Any, file: Path) -> None:
-    """Refuse an object without memory barriers where they are needed; the kernel would load it."""
+    """Reject an object that lacks this CPU's memory barriers. The kernel does not check that."""
     machine = os.uname().machine
     if machine != "x86_64" and "needs_x86_memory_order" in _variable_names(handle):
         raise WrongArchitecture(file, machine)
@@ -181,7 +182,7 @@ def _load_failed(file: Path, errno: int) -> LoadFailed:
 
 
 def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
-    """Give the named maps of an object, without its sections of globals (.rodata, .bss, .data)."""
+    """Yield the named maps of an object, without its global sections (.rodata, .bss, .data)."""
     one = lib.bpf_object__next_map(handle, ffi.NULL)
     while one != ffi.NULL:
         if not lib.bpf_map__is_internal(one):
@@ -190,7 +191,7 @@ def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _tables(handle: Any) -> Iterator[tuple[str, Any, Any]]:
-    """Give the name, the slots and the index of each table of an object."""
+    """Return the name, slot array and index array of each conntrack table in an object."""
     present = dict(_maps(handle))
     return ((name, one, present[name + INDEX]) for name, one in present.items() if name + INDEX in present)
 
@@ -258,7 +259,7 @@ def _choose_programs(handle: Any, file: Path, wanted: frozenset[str] | None) -> 
 
 
 def _prepare_maps(handle: Any, file: Path, options: LoadOptions) -> tuple[str, ...]:
-    """Set sizes and pins; return the maps that are made anew though one of their name is pinned."""
+    """Set the maps' sizes and pin paths. Return the names of the pinned maps to be recreated."""
     present = dict(_maps(handle))
     for name, max_entries in options.max_entries.items():
         if name not in present:
@@ -294,7 +295,7 @@ def _pin_maps(handle: Any, pins: Path, options: LoadOptions) -> tuple[str, ...]:
 
 
 def _choose_header(handle: Any, file: Path, name: str, slots: Any, index: Any) -> TableHeader:
-    """Give the programs the header of a table's index: the pinned one's, or a fresh one."""
+    """Pass a table's index header to the programs: the pinned header, or else a new header."""
     pin = lib.bpf_map__pin_path(index)
     pinned = read_header(Path(os.fsdecode(ffi.string(pin)))) if pin != ffi.NULL else None
     uses_hash_v2 = "has_table_hash_v3" not in _variable_names(handle)
@@ -306,7 +307,7 @@ def _choose_header(handle: Any, file: Path, name: str, slots: Any, index: Any) -
 
 
 def _unpin_half(halves: Iterable[Path]) -> None:
-    """Unpin the slots or the index of a table if the other is gone: alone it says nothing."""
+    """Unpin a table's slot array or index array if the other is missing. Neither works alone."""
     match [pin for pin in halves if pin.exists()]:
         case [alone] if open_map_info(alone).kind == MapKind.ARRAY:
             alone.unlink()
@@ -315,7 +316,9 @@ def _unpin_half(halves: Iterable[Path]) -> None:
 
 
 def _differences(path: Path, wanted: Any, btf: Btf | None) -> dict[str, tuple[object, object]]:
-    """Return in what the map pinned at ``path`` differs; libbpf would say "parameter mismatch"."""
+    """Return how a pinned map differs from the object's. libbpf reports only "parameter
+    mismatch".
+    """
     try:
         pinned = open_map_info(path)
     except NotPinned:
@@ -340,11 +343,11 @@ def _differences(path: Path, wanted: Any, btf: Btf | None) -> dict[str, tuple[ob
 
 
 def _taken_over(handle: Any, file: Path, remade: tuple[str, ...]) -> LoadedObject:
-    """Give descriptors that outlive libbpf's object."""
+    """Duplicate the descriptors of all programs and maps, so that they outlive libbpf's object."""
     programs = {}
     for name, one in _programs(handle):
         fd = lib.bpf_program__fd(one)
-        if fd >= 0:  # else it was left out
+        if fd >= 0:  # negative if the program was not loaded
             programs[name] = Program(os.dup(fd), name)
     maps = {name: Descriptor(os.dup(lib.bpf_map__fd(one))) for name, one in _maps(handle)}
     return LoadedObject(file, programs, maps, remade)

@@ -1,4 +1,4 @@
-"""Typed maps with a value for each key and CPU, summed over CPUs by the reader."""
+"""Reads per-CPU BPF maps, such as counters, and sums the values of all CPUs."""
 
 import errno
 from collections.abc import Sequence
@@ -11,9 +11,10 @@ from cilia.datapath.maps import Map
 
 
 class PerCpuMap(Map[K, V]):
-    """A map whose values are the sums over CPUs, field by field.
+    """A per-CPU map whose lookups return the sum over all CPUs.
 
-    Values are integers, or structs whose fields all are. Only programs write it.
+    Values are integers, or structs of integers, which are summed field by field. Only BPF programs
+    write to the map.
     """
 
     def lookup(self, key: K) -> V | None:
@@ -22,18 +23,18 @@ class PerCpuMap(Map[K, V]):
         return None if data is None else self._sum(memoryview(data))
 
     def items(self) -> list[tuple[K, V]]:
-        """Read the whole map, summed; most of it was never counted, and costs next to nothing."""
+        """Return all entries, summed over CPUs. Most entries are zero, and skip the summing."""
         nothing = bytes(self.element_bytes)
         zero, unpack = self._sum(memoryview(nothing)), self.layout.key.unpack
         return [(unpack(key), zero if values == nothing else self._sum(values)) for key, values in self.pairs()]
 
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
-        """Refuse; raises MapError."""
-        raise MapError(self.name, "update from user space", errno.EPERM)
+        """Always raise MapError, because only BPF programs may write to this map."""
+        raise MapError(self.name, "update read-only", errno.EPERM)
 
     def update(self, key: K, value: V) -> None:
-        """Refuse; raises MapError."""
-        raise MapError(self.name, "update from user space", errno.EPERM, self._pack_key(key))
+        """Always raise MapError, because only BPF programs may write to this map."""
+        raise MapError(self.name, "update read-only", errno.EPERM, self._pack_key(key))
 
     def _sum(self, data: memoryview) -> V:
         size, unpack = self.layout.value.size, self.layout.value.unpack

@@ -7,10 +7,10 @@ from typing import NamedTuple, Self
 from cilia.datapath.descriptor import Descriptor, checked, ffi, get_pinned, lib
 
 GROWTH_BYTES = 256
-"""Bytes by which a packet may grow in a program: room for encapsulation."""
+"""Bytes by which a packet may grow during a test run, for example through encapsulation."""
 
 CONTEXT_BYTES = 256
-"""Room for the context that a run gives back: struct __sk_buff has 192 bytes in Linux 6.18."""
+"""Size of the buffer for a run's output context. struct __sk_buff has 192 bytes in Linux 6.18."""
 
 
 class RunResult(NamedTuple):
@@ -28,13 +28,13 @@ class ProgramInfo(NamedTuple):
     """Properties of a program in the kernel."""
 
     id: int
-    """Number of the program, as in ``bpftool prog``."""
+    """ID of the program, as in ``bpftool prog``."""
     instructions: int
-    """Instructions, with those of subprograms, as the verifier has rewritten them."""
+    """Number of instructions after the verifier's rewrites, including subprograms."""
     verified_instructions: int
-    """Instructions that the verifier looked at, on all paths together; it gives up at a million.
+    """Instructions that the verifier processed on all paths. Its limit is one million.
 
-    0 before Linux 5.16.
+    The value is 0 before Linux 5.16.
     """
     jited_bytes: int
     """Bytes of machine code; 0 if there is none."""
@@ -43,12 +43,12 @@ class ProgramInfo(NamedTuple):
 def skb_context(
     *, ifindex: int = 0, ingress_ifindex: int = 0, mark: int = 0, cb: tuple[int, ...] = (), gso_size: int = 0
 ) -> bytes:
-    """Give the fields of ``struct __sk_buff`` that a test run of a TC program may set.
+    """Pack the fields of ``struct __sk_buff`` that a test run of a TC program may set.
 
     Args:
-        ifindex: A device of the caller's network namespace, or 0.
-        cb: Up to five words of the control block.
-        gso_size: Payload bytes of each segment that the packet is to become; 0: it stays one.
+        ifindex: A device in the caller's network namespace, or 0.
+        cb: Up to five 32-bit values for the control block.
+        gso_size: Payload bytes per GSO segment; 0 for a packet without GSO.
     """
     words = (*cb, 0, 0, 0, 0, 0)[:5]
     return struct.pack("=8xI24xII4x5I108xI", mark, ingress_ifindex, ifindex, *words, gso_size)
@@ -68,44 +68,43 @@ class Program(Descriptor):
 
     @classmethod
     def open_by_id(cls, number: int, name: str) -> Self:
-        """Open a program that somebody loaded by its :attr:`id`; raises KernelError (ENOENT)."""
+        """Open any loaded program by its ID. Raises KernelError (ENOENT) if it does not exist."""
         return cls(checked(lib.bpf_prog_get_fd_by_id(number), f"open program {name} by ID {number}"), name)
 
     @property
     def id(self) -> int:
-        """The kernel's number for it, as in ``bpftool prog``."""
+        """The kernel's ID of the program, as in ``bpftool prog``."""
         return self.info().id
 
     def info(self) -> ProgramInfo:
-        """Ask the kernel for the program; raises KernelError."""
+        """Return the program's properties. Raises KernelError."""
         info = ffi.new("struct cilia_program_info *")
         checked(lib.cilia_program_info(self.fileno(), info), f"get info of program {self.name}")
         return ProgramInfo(info.id, info.instructions, info.verified_instructions, info.jited_bytes)
 
     def test_run(self, packet: bytes, context: bytes = b"", repeat: int = 1) -> RunResult:
-        """Run on ``packet``, which begins with the Ethernet header, without sending anything
-        (BPF_PROG_TEST_RUN).
+        """Run the program on an Ethernet frame, without sending anything (BPF_PROG_TEST_RUN).
 
         Args:
             context: Leading part of ``struct __sk_buff`` (see skb_context) or ``struct xdp_md``.
-            repeat: Runs on the same buffer; the packet that a run leaves is the input of the next.
+            repeat: Number of runs. The output packet of each run is the input of the next.
 
         Raises:
-            KernelError: EINVAL if the packet is shorter than an Ethernet header or the context
-                holds other fields.
+            KernelError: EINVAL if the packet is shorter than an Ethernet header, or the context
+                sets a field that the kernel does not allow.
         """
         source = ffi.from_buffer(packet)
-        room = bytearray(len(packet) + GROWTH_BYTES)
+        packet_out = bytearray(len(packet) + GROWTH_BYTES)
         context_in = ffi.from_buffer(context)
         context_out = bytearray(CONTEXT_BYTES if context else 0)
-        held = ffi.from_buffer(room), ffi.from_buffer(context_out)
+        held = ffi.from_buffer(packet_out), ffi.from_buffer(context_out)
         run = ffi.new(
             "struct cilia_test_run *",
             {
                 "packet": source,
                 "packet_size": len(packet),
                 "packet_out": held[0],
-                "packet_out_size": len(room),
+                "packet_out_size": len(packet_out),
                 "context": context_in if context else ffi.NULL,
                 "context_size": len(context),
                 "context_out": held[1] if context else ffi.NULL,
@@ -116,7 +115,7 @@ class Program(Descriptor):
         checked(lib.cilia_test_run(self.fileno(), run), f"run program {self.name}")
         return RunResult(
             run.retval,
-            bytes(room[: run.packet_out_size]),
+            bytes(packet_out[: run.packet_out_size]),
             run.duration_ns,
             bytes(context_out[: run.context_out_size]),
         )

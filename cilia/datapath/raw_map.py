@@ -1,7 +1,8 @@
 """Accesses BPF maps as raw bytes, by element or in batches that report partial progress.
 
-A batched call costs 0.5-1 us an element, a single one 2-3 us. Kernels without the batched form of a
-map type answer ENOTSUPP (LPM tries before 5.19) or EINVAL; then elements go one by one.
+A batched call costs 0.5-1 us per element, and a single call 2-3 us. If a map type has no batch
+operations, the kernel returns ENOTSUPP (LPM tries before Linux 5.19) or EINVAL. The elements are
+then processed one by one.
 """
 
 import errno
@@ -14,22 +15,22 @@ from cilia.datapath.map_info import map_info, memory_bytes
 from cilia.datapath.map_types import Types, types_of_map
 
 DUMP_STEP: Final = 4096
-"""Elements asked for at a time when a map is read whole."""
+"""Number of elements to request per call when reading an entire map."""
 
 UNSUPPORTED: Final = frozenset({ENOTSUPP, errno.EOPNOTSUPP, errno.EINVAL})
 """Errors of a kernel that has no batched form of an operation."""
 
 FULL: Final = frozenset({errno.E2BIG, errno.ENOSPC})
-"""Errors of a hash, and of an LPM trie, without room."""
+"""Errors that a full hash map and a full LPM trie return."""
 
 Packed = bytes | bytearray | memoryview
 
 
 class RawMap(Descriptor):
-    """A map of any layout; a value is that of all CPUs in a row where each has one."""
+    """A map with untyped entries. A per-CPU value is the concatenation of all CPUs' values."""
 
     def __init__(self, fd: int, name: str) -> None:
-        """Take over ``fd``."""
+        """Take ownership of ``fd``."""
         super().__init__(fd)
         self.name = name
         self.info = map_info(fd)
@@ -37,7 +38,7 @@ class RawMap(Descriptor):
 
     @property
     def memory_bytes(self) -> int:
-        """Memory it takes in the kernel."""
+        """Kernel memory that the map uses."""
         return memory_bytes(self.fileno())
 
     @property
@@ -46,17 +47,17 @@ class RawMap(Descriptor):
         return types_of_map(self.fileno())
 
     def lookup_bytes(self, key: bytes) -> bytes | None:
-        """Return the value of ``key`` (in an LPM trie, of the longest prefix over it), or None."""
+        """Return the value of ``key``, or None. An LPM trie returns the longest prefix match."""
         value = bytearray(self.element_bytes)
         result = lib.bpf_map_lookup_elem(self.fileno(), key, ffi.from_buffer(value))
         if result == -errno.ENOENT:
             return None
         if result < 0:
-            raise MapError(self.name, "lookup", -result, key)
+            raise MapError(self.name, "read", -result, key)
         return bytes(value)
 
     def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
-        """Set ``key`` to ``value``; raises MapFull, which says ``done``, and MapError."""
+        """Write an entry. Raises MapError, or MapFull with ``done`` as the batch's progress."""
         result = lib.bpf_map_update_elem(self.fileno(), key, value, 0)
         if -result in FULL:
             raise MapFull(self.name, self.info.max_entries, -result, key=key, done=done)
@@ -64,18 +65,18 @@ class RawMap(Descriptor):
             raise MapError(self.name, "update", -result, key)
 
     def delete_bytes(self, key: bytes) -> bool:
-        """Remove ``key``; tell whether it was there."""
+        """Remove ``key``. Return True if it existed."""
         result = lib.bpf_map_delete_elem(self.fileno(), key)
         if result < 0 and result != -errno.ENOENT:
-            raise MapError(self.name, "delete", -result, key)
+            raise MapError(self.name, "delete from", -result, key)
         return bool(result == 0)
 
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
-        """Set ``count`` keys to their values, each one after the other, in order.
+        """Write ``count`` entries in order, from concatenated keys and concatenated values.
 
         Raises:
-            MapFull: ``done`` elements from the front are written, and stay.
-            MapError: An element was refused; those before it are written.
+            MapFull: The map is full. The first ``done`` entries remain written.
+            MapError: An entry was rejected. The entries before it remain written.
         """
         key_size, value_size = self.key_bytes, self.element_bytes
         key_data, value_data = ffi.from_buffer(keys), ffi.from_buffer(values)
@@ -92,14 +93,14 @@ class RawMap(Descriptor):
                 batched = error not in UNSUPPORTED
                 if not error:
                     return
-            # The element at which the batch stopped, by itself: it passes, or its error names it.
+            # Retry the element at which the batch stopped, so that an error can name its key.
             key = bytes(keys[done * key_size : (done + 1) * key_size])
             value = bytes(values[done * value_size : (done + 1) * value_size])
             self.update_bytes(key, value, done=done)
             done += 1
 
     def delete_packed(self, packed: bytes) -> int:
-        """Remove every key of ``packed``, where they stand in a row; return how many were there."""
+        """Remove the keys that are concatenated in ``packed``. Return how many existed."""
         size = self.key_bytes
         count, data = len(packed) // size, ffi.from_buffer(packed)
         done = removed = 0
@@ -119,17 +120,21 @@ class RawMap(Descriptor):
         return removed
 
     def pairs(self) -> Iterator[tuple[memoryview, memoryview]]:
-        """Read the whole map, as ``items`` does."""
+        """Yield the raw key and value of every entry."""
         keys, values = self.dump()
-        size, room = self.key_bytes, self.element_bytes
+        size, value_size = self.key_bytes, self.element_bytes
         for at in range(len(keys) // size if size else 0):
-            yield keys[at * size : (at + 1) * size], values[at * room : (at + 1) * room]
+            yield keys[at * size : (at + 1) * size], values[at * value_size : (at + 1) * value_size]
 
     def walk(self) -> Iterator[bytes]:
-        """Walk the keys, one call each; past a removed key a walk begins anew, and repeats some."""
+        """Yield the keys, with one system call per key.
+
+        If the current key is deleted concurrently, the kernel restarts the iteration, so keys may
+        repeat.
+        """
         following = bytearray(self.key_bytes)
         at: Any = ffi.NULL
-        # Writers can send a walk back to the start; it still ends.
+        # The loop is bounded, because concurrent deletions could restart it forever.
         for _ in range(2 * self.info.max_entries):
             result = lib.bpf_map_get_next_key(self.fileno(), at, ffi.from_buffer(following))
             if result == -errno.ENOENT:
@@ -140,15 +145,15 @@ class RawMap(Descriptor):
             yield at
 
     def dump(self) -> tuple[memoryview, memoryview]:
-        """Read all keys and all values, each in a row.
+        """Return all keys and all values, each concatenated into one buffer.
 
-        While others write, an entry that comes or goes meanwhile may or may not be there, and one
-        may be there twice; in an array every element is there.
+        Entries that are added or deleted concurrently may or may not be included, and an entry may
+        appear twice. The dump of an array always includes every element.
         """
         try:
             return self._dump_batched()
         except MapError as refused:
-            if refused.errno not in UNSUPPORTED | {errno.EINTR}:  # EINTR: too many removals under the reader
+            if refused.errno not in UNSUPPORTED | {errno.EINTR}:  # EINTR: too many concurrent deletions
                 raise
         pairs = [(key, value) for key in self.walk() if (value := self.lookup_bytes(key)) is not None]
         return memoryview(b"".join(key for key, _ in pairs)), memoryview(b"".join(value for _, value in pairs))
@@ -161,36 +166,37 @@ class RawMap(Descriptor):
         return memoryview(keys), memoryview(values)
 
     def batches(self, step: int = DUMP_STEP) -> Iterator[tuple[memoryview, memoryview]]:
-        """Read the whole map in steps of about ``step`` elements; between two steps others may run.
+        """Read the map in batches of about ``step`` elements, so that the caller can pause.
 
         Raises:
-            MapError: EINTR if too many removals went on meanwhile; ENOTSUPP, EINVAL if the kernel
-                can't.
+            MapError: EINTR after too many concurrent deletions. ENOTSUPP or EINVAL if the kernel
+                has no batch lookup for this map type.
         """
         step = min(step, self.info.max_entries)
-        key_size, room = self.key_bytes, self.element_bytes
+        key_size, value_size = self.key_bytes, self.element_bytes
         after, cursor = ffi.NULL, ffi.new("char[]", max(key_size, 8))  # a trie's cursor is a key, a hash's a u32
         while True:
-            some_keys, some_values = bytearray(step * key_size), bytearray(step * room)
+            some_keys, some_values = bytearray(step * key_size), bytearray(step * value_size)
             size = ffi.new("uint32_t *", step)
             result = lib.cilia_lookup_batch(
                 self.fileno(), after, cursor, ffi.from_buffer(some_keys), ffi.from_buffer(some_values), size
             )
-            if result == -errno.ENOSPC:  # a bucket of the hash holds more than a step
+            if result == -errno.ENOSPC:  # one hash bucket has more than `step` elements
                 step *= 2
                 continue
             if result < 0 and result != -errno.ENOENT:
                 raise MapError(self.name, "read", -result)
-            yield memoryview(some_keys)[: size[0] * key_size], memoryview(some_values)[: size[0] * room]
+            yield memoryview(some_keys)[: size[0] * key_size], memoryview(some_values)[: size[0] * value_size]
             if result:
                 return
             after = ffi.new("char[]", bytes(ffi.buffer(cursor)))
 
 
 def _batch(count: int, call: Any) -> tuple[int, int]:
-    """Perform a batched call of ``count`` elements; return how many are done, and the error or 0.
+    """Make a batched call. Return the number of processed elements, and the errno or 0.
 
-    A call refused before its first element leaves the count as it was.
+    If the kernel rejects the call before the first element, it leaves the count unchanged. An error
+    with an unchanged count therefore means that no element was processed.
     """
     size = ffi.new("uint32_t *", count)
     result = call(size)

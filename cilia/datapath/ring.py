@@ -1,8 +1,7 @@
-"""Ring buffers of fixed-size records, drained within a budget.
+"""Reads fixed-size records from a BPF ring buffer, a limited number at a time.
 
-The map's own descriptor is pollable: ``loop.add_reader(ring, ...)``. A drain of at most N records
-keeps the loop's other work alive at any rate of events; while something is left, the descriptor
-stays readable.
+The map's descriptor can be polled with ``loop.add_reader(ring, ...)``. The limit prevents a flood
+of events from starving the event loop. The descriptor stays readable while records remain.
 """
 
 from pathlib import Path
@@ -21,30 +20,30 @@ class Drained(NamedTuple):
     """The outcome of one drain."""
 
     records: memoryview
-    """Records in a row, valid until the next drain; for struct.iter_unpack."""
+    """The concatenated records, for struct.iter_unpack. Valid until the next drain."""
     taken: int
     """Number of records."""
     discarded: int
-    """Number of records that their program reserved and then gave up."""
+    """Number of records that a BPF program reserved and then discarded."""
     misfits: int
     """Number of records that were too long, and are left out."""
     backlog: int
-    """Number of pending records, about. Those that found no room are counted by the programs."""
+    """Approximate number of unread records. The BPF programs count overflows separately."""
 
 
 class RingBuffer(Descriptor):
-    """The one consumer of a ring buffer; a second one would steal its records."""
+    """The consumer of a ring buffer. There must be only one, because reading removes records."""
 
     def __init__(self, fd: int, *, record_size: int, limit: int, name: str = "ring buffer") -> None:
-        """Take over ``fd``.
+        """Take ownership of ``fd``.
 
         Args:
             record_size: Bytes of a record. Shorter records of older programs are padded with zeros.
-            limit: Records that one drain takes at most; as much memory is set aside.
+            limit: Maximum number of records per drain. A buffer for that many is allocated.
 
         Raises:
-            MapMismatch: It isn't a ring buffer.
-            KernelError: It can't be mapped.
+            MapMismatch: The map is not a ring buffer.
+            KernelError: mmap failed.
         """
         super().__init__(fd)
         self.record_size = record_size
@@ -72,12 +71,12 @@ class RingBuffer(Descriptor):
 
     @property
     def pending_bytes(self) -> int:
-        """Size of the records that wait, with their headers."""
+        """Size of the unread records, including their headers."""
         lib.cilia_ring_drain(self._ring, self._target, self.record_size, 0, self._outcome)
         return int(self._outcome.backlog)
 
     def drain(self) -> Drained:
-        """Take the records that are there, oldest first, at most ``limit``."""
+        """Consume at most ``limit`` records, oldest first."""
         outcome = self._outcome
         lib.cilia_ring_drain(self._ring, self._target, self.record_size, self.limit, outcome)
         footprint = (self.record_size + HEADER_BYTES + 7) & ~7

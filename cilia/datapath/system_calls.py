@@ -1,4 +1,7 @@
-"""System calls that Python and older C libraries lack. x86-64 and arm64 number them alike."""
+"""Wraps system calls that Python and older C libraries lack: pidfd_getfd and the new mount API.
+
+These calls have the same numbers on x86-64 and arm64.
+"""
 
 import ctypes
 import errno

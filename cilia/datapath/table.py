@@ -1,6 +1,7 @@
-"""Presents a flow table's two arrays, NAME and NAME_index (bpf/maps/table.h), as one hash map.
+"""Accesses Cilia's conntrack tables from user space, with the interface of a hash map.
 
-bpf/README.md explains why flows are not stored in a kernel hash map.
+A table consists of two BPF arrays (bpf/maps/table.h): NAME stores the entries in slots, and
+NAME_index is the hash index. bpf/README.md explains why a kernel hash map is not used.
 """
 
 import errno
@@ -29,7 +30,9 @@ WORDS_OF_A_LINE: Final = TABLE_LINE.size * 8 // WORD_BITS
 SECRET_WORDS: Final = 10
 HALF_OF_A_HASH: Final = 1 << 32
 GOLDEN: Final = 0.618
-"""Part of a ring by which steps leave the smallest gaps."""
+"""Stride of the search for free slots, as a fraction of the bitmap. The golden ratio spreads
+successive positions most evenly.
+"""
 
 
 def plan_index(slots: int, *, uses_hash_v2: bool = False) -> TableHeader:
@@ -46,12 +49,12 @@ def plan_index(slots: int, *, uses_hash_v2: bool = False) -> TableHeader:
 
 
 def index_lines(header: TableHeader) -> int:
-    """Return the elements of an index."""
+    """Return the number of elements (cache lines) of an index array."""
     return header.first_hand + possible_cpus()
 
 
 def read_header(pin: Path) -> TableHeader | None:
-    """Return the header of a pinned index; None if none is pinned, or it has none yet."""
+    """Return the header of a pinned index, or None if the pin or the header does not exist yet."""
     if not pin.exists():
         return None
     header = _Index.of(get_pinned(pin)).header
@@ -59,7 +62,7 @@ def read_header(pin: Path) -> TableHeader | None:
 
 
 def write_header(fd: int, header: TableHeader, slots: int) -> None:
-    """Give the index behind ``fd``, which is taken over, its header, unless it has one."""
+    """Initialise an index unless it already has a header. Closes ``fd``."""
     index = _Index.of(fd)
     if index.header.sets:
         return
@@ -70,7 +73,7 @@ def write_header(fd: int, header: TableHeader, slots: int) -> None:
 
 
 class _Index:
-    """Memory of an index, mapped for as long as anybody refers to it."""
+    """The memory mapping of an index array. It is unmapped when the last reference is dropped."""
 
     _mapped: ClassVar["WeakValueDictionary[int, _Index]"] = WeakValueDictionary()
 
@@ -83,7 +86,10 @@ class _Index:
 
     @classmethod
     def of(cls, fd: int) -> "_Index":
-        """Take ``fd`` over. A process maps each index once: every mapping counts as its memory."""
+        """Return the mapping of an index, and close ``fd``.
+
+        Mappings are shared, because each one would count towards the process's resident memory.
+        """
         with Descriptor(fd):
             info = map_info(fd)
             index = cls._mapped.get(info.id) or cls(fd, info.max_entries * TABLE_LINE.size)
@@ -95,13 +101,16 @@ class _Index:
 
 
 class RawTable(RawMap):
-    """A table of any layout, as its BTF has it. Unlike the programs, it evicts nothing."""
+    """A conntrack table with untyped entries, whose sizes are read from its BTF.
+
+    Unlike the BPF programs, this class never evicts an entry to insert another.
+    """
 
     def __init__(self, fd: int, index_fd: int, name: str) -> None:
-        """Take over the descriptors of slots and index.
+        """Take ownership of the descriptors of the slot array and the index array.
 
         Raises:
-            MapError: They aren't those of a table.
+            MapError: The arrays do not form a table.
         """
         RawMap.__init__(self, fd, name)
         index = _Index.of(index_fd)
@@ -112,7 +121,7 @@ class RawTable(RawMap):
                 self._types = key.type, entry.type
             case _:
                 self.close()
-                raise MapError(name, "open as a table", errno.EINVAL)
+                raise MapError(name, "open conntrack", errno.EINVAL)
         self.key_bytes, self.element_bytes = key.type.size, entry.type.size
         self.info = self.info._replace(kind=MapKind.TABLE, key_size=self.key_bytes, value_size=self.element_bytes)
         self._native = ffi.new("struct cilia_table *", (index.memory, fd, self.key_bytes, self.element_bytes))
@@ -123,7 +132,7 @@ class RawTable(RawMap):
         return self._types
 
     def close(self) -> None:
-        """Give both maps back; harmless when repeated."""
+        """Release both arrays. Further calls do nothing."""
         self._index = None
         super().close()
 
@@ -133,7 +142,7 @@ class RawTable(RawMap):
         return None if lib.cilia_table_lookup(self.native(), key, ffi.from_buffer(value)) else bytes(value)
 
     def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
-        """Set ``key`` to ``value``; raises MapFull, which says ``done``, and MapError."""
+        """Write an entry. Raises MapError, or MapFull with ``done`` as the batch's progress."""
         result = lib.cilia_table_update(self.native(), key, value)
         if result == -errno.ENOSPC:
             raise MapFull(self.name, self.info.max_entries, -result, key=key, done=done)
@@ -141,17 +150,17 @@ class RawTable(RawMap):
             raise MapError(self.name, "update", -result, key)
 
     def delete_bytes(self, key: bytes) -> bool:
-        """Remove ``key``; tell whether it was there."""
+        """Remove ``key``. Return True if it existed."""
         return not lib.cilia_table_delete(self.native(), key, ffi.NULL)
 
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
-        """Set ``count`` keys to their values, in order; raises as ``update_bytes`` does."""
+        """Write ``count`` entries in order. Raises MapFull or MapError."""
         pairs = zip(_pieces(keys, self.key_bytes), _pieces(values, self.element_bytes), strict=True)
         for done, (key, value) in zip(range(count), pairs, strict=False):
             self.update_bytes(key, value, done=done)
 
     def delete_packed(self, packed: bytes) -> int:
-        """Remove every key of ``packed``, where they stand in a row; return how many were there."""
+        """Remove the keys that are concatenated in ``packed``. Return how many existed."""
         return sum(map(self.delete_bytes, _pieces(packed, self.key_bytes)))
 
     def walk(self) -> Iterator[bytes]:
@@ -159,25 +168,25 @@ class RawTable(RawMap):
         return (key for keys, _ in self.batches() for key in _pieces(keys, self.key_bytes))
 
     def batches(self, step: int = DUMP_STEP) -> Iterator[tuple[memoryview, memoryview]]:
-        """Read the table in steps of about ``step`` flows; one that stays is read once."""
-        room, at, sets = step + TableLimit.CELLS - 1, ffi.new("uint32_t *"), self._sets
+        """Read batches of about ``step`` entries. An entry that exists throughout appears once."""
+        capacity, at, sets = step + TableLimit.CELLS - 1, ffi.new("uint32_t *"), self._sets
         while at[0] < sets:
-            keys, values = bytearray(room * self.key_bytes), bytearray(room * self.element_bytes)
-            read = lib.cilia_table_read(self.native(), at, ffi.from_buffer(keys), ffi.from_buffer(values), room)
+            keys, values = bytearray(capacity * self.key_bytes), bytearray(capacity * self.element_bytes)
+            read = lib.cilia_table_read(self.native(), at, ffi.from_buffer(keys), ffi.from_buffer(values), capacity)
             yield memoryview(keys)[: read * self.key_bytes], memoryview(values)[: read * self.element_bytes]
 
     def native(self) -> Any:
-        """Return the table for a native call, which would crash on memory that was given back."""
+        """Return the handle for C calls. Raise MapError after close, when a call would crash."""
         if self._index is None:
-            raise MapError(self.name, "use", errno.EBADF)
+            raise MapError(self.name, "use closed", errno.EBADF)
         return self._native
 
 
 class Table(RawTable, Map[K, V]):
-    """A table with keys and entries as :mod:`cilia.abi` has them."""
+    """A conntrack table with typed keys and values, using the layouts of :mod:`cilia.abi`."""
 
     def __init__(self, fd: int, index_fd: int, layout: MapLayout[K, V]) -> None:
-        """Take over the descriptors of slots and index; raises MapError, MapMismatch."""
+        """Take ownership of both arrays' descriptors. Raises MapError or MapMismatch."""
         super().__init__(fd, index_fd, layout.name)
         self._adopt(layout)
 
@@ -192,7 +201,7 @@ class Table(RawTable, Map[K, V]):
 
 
 def open_raw(pin: Path) -> RawMap:
-    """Open a pinned map of any layout, as a table if an index is beside it; raises NotPinned."""
+    """Open a pinned map, as a conntrack table if it has a pinned index. Raises NotPinned."""
     index = pin.with_name(pin.name + INDEX)
     if index.exists():
         return RawTable(get_pinned(pin), get_pinned(index), pin.name)

@@ -16,13 +16,13 @@ from cilia.datapath.map_types import Types
 from cilia.datapath.raw_map import RawMap
 
 COUNTERS: Final = frozenset({"packets", "bytes"})
-"""Fields that programs add to: where old and new programs met the same flow, both count."""
+"""Counter fields. If the old and the new programs both saw a flow, their counts are added."""
 FLAGS: Final = frozenset({"tcp_flags"})
-"""Fields that programs or bits into, likewise."""
+"""Flag fields. If the old and the new programs both saw a flow, their flags are ORed."""
 
 
 class Transfer:
-    """One map's transfer. Owns neither map."""
+    """Copies entries from an old map to a new map. The caller closes both maps."""
 
     def __init__(self, old: RawMap, new: RawMap, old_types: Types, new_types: Types) -> None:
         """Compare the layouts.
@@ -45,11 +45,13 @@ class Transfer:
         self._copied: dict[bytes, bytes] = {}
 
     def copy(self) -> int:
-        """Copy every entry; return their number.
+        """Copy all entries, and return the number copied.
+
+        In conntrack tables and LRU maps, entries that do not fit are skipped without an error.
 
         Raises:
-            CannotMigrate: A value doesn't fit into the new layout; but a flow is left out.
-            MapFull: The new map is too small; likewise.
+            CannotMigrate: A value does not fit into the new layout.
+            MapFull: The new map is too small.
         """
         if self._is_transient:
             return 0
@@ -69,10 +71,10 @@ class Transfer:
         return count
 
     def catch_up(self) -> int:
-        """Copy what programs have written to the old map since ``copy``; return how many entries.
+        """Copy the entries that changed in the old map since the last pass. Return their number.
 
-        A program that writes to the same new entry in these microseconds may lose a count, as two
-        CPUs may.
+        The merge is not atomic. If a BPF program updates the same new entry at that moment, its
+        increment may be lost, as it may be in a race between two CPUs.
         """
         if not self._is_live or self._is_transient:
             return 0
@@ -83,21 +85,21 @@ class Transfer:
                 continue
             converted = self._converted(key, value)
             if converted:
-                with self._room():
+                with self._ignore_full():
                     self._merge(*converted, self._converted(key, before) if before else None)
                     changed += 1
             self._copied[key] = value
         return changed
 
     def insert_missing(self) -> int:
-        """Copy entries that the new map lacks since their copier died; return their number."""
+        """Copy the entries that an interrupted migration left out. Return their number."""
         if self._is_transient or self._is_per_cpu:
             return 0
         missing = 0
         for key, value in self._entries():
             converted = self._converted(key, value)
             if converted and self._new.lookup_bytes(converted[0]) is None:
-                with self._room():
+                with self._ignore_full():
                     self._new.update_bytes(*converted)
                     missing += 1
         return missing
@@ -114,8 +116,8 @@ class Transfer:
             else:
                 return written + count
 
-    def _room(self) -> AbstractContextManager[None]:
-        """Return the context of a write, in which a flow that finds no room is left out."""
+    def _ignore_full(self) -> AbstractContextManager[None]:
+        """Return a context that ignores MapFull if the map may lose entries."""
         return suppress(MapFull) if self._is_lossy else nullcontext()
 
     def _entries(self) -> Iterator[tuple[bytes, bytes]]:
@@ -145,20 +147,20 @@ class Transfer:
         if current is None or (before and current == before[1]):
             self._new.update_bytes(key, value)
             return
-        room = padded(self._value.new_size) if self._is_per_cpu else len(value)
+        size = padded(self._value.new_size) if self._is_per_cpu else len(value)
         zero = bytes(len(value))
         self._new.update_bytes(
             key,
             b"".join(
                 self._merged(
-                    current[at : at + room], (before[1] if before else zero)[at : at + room], value[at : at + room]
+                    current[at : at + size], (before[1] if before else zero)[at : at + size], value[at : at + size]
                 )
-                for at in range(0, len(value), room)
+                for at in range(0, len(value), size)
             ),
         )
 
     def _merged(self, current: bytes, before: bytes, value: bytes) -> bytes:
-        """Return what the new programs wrote, with what the old ones counted since."""
+        """Return the new map's value plus the counts and flags that the old programs have added."""
         out = bytearray(current)
         for field in self._added:
             field.put(out, (field.get(current) + field.get(value) - field.get(before)) % (1 << field.width))

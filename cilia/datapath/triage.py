@@ -1,7 +1,8 @@
-"""Filters batches of conntrack and NAT entries in C, before a garbage collector decodes them.
+"""Filters batches of conntrack and NAT entries in C, to speed up garbage collection.
 
-Most entries of a large table simply stay. The filters count those, and return only the others. They
-overwrite the batch that they are given. A table that is not in the kernel is not filtered.
+Most entries of a large table are clearly still in use. The filters only count those, and return the
+remaining entries for Python to decode. They modify the batch in place. Batches of a fake table that
+is not in the kernel are returned unfiltered.
 """
 
 from collections import Counter
@@ -19,7 +20,7 @@ Batch = tuple[memoryview, memoryview]
 
 
 class MinLifetimes(NamedTuple):
-    """Idle seconds that a flow certainly survives."""
+    """Lower bounds of the idle timeouts of conntrack entries, in seconds."""
 
     established_tcp: int
     closed_tcp: int
@@ -27,12 +28,12 @@ class MinLifetimes(NamedTuple):
 
 
 class FlowTriage:
-    """The filter of one conntrack sweep.
+    """The filter for one garbage collection pass (sweep) over the conntrack tables.
 
     Args:
         sweep: Number of the sweep. Entries that were created during it are not counted.
-        gone: Addresses whose flows must not stay.
-        found: Receives the number of entries that stay, by the index of their quota.
+        gone: Addresses of deleted pods. Their entries are always returned.
+        found: Receives the number of live entries, by the index of their quota.
     """
 
     def __init__(
@@ -51,11 +52,11 @@ class FlowTriage:
         self._peers: set[tuple[bytes]] = set()
 
     def peers(self) -> list[bytes]:
-        """Return the addresses of the remote pods in the flows that stay."""
+        """Return the addresses of the remote pods in the live entries."""
         return [address for (address,) in self._peers]
 
     def doubtful(self, table: RawMap, batch: Batch, now_ticks: int) -> Batch:
-        """Return the entries of a batch that may have to go, or that need special counting."""
+        """Return the entries of a batch that may have to be deleted, or need special counting."""
         if not isinstance(table, RawTable):
             return batch
         state, count = self._state, len(batch[0]) // table.key_bytes

@@ -1,1 +1,1 @@
-"""Drops of a pod's packets anywhere in the kernel, traced at ``kfree_skb`` by bcc."""
+"""Traces drops of a pod's packets anywhere in the kernel, with a bcc probe on ``kfree_skb``."""

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 NO_BCC: Final = 69
 """Exit code without bcc (EX_UNAVAILABLE)."""
-LOOK_SECONDS: Final = 0.5
+POLL_SECONDS: Final = 0.5
 _SITE: Final = struct.Struct("=QII")
 _TYPES: Final = """\
 #define CONFIG_BPF_SYSCALL 1
@@ -41,17 +41,19 @@ _INCLUDED: Final = (
 
 
 def make_headers(directory: Path) -> None:
-    """Lay out the little that bcc's own headers want of a kernel's."""
+    """Write stubs for the kernel headers that bcc includes, so that the real ones are not
+    needed.
+    """
     for name, text in {"linux/kconfig": _TYPES, **dict.fromkeys(_INCLUDED, "")}.items():
         path = directory / "include" / f"{name}.h"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
 
 
-def _look(probe: Any, told: Counter[bytes]) -> Iterator[tuple[str, int, bool, str, int]]:
-    """Yield function, reason, place, headers and number of the drops since the last look."""
-    counted = Counter({bytes(site): count.value for site, count in probe["overflow"].items()}) - told
-    told += counted
+def _poll(probe: Any, reported: Counter[bytes]) -> Iterator[tuple[str, int, bool, str, int]]:
+    """Yield (function, reason, is_in_pod, headers, count) for the drops since the last poll."""
+    counted = Counter({bytes(site): count.value for site, count in probe["overflow"].items()}) - reported
+    reported += counted
     for drop, count in (Counter(map(bytes, probe["drops"].values())) + counted).items():
         location, reason, is_in_pod = _SITE.unpack_from(drop)
         yield probe.ksym(location).decode(), reason, bool(is_in_pod), drop[_SITE.size :].hex(), count
@@ -68,9 +70,9 @@ def main() -> int:
         os.environ["BCC_KERNEL_SOURCE"] = headers
         probe = BPF(text=Path(__file__).with_name("probe.c").read_text(), cflags=["-w", *sys.argv[1:]])
     print("[]", flush=True)
-    told = Counter[bytes]()
-    while not select.select([sys.stdin], [], [], LOOK_SECONDS)[0]:
-        print(json.dumps([*_look(probe, told)]), flush=True)
+    reported = Counter[bytes]()
+    while not select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
+        print(json.dumps([*_poll(probe, reported)]), flush=True)
     return 0
 
 

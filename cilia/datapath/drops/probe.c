@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Probe of the tracepoint kfree_skb, in bcc's dialect: the drops of one pod's packets.
+/* A bcc probe on the tracepoint kfree_skb that reports the dropped packets of one pod.
  *
- * It needs no headers: offsets in the kernel's structs and the pod come as macros from
- * cilia/commands/trace. Drops that find the queue full are counted by their site: sums hold.
+ * It needs no kernel headers: cilia/commands/trace passes the struct offsets and the pod's
+ * details as macros. If the queue is full, drops are counted by their location, so the totals
+ * stay correct.
  */
 #define ETH_P_IP        0x0800
 #define ETH_P_IPV6      0x86dd
@@ -19,7 +20,7 @@ struct site {
 
 struct drop {
 	struct site site;
-	u32 source[4]; /* IPv4 is mapped; zeros: no IP */
+	u32 source[4]; /* IPv4-mapped for IPv4; zero if the packet is not IP */
 	u32 destination[4];
 	u32 ports;
 	u32 protocol;
@@ -28,7 +29,7 @@ struct drop {
 BPF_QUEUE(drops, struct drop, 64);
 BPF_HASH(overflow, struct site, u64, 4096);
 
-/* Number of `bytes` at an address of the kernel, on a little-endian machine; 0 if none is there. */
+/* Read a little-endian integer of `bytes` bytes from kernel memory. Returns 0 on a fault. */
 static inline u64 peek(u64 base, u32 offset, u32 bytes)
 {
 	u64 value = 0;
@@ -37,7 +38,7 @@ static inline u64 peek(u64 base, u32 offset, u32 bytes)
 	return value;
 }
 
-/* Cookie of the network namespace of a device or a socket; 0: it is neither. */
+/* Return the network namespace cookie of a device or a socket, or 0 if there is none. */
 static inline u64 netns_of(u64 holder, u32 offset)
 {
 	return holder ? peek(peek(holder, offset, 8), NET_NET_COOKIE, 8) : 0;
@@ -88,7 +89,7 @@ RAW_TRACEPOINT_PROBE(kfree_skb)
 	int is_at_link;
 	u64 netns;
 
-	if (!ethertype) /* no packet: a message of netlink, or of a unix socket */
+	if (!ethertype) /* not a packet, but a netlink or Unix socket message */
 		return 0;
 	netns = netns_of(device, NET_DEVICE_ND_NET);
 	is_at_link = netns == NODE_NETNS && peek(device, NET_DEVICE_IFINDEX, 4) == POD_LINK;

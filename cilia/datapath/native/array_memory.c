@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Memory of a map that programs read at the same time.
+/* Atomic access to a memory-mapped array that BPF programs read concurrently.
  *
- * A store releases: a program that sees the word also sees every map element written before it,
- * since bpf(2) and the lookup order their accesses, and the word is written after the call has
- * returned. An add is a full barrier, so it also precedes every later write: the change counter
- * announces a change before the change begins.
+ * A store has release semantics. A program that sees the stored value also sees every map
+ * element written before it, because bpf(2) and the lookup order their accesses, and the store
+ * happens after bpf(2) has returned. An addition is a full barrier, so it also precedes every
+ * later write. The change counter relies on this to announce a change before the change begins.
  */
 #include <sys/mman.h>
 

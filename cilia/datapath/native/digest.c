@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Digest of map elements: the sum of their hashes. Order is without meaning, and whoever knows the
- * element that comes or goes adds or subtracts its hash. It tells accidents and meddling, not
- * forgery: the hash has no key.
+/* Computes a digest of map elements as the sum of their hashes.
+ *
+ * The order of the elements does not matter, and a caller can update a digest by adding or
+ * subtracting one element's hash. The hash is not keyed, so it detects drift but not deliberate
+ * forgery.
  */
 #include "native.h"
 
@@ -12,7 +14,7 @@ static uint64_t hash_bytes(uint64_t hash, const unsigned char *data, uint32_t si
 	return hash;
 }
 
-/* MurmurHash3's last step: sums of FNV's own values would keep its structure. */
+/* MurmurHash3's finaliser. Raw FNV hashes are too regular to be summed. */
 static uint64_t finish(uint64_t hash)
 {
 	hash = (hash ^ hash >> 33) * 0xff51afd7ed558ccd;

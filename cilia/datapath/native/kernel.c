@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bpf(2) where its structures are newer than the headers or too wide for Python, and two calls
- * around it. */
+/* Wrappers for the bpf(2) commands whose structs are newer than the headers or too unwieldy for
+ * Python, and for membarrier(2) and mount(2).
+ */
 #include <errno.h>
 #include <linux/membarrier.h>
 #include <string.h>
@@ -131,7 +132,9 @@ int cilia_mount_bpffs(const char *path)
 	return mount("bpf", path, "bpf", 0, NULL) < 0 ? -errno : 0;
 }
 
-/* A kernel with TCX misses the device, one without it refuses the attach type. */
+/* Attach to a device that does not exist. A kernel with TCX returns ENODEV, and a kernel without
+ * TCX rejects the attach type.
+ */
 int cilia_probe_tcx(void)
 {
 	const struct bpf_insn nothing[] = {

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Population of a Maglev table: backends take turns, as often as their weights say, and each takes
- * the place that it prefers next (by SplitMix64), if that is free. See cilia/datapath/maglev.py.
+/* Fills a Maglev table (see cilia/datapath/maglev.py). Backends take turns in proportion to
+ * their weights. In each turn, a backend draws its next preferred slot with SplitMix64, and
+ * takes the slot if it is free.
  */
 #include <string.h>
 
@@ -24,13 +25,13 @@ void cilia_maglev_populate(uint16_t *table, uint32_t size, struct cilia_maglev_b
 	for (uint32_t taken = 0, i = 0; taken < size; i = i + 1 < count ? i + 1 : 0) {
 		struct cilia_maglev_backend *backend = &backends[i];
 
-		for (backend->credit += backend->weight; backend->room && backend->credit >= price;
+		for (backend->credit += backend->weight; backend->quota && backend->credit >= price;
 		     backend->credit -= price) {
 			const uint32_t place = next_place(&backend->seed, size);
 
 			if (table[place] == FREE) {
 				table[place] = i;
-				backend->room--;
+				backend->quota--;
 				taken++;
 			}
 		}

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages of libbpf, kept for the error, and read-only variables by name. */
+/* Captures libbpf's warnings for error reports, and finds read-only variables by name. */
 #include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -8,20 +8,20 @@
 
 #include "native.h"
 
-/* Newest messages of this thread. A verifier's log can be megabytes; its end names the offence. */
+/* The end of this thread's log. A verifier log can have megabytes, but the error is at its end. */
 static __thread char messages[32768];
 static __thread size_t used;
 
 static void keep(const char *text, size_t length)
 {
-	const size_t room = sizeof(messages) - 1;
+	const size_t capacity = sizeof(messages) - 1;
 
-	if (length > room) {
-		text += length - room;
-		length = room;
+	if (length > capacity) {
+		text += length - capacity;
+		length = capacity;
 	}
-	if (used + length > room) {
-		const size_t drop = used + length - room;
+	if (used + length > capacity) {
+		const size_t drop = used + length - capacity;
 
 		memmove(messages, messages + drop, used - drop);
 		used -= drop;
@@ -77,7 +77,7 @@ static void describe(const struct btf *btf, __u32 type_id, struct cilia_variable
 	variable->is_signed = btf_is_int(type) && (btf_int_encoding(type) & BTF_INT_SIGNED);
 }
 
-/* Give variable `index` of the map's section, or NULL past the last. */
+/* Return variable `index` of the map's section, or NULL past the last. */
 static const struct btf_var_secinfo *variable_at(const struct btf *btf, const struct bpf_map *map, int index,
 						 const char **name)
 {

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Bounded consumer of a BPF ring buffer (kernel/bpf/ringbuf.c).
+/* Consumes a limited number of records from a BPF ring buffer (kernel/bpf/ringbuf.c).
  *
- * Page 0 holds the consumer's position, page 1 the producer's, then the data. Its beginning is
- * mapped again after its end, so that a record is never torn. A record: u32 length with two flags,
- * u32 page offset, the data, padded to 8 bytes. Programs reserve in order and commit in any; the
- * drain stops at the first record still being written.
+ * Page 0 holds the consumer position, page 1 holds the producer position, and the data follows.
+ * The start of the data is mapped again after its end, so every record is contiguous. A record
+ * is a u32 length with two flags, a u32 page offset, and the payload, padded to 8 bytes.
+ * Programs may commit records out of order, so a drain stops at the first uncommitted record.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -82,7 +82,7 @@ void cilia_ring_drain(struct cilia_ring *ring, void *out, uint32_t record_size, 
 			drained->records++;
 		}
 		position += (length + HEADER + 7UL) & ~7UL;
-		/* Given back one by one, so that programs find room while a long drain goes on. */
+		/* Release each record at once, so that programs have space during a long drain. */
 		__atomic_store_n(ring->consumer, position, __ATOMIC_RELEASE);
 	}
 	drained->backlog = __atomic_load_n(ring->producer, __ATOMIC_ACQUIRE) - position;

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Tables of flows, changed side by side with the programs and by their rules (bpf/lib/table).
+/* Accesses conntrack tables concurrently with the BPF programs, using the same lock-free
+ * protocol (bpf/lib/table). bpf/maps/table.h defines slots, sets and cells.
  *
- * The index is in this process's memory; slots are read and written by the kernel's calls, so that
- * they don't count as that. Nothing here is locked: a process that is stopped holds nobody up, and
- * one that is killed between two words loses a slot.
+ * The index is memory-mapped. Slots are accessed through bpf(2), so that they do not count
+ * towards this process's resident memory. Because there are no locks, a stopped process blocks
+ * no other writer. A process that is killed during an update may leak one slot.
  */
 #include <errno.h>
 #include <string.h>
@@ -13,7 +14,7 @@
 #include "native.h"
 
 #define NO_SLOT      TABLE_MAX_SLOTS
-#define SETS_AT_ONCE 32768 /* that a read goes through, however few flows they have: 0.2 ms */
+#define SETS_AT_ONCE 32768 /* limit per read call; scanning that many takes 0.2 ms */
 #define TAG_BYTES    8U    /* `generation` and `stamp` of struct ct_entry */
 
 struct place {
@@ -44,7 +45,9 @@ static struct place place_of(const struct cilia_table *table, const void *key)
 			      table_mark(hash)};
 }
 
-/* Copy the slot that a cell names; returns the cell as it was before and after, or 0. */
+/* Copy the slot that a cell points to, and retry if the cell changes meanwhile. Returns the
+ * cell, or 0 if it is empty or the lookup fails.
+ */
 static __u32 read_cell(const struct cilia_table *table, const __u32 *word, void *copy)
 {
 	__u32 cell, slot;
@@ -59,7 +62,7 @@ static __u32 read_cell(const struct cilia_table *table, const __u32 *word, void 
 	return cell;
 }
 
-/* Copy the slot other than `own` that has a key; returns its cell, or 0. */
+/* Find a key, ignoring the cell `own`, and copy its slot. Returns its cell, or 0. */
 static __u32 search(const struct cilia_table *table, struct place place, const void *key, __u32 own,
 		    void *copy)
 {
@@ -75,10 +78,10 @@ static __u32 search(const struct cilia_table *table, struct place place, const v
 	return 0;
 }
 
-static bool swap_cell(struct place place, __u32 former, __u32 cell)
+static bool swap_cell(struct place place, __u32 old, __u32 cell)
 {
 	for (int i = 0; i < TABLE_CELLS; i++)
-		if (__sync_bool_compare_and_swap(&place.set[(place.home + i) % TABLE_CELLS], former,
+		if (__sync_bool_compare_and_swap(&place.set[(place.home + i) % TABLE_CELLS], old,
 						 cell))
 			return true;
 	return false;
@@ -162,7 +165,7 @@ int cilia_table_update(struct cilia_table *table, const void *key, const void *v
 	return error;
 }
 
-/* Delete a key. Unless `expected` is NULL, its value must be that. */
+/* Delete a key. If `expected` is not NULL, delete the key only if it has that value. */
 int cilia_table_delete(const struct cilia_table *table, const void *key, const void *expected)
 {
 	char copy[table->key_size + table->value_size];
@@ -177,13 +180,13 @@ int cilia_table_delete(const struct cilia_table *table, const void *key, const v
 }
 
 uint32_t cilia_table_read(const struct cilia_table *table, uint32_t *set, char *keys, char *values,
-			  uint32_t room)
+			  uint32_t capacity)
 {
 	const struct table_header *header = table->index;
 	char copy[table->key_size + table->value_size];
 	__u32 count = 0, end = *set + SETS_AT_ONCE;
 
-	for (; *set < header->sets && *set < end && count + TABLE_CELLS <= room; ++*set) {
+	for (; *set < header->sets && *set < end && count + TABLE_CELLS <= capacity; ++*set) {
 		const __u32 *cells = line_at(table, 1 + *set);
 
 		for (int i = 0; i < TABLE_CELLS; i++) {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Takes the entries that certainly stay out of a batch of conntrack or NAT entries.
+/* Filters the entries that are clearly still in use out of a batch of conntrack or NAT entries.
  *
- * Nothing is deleted here. Every doubtful entry is left to the agent's garbage collectors.
+ * No map entry is deleted here. The agent's garbage collectors check the remaining entries.
  */
 #include <stddef.h>
 #include <stdint.h>

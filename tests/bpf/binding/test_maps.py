@@ -58,7 +58,7 @@ def test_what_is_written_together_is_read_and_deleted_together(loaded: LoadedObj
 @pytest.mark.usefixtures("way")
 def test_a_full_hash_says_how_far_the_batch_got(loaded: LoadedObject) -> None:
     with loaded.map(HASH) as entries:
-        with pytest.raises(MapFull, match=r"map test_hash: update, key .* \(full: 100 entries, \d+ of the batch"):
+        with pytest.raises(MapFull, match=r"update map test_hash, key .* \(full: 100 entries, \d+ of the batch"):
             entries.update_many((number, 0) for number in range(150))
         entries.delete_many(range(100))
         with pytest.raises(MapFull) as full:
@@ -88,7 +88,7 @@ def test_a_trie_answers_with_the_longest_prefix_and_names_a_bad_key(loaded: Load
         assert trie.lookup(TrieKey(32, b"\x0a\1\3\3")) == 8
         assert sorted(value for _, value in trie.items()) == [8, 24]
         bad = [(TrieKey(32, bytes([1, 0, 0, at])), at) for at in range(5)] + [(TrieKey(33, bytes(4)), 0)]
-        with pytest.raises(MapError, match="map test_trie: update, key 2100000000000000: EINVAL"):
+        with pytest.raises(MapError, match="update map test_trie, key 2100000000000000: EINVAL"):
             trie.update_many(bad)
         assert len(trie.items()) == 7
 

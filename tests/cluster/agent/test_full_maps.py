@@ -40,7 +40,7 @@ async def test_an_ipcache_without_room_is_reported_and_filled_once_there_is_room
         loops = (await node.call("status"))["loops"]
         return str(next(loop["last_error"] for loop in loops if loop["name"] == "ipcache"))
 
-    assert "cilia_ipcache: update" in await until(reason)
+    assert "failed to update map cilia_ipcache" in await until(reason)
     for other in others:
         await node.call("endpoint-delete", namespace="default", name=other["name"])
     await until(reason, gone=True)

@@ -65,7 +65,7 @@ async def test_an_agent_without_room_for_what_is_in_force_does_not_start_and_pod
     web, db = await former.add_pod("web", app="web"), await former.add_pod("db", app="db")
     former.kill()
     refused = await asyncio.to_thread(former.refused, maps_policy=1)
-    assert "cilia_policy: update" in refused
+    assert "failed to update map cilia_policy" in refused
     assert "(full: 1 entries" in refused
     assert answered(ping(web, db, "-c3", "-i0.05", "-W1")) == 3
     await former.start()

@@ -144,7 +144,7 @@ def test_a_refused_element_is_named_and_those_before_it_stay(
     kernel: FakeKernel, table: RawMap, batch_error: int
 ) -> None:
     kernel.refused, kernel.batch_error = {key(3): errno.EPERM}, batch_error
-    with pytest.raises(MapError, match="map flows: update, key 0003: EPERM") as refused:
+    with pytest.raises(MapError, match="update map flows, key 0003: EPERM") as refused:
         table.update_packed(packed(range(9), key), packed(range(9), value), 9)
     assert not isinstance(refused.value, MapFull)
     assert list(kernel.entries) == [key(n) for n in range(3)]
@@ -178,7 +178,7 @@ def test_a_read_that_removals_interrupt_falls_back_to_a_walk(kernel: FakeKernel,
 
 def test_a_read_that_fails_otherwise_raises(kernel: FakeKernel, table: RawMap) -> None:
     kernel.batch_error = errno.EPERM
-    with pytest.raises(MapError, match="map flows: read: EPERM"):
+    with pytest.raises(MapError, match="read map flows: EPERM"):
         list(table.pairs())
 
 

@@ -70,24 +70,24 @@ def test_structs_of_cpus_are_added_field_by_field(values: list[tuple[int, int]])
 @pytest.mark.parametrize(
     ("error", "text"),
     [
-        (KernelError("pin /x", errno.EEXIST), "pin /x: EEXIST: File exists"),
-        (KernelError("attach", ENOTSUPP), "attach: ENOTSUPP: Not supported by the kernel"),
-        (LoadFailed(OBJECT, "", errno.EINVAL, " \n"), "load cilia.o: EINVAL: Invalid argument"),
+        (KernelError("pin /x", errno.EEXIST), "failed to pin /x: EEXIST: File exists"),
+        (KernelError("attach", ENOTSUPP), "failed to attach: ENOTSUPP: Not supported by the kernel"),
+        (LoadFailed(OBJECT, "", errno.EINVAL, " \n"), "failed to load cilia.o: EINVAL: Invalid argument"),
         (
             LoadFailed(OBJECT, "from_pod", errno.EACCES, "R1 invalid\n"),
-            "load cilia.o, program from_pod: EACCES: Permission denied\nR1 invalid",
+            "failed to load cilia.o, program from_pod: EACCES: Permission denied\nR1 invalid",
         ),
-        (MapError("flows", "walk", errno.EPERM), "map flows: walk: EPERM: Operation not permitted"),
+        (MapError("flows", "walk", errno.EPERM), "failed to walk map flows: EPERM: Operation not permitted"),
         (
             MapFull("flows", 64, errno.E2BIG, key=b"\1\2", done=7),
-            "map flows: update, key 0102: E2BIG: Argument list too long (full: 64 entries, 7 of the batch written)",
+            "failed to update map flows, key 0102: E2BIG: Argument list too long (full: 64 entries, 7 of the batch written)",
         ),
         (NotPinned(Path("/pins/flows")), "nothing is pinned at /pins/flows"),
         (
             MapMismatch("flows", {"key_size": (4, 8), "kind": (1, 9)}),
-            "map flows: key_size is 4, wanted 8, kind is 1, wanted 9",
+            "incompatible map flows: key_size is 4, wanted 8, kind is 1, wanted 9",
         ),
-        (CannotMigrate("flows", "packets is 256"), "map flows: packets is 256"),
+        (CannotMigrate("flows", "packets is 256"), "cannot migrate map flows: packets is 256"),
         (
             UnknownName(OBJECT, "variable", "mtu", ["node_ipv4", "is_native"]),
             "cilia.o: no variable 'mtu'; it has is_native, node_ipv4",
