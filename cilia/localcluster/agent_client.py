@@ -1,4 +1,4 @@
-"""The agent's API on its unix socket, for programs without an event loop."""
+"""A blocking client for the API on an agent's Unix socket, for programs without an event loop."""
 
 import socket
 from collections.abc import Iterator
@@ -16,20 +16,20 @@ R = TypeVar("R")
 
 
 class AgentUnreachable(Failure):
-    """Nobody answers on the agent's socket."""
+    """The agent does not respond on its socket."""
 
     exit_code = 3
 
     def __init__(self, path: Path, reason: str) -> None:
-        super().__init__(f"no agent answers on {path}: {reason}")
+        super().__init__(f"cannot reach the agent at {path}: {reason}")
 
 
 def call(path: Path, name: str, arguments: Message, reply: type[R], *, timeout_seconds: float = 15.0) -> R:
-    """Make one call; see :mod:`cilia.contracts.agent`.
+    """Send one request to an agent, and return the response (see :mod:`cilia.contracts.agent`).
 
     Raises:
-        AgentUnreachable: Nobody answers in time.
-        Refused: The agent said no.
+        AgentUnreachable: The connection failed or timed out.
+        Refused: The agent rejected the request.
     """
     with _connect(path, timeout_seconds) as stream:
         line = _ask(path, stream, name, arguments)
@@ -63,5 +63,5 @@ def _ask(path: Path, stream: socket.socket, name: str, arguments: Message) -> by
     except OSError as error:
         raise AgentUnreachable(path, str(error)) from error
     if not line:
-        raise AgentUnreachable(path, "it hung up")
+        raise AgentUnreachable(path, "the agent closed the connection without a response")
     return line

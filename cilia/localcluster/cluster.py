@@ -43,11 +43,11 @@ class ClusterExists(Failure):
     """A cluster of this name runs already."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"cluster {name!r} exists; 'cilia cluster down --name {name}' removes it")
+        super().__init__(f"cluster {name!r} already exists; 'cilia cluster down --name {name}' removes it")
 
 
 class NoSeat(Failure):
-    """An underlay has as many clusters as it has addresses for."""
+    """The shared underlay has no free address range for another cluster."""
 
     exit_code = 2
 
@@ -59,14 +59,14 @@ class NoSuchProcess(Failure):
     """A cluster has no process of this name."""
 
     def __init__(self, name: str, known: tuple[str, ...]) -> None:
-        super().__init__(f"no process {name!r}; there are: {', '.join(known)}")
+        super().__init__(f"the cluster has no process {name!r}; its processes are: {', '.join(known)}")
 
 
 class NoSuchNode(Failure):
     """A cluster has no node of this name."""
 
     def __init__(self, name: str, known: tuple[str, ...]) -> None:
-        super().__init__(f"no node {name!r}; there are: {', '.join(known)}")
+        super().__init__(f"the cluster has no node {name!r}; its nodes are: {', '.join(known)}")
 
 
 class LocalCluster:
@@ -109,21 +109,21 @@ class LocalCluster:
         Args:
             single_process: Run the components together, as ``service/control-plane-1`` and so on.
             families: IP versions of the pods' addresses.
-            secure: Have mutual TLS and permissions on the bus and in etcd.
+            secure: Enable mutual TLS and access control in NATS and etcd.
             encrypt: Encrypt pod traffic between nodes. All nodes are strict when this returns.
-            bars_hub: Have the data plane keep pods from etcd, NATS and the services.
+            bars_hub: Block traffic from pods to etcd, NATS and the control plane.
             external_host: Add a host behind a router without routes to pods. Old name: ``world``.
-            agent_settings: Flag without its dashes -> value, for every agent.
-            service_settings: Component -> the flags of its replicas, in the same form.
+            agent_settings: Flags for every agent, by name without the leading dashes.
+            service_settings: Flags for each component, in the form of ``agent_settings``.
             hubble: The flags of hubble. With None, the cluster runs without it.
-            can_mesh: Have a cluster id, one more than the seat, and a mesh service on demand.
-            beside: A cluster whose underlay it shares, on the first free seat.
-            forks: Services and agents are forked from processes that have imported them.
+            can_mesh: Set the cluster ID to ``Layout.seat`` + 1, and allow :meth:`start_mesh`.
+            beside: Share this cluster's underlay, using its first free address range.
+            forks: Fork components from a process that has already imported them, which is faster.
 
         Raises:
             ClusterExists: The name is in use.
             BadNodeCount, BadReplicaCount, NoSeat: A number is out of range.
-            NotHealthy, ProgramMissing, NetworkFailed, CannotEncrypt: It can't be started.
+            NotHealthy, ProgramMissing, NetworkFailed, CannotEncrypt: The cluster failed to start.
         """
         _check_requirements(name, replicas, encrypt=encrypt)
         cluster = cls(_plan(name, nodes, beside), forks=forks)
@@ -162,7 +162,7 @@ class LocalCluster:
         return cls(load_state(name))
 
     def _wire(self, *, has_xdp: bool, external_host: bool) -> None:
-        """Make the underlay, with its links to other clusters and to the host beyond."""
+        """Create the underlay, with its links to other clusters and to the external host."""
         create_underlay(self.layout, self.state.nodes, has_xdp=has_xdp)
         for neighbour in self.neighbours():
             plug_trunk(self.layout, neighbour.layout)
@@ -196,14 +196,14 @@ class LocalCluster:
         wait_until_acquainted(self.layout, [node.name for node in self.state.nodes], timeout_seconds=timeout_seconds)
 
     def neighbours(self) -> list["LocalCluster"]:
-        """Return the other clusters of its underlay."""
+        """Return the other clusters that share this cluster's underlay."""
         return [LocalCluster(state) for state in states_on(self.state.underlay) if state.name != self.state.name]
 
     def start_mesh(self, progress: Callable[[str], None] = lambda _: None) -> None:
-        """Start the replicas of the mesh service that were never started, and wait for them.
+        """Start the replicas of the mesh component that were never started, and wait for them.
 
         Raises:
-            NotHealthy: They don't come up.
+            NotHealthy: A replica did not become healthy.
         """
         started = {
             name: processes.start(self.layout, name, self.layout.hub, command, forks=self._forks)
@@ -237,11 +237,11 @@ class LocalCluster:
         processes.kill(self.process(name))
 
     def freeze(self, name: str) -> None:
-        """Have a process hang (SIGSTOP)."""
+        """Suspend a process with SIGSTOP, to simulate a hang."""
         processes.freeze(self.process(name))
 
     def thaw(self, name: str) -> None:
-        """Have a process go on that hangs."""
+        """Resume a suspended process with SIGCONT."""
         processes.thaw(self.process(name))
 
     def start(
@@ -252,15 +252,15 @@ class LocalCluster:
         prefix: tuple[str, ...] = (),
         settings: Mapping[str, str] = NO_SETTINGS,
     ) -> None:
-        """Start a process again that has ended.
+        """Restart a process that has exited.
 
         Args:
-            prefix: Words before its command, such as those of ``env``, for this start only.
-            settings: Flag without its dashes -> value, for this start only; the last of a name
-                counts.
+            prefix: A wrapper command, such as ``env`` with its arguments, for this start only.
+            settings: Flags by name without the leading dashes, for this start only. They override
+                the original flags.
 
         Raises:
-            NotHealthy: It doesn't come up.
+            NotHealthy: The process did not become healthy.
         """
         old = self.process(name)
         flags = tuple(part for flag, value in settings.items() for part in (f"--{flag}", value))
@@ -272,17 +272,15 @@ class LocalCluster:
             wait_until_healthy(self.layout, {name: new}, timeout_seconds=STARTUP_SECONDS)
 
     def restart(self, name: str, *, settings: Mapping[str, str] = NO_SETTINGS) -> None:
-        """kill -9 a process, start it (with other settings, for this start only) and wait until it
-        is healthy.
-        """
+        """Kill and restart a process, and wait until it is healthy. ``settings`` apply once."""
         self.kill(name)
         self.start(name, settings=settings)
 
     def restart_gently(self, names: Sequence[str], progress: Callable[[str], None]) -> None:
-        """Ask processes to end, start them, and wait until they are healthy: each may need another.
+        """Restart processes gracefully. Wait only at the end, because they may need each other.
 
         Raises:
-            NotHealthy: Some don't come up.
+            NotHealthy: A process did not become healthy.
         """
         for name in names:
             processes.end([self.process(name)])
@@ -291,7 +289,7 @@ class LocalCluster:
         wait_until_healthy(self.layout, started, timeout_seconds=STARTUP_SECONDS, progress=progress)
 
     def take_credentials(self, *, restart_etcd: bool) -> None:
-        """Have NATS read its credentials again; etcd reads whom to trust when it starts."""
+        """Reload the certificates of NATS. etcd needs a restart to reload its trusted CAs."""
         processes.reload(self.process("nats"))
         if restart_etcd:
             self.restart("etcd")
@@ -313,15 +311,15 @@ class LocalCluster:
         owner: str = "",
         service_account: str = "",
     ) -> Pod:
-        """Make a pod: a network namespace that the node's agent has connected, policy in force.
+        """Create a pod, and return when the agent has connected it and enforces its policy.
 
         Args:
             named_ports: (name, protocol, port) of the ports that policies may name.
-            addresses: Those that it must have; others are chosen.
-            owner: ``Kind/name`` of its workload.
+            addresses: Fixed addresses for the pod. Any others are allocated automatically.
+            owner: ``Kind/name`` of the pod's workload.
 
         Raises:
-            Refused: The agent said no.
+            Refused: The agent rejected the pod.
         """
         pod = create_pod(
             self.layout,
@@ -350,7 +348,7 @@ class LocalCluster:
         raise NoSuchNode(node, tuple(record.name for record in self.state.nodes))
 
     def external_host(self) -> Machine:
-        """Return the machine beyond the nodes of a cluster that was started with it."""
+        """Return the external host. The cluster must have been started with ``external_host``."""
         return external_host_of(self.layout)
 
     ailments, world = problems, external_host  # their old names
@@ -370,12 +368,14 @@ class LocalCluster:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        """Have the calling thread open its sockets beside etcd and NATS for the block."""
+        """Move the calling thread into the control plane's network namespace, within this
+        context.
+        """
         with inside(netns_path(self.layout.hub)):
             yield
 
     def down(self) -> None:
-        """End all processes, remove namespaces, pins and files. What is gone already is fine."""
+        """Stop all processes, and remove namespaces, pins and files. Missing parts are ignored."""
         for pod in self.pods:
             pod.close()
         processes.end(self.state.processes.values())
@@ -383,7 +383,7 @@ class LocalCluster:
 
 
 def hubble_with_history(name: str) -> dict[str, str]:
-    """Return the settings of hubble in a cluster for people; its directory may be in memory."""
+    """Return hubble's settings for a flow history. It is small, because /run may be a tmpfs."""
     sizes = {"history-flows-mebibytes": "64", "history-timeline-mebibytes": "16"}
     return {"history-directory": str(Layout(name).directory / "history"), **sizes}
 
@@ -407,7 +407,7 @@ def _complete(
     bars_hub: bool,
     can_mesh: bool,
 ) -> processes.ServiceSettings:
-    """Return the settings of services with those that follow from the cluster's options."""
+    """Return the components' settings, including those that the cluster's options imply."""
     implied: dict[str, dict[str, str]] = {}
     if can_mesh:
         implied["identity"] = {"cluster-id": str(layout.seat + 1)}
@@ -434,10 +434,10 @@ def _plan(name: str, nodes: int, beside: LocalCluster | None) -> ClusterState:
 
 
 def _claim(layout: Layout) -> None:
-    """Make the cluster's directory: of two that start the same name at once, one does.
+    """Reserve the cluster's name by creating its directory. Only one concurrent caller succeeds.
 
     Raises:
-        ClusterExists: Another has it.
+        ClusterExists: The name is in use.
     """
     if namespaces_of(layout):
         raise ClusterExists(layout.name)
@@ -449,7 +449,7 @@ def _claim(layout: Layout) -> None:
 
 
 def remove(layout: Layout) -> None:
-    """Remove whatever bears a cluster's name, in its state file or not."""
+    """Remove a cluster's processes, namespaces, pins and files, without using its state file."""
     for _ in range(3):  # until they end, an agent may start cilia-proxy, and that may start Envoy
         if not (left := marked_pids(layout.name)):
             break

@@ -18,7 +18,7 @@ _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
 
 
 class BadClusterName(Failure):
-    """Error of a name that can't be part of subjects, keys, files and namespaces."""
+    """A cluster name cannot be used in NATS subjects, etcd keys, paths and namespace names."""
 
     exit_code = 2
 
@@ -29,7 +29,7 @@ class BadClusterName(Failure):
 
 
 class NoSuchCluster(Failure):
-    """Error of a name that no local cluster has."""
+    """No local cluster has the given name."""
 
     exit_code = 2
 
@@ -47,7 +47,7 @@ class DamagedStateFile(Failure):
 
 
 class Ambiguous(Failure):
-    """Error of a command that names no cluster while several run."""
+    """Several local clusters are running, and the command does not select one."""
 
     exit_code = 2
 
@@ -58,25 +58,21 @@ class Ambiguous(Failure):
 
 
 class NeedsRoot(Failure):
-    """Error of a user who may not enter namespaces and load eBPF."""
+    """The user is not root, and so cannot enter namespaces or load BPF programs."""
 
     def __init__(self, what: str) -> None:
         super().__init__(f"{what} needs root: run this with sudo")
 
 
 def require_root(what: str = "a local cluster") -> None:
-    """Let only root go on.
-
-    Raises:
-        NeedsRoot: The user is another.
-    """
+    """Raise NeedsRoot unless the process runs as root."""
     if os.geteuid():
         raise NeedsRoot(what)
 
 
 class _Guarded(Struct, frozen=True, kw_only=True):
     credentials: str = ""
-    """Directory of the credentials of whoever started it; empty: it has no TLS."""
+    """Directory with the credentials of the user who started the cluster; empty without TLS."""
     format_version: int = FORMAT_VERSION
 
 
@@ -88,7 +84,7 @@ class LocalClusterAddress(_Guarded, frozen=True):
     """URL of the bus, in the network namespace ``hub``."""
     hub: str
     etcd: str
-    """``host:port`` of etcd, likewise."""
+    """``host:port`` of etcd, in the network namespace ``hub``."""
 
     @property
     def hub_path(self) -> Path:
@@ -103,7 +99,7 @@ def state_directory(name: str) -> Path:
     """Return the directory of a cluster's files.
 
     Raises:
-        BadClusterName: The name is none.
+        BadClusterName: The name is invalid.
     """
     if not _NAME.fullmatch(name):
         raise BadClusterName(name)
@@ -114,13 +110,13 @@ def credentials_directory(name: str) -> Path:
     """Return the directory that ``cilia pki`` keeps for a cluster, if it has TLS.
 
     Raises:
-        BadClusterName: The name is none.
+        BadClusterName: The name is invalid.
     """
     return state_directory(name) / "pki"
 
 
 def token_file(name: str) -> Path:
-    """Return the file in which a cluster's hubble keeps the token of its page."""
+    """Return the path of the file with the access token for hubble's web page."""
     return state_directory(name) / "web-token"
 
 
@@ -133,7 +129,7 @@ def read_state_file(name: str) -> bytes:
     """Return a cluster's state file as it is.
 
     Raises:
-        BadClusterName, NoSuchCluster: The name is none, or no cluster's.
+        BadClusterName, NoSuchCluster: The name is invalid, or the cluster does not exist.
     """
     try:
         return (state_directory(name) / STATE_FILE).read_bytes()
@@ -145,7 +141,7 @@ def read_state(name: str, kind: type[State]) -> State:
     """Return a cluster's state, which any release may have written.
 
     Raises:
-        BadClusterName, NoSuchCluster: The name is none, or no cluster's.
+        BadClusterName, NoSuchCluster: The name is invalid, or the cluster does not exist.
         UnsupportedFormat, DamagedStateFile: The state file cannot be read.
     """
     data = read_state_file(name)
@@ -159,11 +155,12 @@ def read_state(name: str, kind: type[State]) -> State:
 
 
 def find_cluster(name: str | None) -> LocalClusterAddress:
-    """Return the cluster that is meant: the named one, ``$CILIA_CLUSTER``, or the only one.
+    """Return the named cluster, or else ``$CILIA_CLUSTER``, or else the only running cluster.
 
     Raises:
-        BadClusterName, NoSuchCluster, Ambiguous: There is none, or more than one.
-        NeedsRoot: The user is another.
+        BadClusterName, NoSuchCluster: The name is invalid, or the cluster does not exist.
+        Ambiguous: Several clusters are running, and none was named.
+        NeedsRoot: The process does not run as root.
     """
     require_root()
     wanted = name or os.environ.get("CILIA_CLUSTER")

@@ -1,4 +1,4 @@
-"""Selects a local cluster's WireGuard, and enables encryption with the command that users run."""
+"""Selects kernel WireGuard or wireguard-go for a local cluster, and enables encryption."""
 
 import subprocess
 import sys

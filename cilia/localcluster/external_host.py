@@ -1,4 +1,4 @@
-"""External host of a local cluster: beyond the nodes, behind a router without routes to pods.
+"""Adds a host outside a local cluster, behind a router that has no routes to pods.
 
 ::
 
@@ -6,8 +6,8 @@
     172.31.0.0/16       (router)          198.51.100.0/24
     fd00:31::/64                          2001:db8:100::/64
 
-The router forwards for the nodes and has no route to pods, so what leaves a node with a pod's
-address gets no answer.
+The control plane's namespace (the hub) is the router. A packet that leaves a node with a pod's
+source address gets no reply, so pods need masquerading to reach this host.
 """
 
 from collections.abc import Sequence
@@ -29,10 +29,10 @@ PORT: Final = "to-world"
 
 
 def create_external_host(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
-    """Make the external host, and have the nodes send by the hub what they have no route for.
+    """Create the external host, and add the nodes' default routes through the hub namespace.
 
     Raises:
-        NetworkFailed: A namespace exists already, or root is missing.
+        NetworkFailed: The namespace already exists, or the process does not run as root.
     """
     world, hub = layout.external_host, layout.hub
     create_namespace(world)
@@ -60,15 +60,15 @@ def create_external_host(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
 
 
 def route_by_hub(layout: Layout, node: UnderlayNode) -> None:
-    """Have a node send by the hub what it has no route for."""
+    """Add a node's default routes through the hub namespace."""
     ip(f"-n {layout.namespace(node.name)}", [f"route add default via {hub}" for hub in layout.hub_addresses])
 
 
 def external_host_of(layout: Layout) -> Machine:
-    """Return the host beyond the nodes."""
+    """Return the host outside the cluster."""
     return Machine(name="world", ipv4=str(ADDRESS), ipv6=str(IPV6), network=layout.external_host)
 
 
 def host_of(layout: Layout, node: UnderlayNode) -> Machine:
-    """Return a node's host, which talks from its own stack."""
+    """Return a node's host network namespace, for use as a client or a server."""
     return Machine(name=node.name, ipv4=node.ipv4, ipv6=node.ipv6, network=layout.namespace(node.name))

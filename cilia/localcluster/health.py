@@ -17,22 +17,22 @@ from cilia.localcluster.procfs import is_running
 from cilia.localcluster.state import StartedProcess
 from cilia.net.netns import inside
 
-_ANSWER_SECONDS: Final = 1.0
+_TIMEOUT_SECONDS: Final = 1.0
 
 
 class NotHealthy(Failure):
-    """Parts of a cluster did not come up; ``reasons`` says why, by name."""
+    """Processes of a cluster did not become healthy. ``reasons`` has the problem of each."""
 
     def __init__(self, reasons: dict[str, str], logs: Path) -> None:
         lines = "".join(f"\n  {name}: {reason}" for name, reason in sorted(reasons.items()))
-        super().__init__(f"not healthy in time (logs in {logs}):{lines}")
+        super().__init__(f"these processes of the local cluster did not become healthy (logs in {logs}):{lines}")
         self.reasons = reasons
 
 
 def find_problem(layout: Layout, name: str, process: StartedProcess) -> str:
-    """Return the problem of a part of the cluster; an empty text if it is healthy."""
+    """Return the reason why a process is unhealthy, or an empty string if it is healthy."""
     if not is_running(process):
-        return f"not running; its last log line: {_last_words(layout.log(name))}"
+        return f"not running; its last log line: {_last_line(layout.log(name))}"
     kind, _, node = name.partition("/")
     match kind:
         case "etcd":
@@ -54,10 +54,10 @@ def wait_until_healthy(
     timeout_seconds: float,
     progress: Callable[[str], None] = lambda _: None,
 ) -> None:
-    """Wait until all of ``processes`` are healthy; ``progress`` hears the name of each that is.
+    """Wait until all processes are healthy. Call ``progress`` with each name as that happens.
 
     Raises:
-        NotHealthy: Some aren't in time, or one has ended.
+        NotHealthy: The timeout expired, or a process exited.
     """
     deadline = time.monotonic() + timeout_seconds
     waiting = dict(processes)
@@ -75,29 +75,32 @@ def wait_until_healthy(
 
 
 def wait_until_acquainted(layout: Layout, nodes: Collection[str], *, timeout_seconds: float) -> None:
-    """Wait until every node has the way to each other one's pods: agents are ready before.
+    """Wait until every node can route to all other nodes' pods. Agents report ready before that.
 
     Raises:
-        NotHealthy: Some haven't in time.
+        NotHealthy: The timeout expired.
     """
     deadline = time.monotonic() + timeout_seconds
-    strangers = set(nodes)
-    while strangers := {node for node in strangers if not _knows(layout, node, len(nodes))}:
+    pending = set(nodes)
+    while pending := {node for node in pending if not _knows(layout, node, len(nodes))}:
         if time.monotonic() > deadline:
-            raise NotHealthy(dict.fromkeys(strangers, "has not received all nodes"), layout.directory / "logs")
+            raise NotHealthy(
+                dict.fromkeys(pending, "its agent has not yet set up routing to all other nodes"),
+                layout.directory / "logs",
+            )
         time.sleep(0.02)
 
 
 def _knows(layout: Layout, node: str, nodes: int) -> bool:
     try:
-        status = call(layout.agent_socket(node), "status", Empty(), AgentStatus, timeout_seconds=_ANSWER_SECONDS)
+        status = call(layout.agent_socket(node), "status", Empty(), AgentStatus, timeout_seconds=_TIMEOUT_SECONDS)
     except (AgentUnreachable, Refused):
         return False
     rows = {table.name: table.rows for table in status.tables}
     return rows.get("nodes") == nodes and not any(loop.pending for loop in status.loops)
 
 
-def _last_words(log: Path) -> str:
+def _last_line(log: Path) -> str:
     lines = log.read_text(errors="replace").splitlines() if log.exists() else []
     return lines[-1] if lines else "nothing"
 
@@ -105,7 +108,7 @@ def _last_words(log: Path) -> str:
 def _open(namespace: str) -> socket.socket:
     with inside(netns_path(namespace)):
         opened = socket.socket()
-    opened.settimeout(_ANSWER_SECONDS)
+    opened.settimeout(_TIMEOUT_SECONDS)
     return opened
 
 
@@ -136,7 +139,7 @@ def _find_http_problem(namespace: str, address: str) -> str:
 
 def _find_agent_problem(layout: Layout, node: str) -> str:
     try:
-        status = call(layout.agent_socket(node), "status", Empty(), AgentStatus, timeout_seconds=_ANSWER_SECONDS)
+        status = call(layout.agent_socket(node), "status", Empty(), AgentStatus, timeout_seconds=_TIMEOUT_SECONDS)
     except (AgentUnreachable, Refused) as error:
         return str(error)
     return "" if status.state is AgentState.READY else f"the agent is {status.state}"

@@ -10,7 +10,7 @@ from socketserver import TCPServer
 
 
 class Answer(BaseHTTPRequestHandler):
-    """Answer to one request."""
+    """Handles HTTP requests."""
 
     protocol_version = "HTTP/1.1"
 
@@ -25,13 +25,13 @@ class Answer(BaseHTTPRequestHandler):
 
 
 class Server(ThreadingHTTPServer):
-    """Server on both families."""
+    """An HTTP server that listens on IPv4 and IPv6."""
 
     address_family = socket.AF_INET6
     request_queue_size = 128
 
     def server_bind(self) -> None:
-        """Bind, without asking anybody for this machine's name."""
+        """Bind the socket, without the reverse DNS lookup that HTTPServer makes."""
         self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         TCPServer.server_bind(self)
         self.server_name, self.server_port = sys.argv[1], self.server_address[1]

@@ -1,4 +1,4 @@
-"""Names, addresses and files of a local cluster's parts. Pure."""
+"""Computes the namespace names, IP addresses and file paths of a local cluster. No I/O."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -15,16 +15,16 @@ PINS: Final = Path("/sys/fs/bpf/cilia")
 HUB_ADDRESS: Final = IPv4Address("172.31.0.1")
 UNDERLAY_PREFIX: Final = 16
 FIRST_NODE: Final = 10
-LARGEST: Final = 200
+MAX_NODES: Final = 200
 MAX_REPLICAS: Final = 5
 HUB_IPV6: Final = IPv6Address("fd00:31::1")
 UNDERLAY_IPV6_PREFIX: Final = 64
 SEATS: Final = range(10)
-"""Places of clusters on one underlay; the addresses above are those of the first."""
+"""Indexes of the clusters that share an underlay. The addresses above belong to index 0."""
 
 
 class Families(StrEnum):
-    """IP versions of which pods have addresses; the nodes have both."""
+    """The IP versions of the pods' addresses. Nodes always have both versions."""
 
     DUAL = "dual"
     IPV4 = "ipv4"
@@ -32,7 +32,7 @@ class Families(StrEnum):
 
     @property
     def pools(self) -> dict[str, str]:
-        """Settings by which agents ask for pools of them."""
+        """The agent settings that select the address pools for these IP versions."""
         return {
             "pool": "" if self is Families.IPV6 else "default",
             "pool6": "" if self is Families.IPV4 else "default6",
@@ -45,32 +45,32 @@ class BadNodeCount(Failure):
     exit_code = 2
 
     def __init__(self, nodes: int) -> None:
-        super().__init__(f"nodes = {nodes}: a local cluster has 1 to {LARGEST}")
+        super().__init__(f"cannot start {nodes} nodes: a local cluster must have 1 to {MAX_NODES} nodes")
 
 
 class BadReplicaCount(Failure):
-    """Each service runs once to a few times."""
+    """The number of replicas per component is out of range."""
 
     exit_code = 2
 
     def __init__(self, replicas: int) -> None:
-        super().__init__(f"replicas = {replicas}: a service has 1 to {MAX_REPLICAS}")
+        super().__init__(f"cannot start {replicas} replicas: each component must have 1 to {MAX_REPLICAS} replicas")
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Layout of one cluster."""
+    """The names, addresses and paths of one cluster."""
 
     name: str
     seat: int = 0
-    """Place among the clusters of its underlay, which decides its addresses and pools."""
+    """Index of the cluster on its underlay, which determines its addresses and pools."""
 
     def __post_init__(self) -> None:
-        state_directory(self.name)  # refuses what is no name
+        state_directory(self.name)  # validates the name
 
     @property
     def directory(self) -> Path:
-        """Records, sockets, logs and etcd's data."""
+        """Directory for state files, sockets, logs and etcd's data."""
         return state_directory(self.name)
 
     @property
@@ -80,12 +80,12 @@ class Layout:
 
     @property
     def nats_config(self) -> Path:
-        """Configuration of nats-server that it takes from a file only."""
+        """Configuration file of nats-server, for the options that have no flag."""
         return self.directory / "nats.conf"
 
     @property
     def credentials(self) -> Path:
-        """Directory that ``cilia pki`` keeps for it, where it has TLS."""
+        """The ``cilia pki`` directory of the cluster, if it uses TLS."""
         return credentials_directory(self.name)
 
     @property
@@ -95,12 +95,12 @@ class Layout:
 
     @property
     def hub(self) -> str:
-        """Namespace of etcd, NATS and the services."""
+        """Network namespace of etcd, NATS and the control plane."""
         return self.namespace_prefix + "hub"
 
     @property
     def external_host(self) -> str:
-        """Namespace of the host beyond the nodes (:mod:`cilia.localcluster.external_host`)."""
+        """Network namespace of the external host (:mod:`cilia.localcluster.external_host`)."""
         return self.namespace_prefix + "world"
 
     @property
@@ -115,18 +115,18 @@ class Layout:
 
     @property
     def hub_address(self) -> IPv4Address:
-        """Address at which etcd, NATS and the services listen."""
+        """Address on which etcd, NATS and the control plane listen."""
         return self.hub_addresses[0]
 
     @property
     def node_networks(self) -> tuple[str, str]:
-        """Part of the underlay that its hub and nodes are in."""
+        """The IPv4 and IPv6 ranges of the underlay that contain this cluster's hub and nodes."""
         ipv4, ipv6 = self.hub_addresses
         return f"{ipv4 - 1}/24", f"{ipv6 - 1}/112"
 
     @property
     def pools(self) -> tuple[str, str]:
-        """Pools of its pods' addresses, as ipam takes them."""
+        """The pod address pools, in the syntax of ipam's ``--pools``."""
         return f"default=10.{244 + self.seat}.0.0/16/26", f"default6=fd00:{244 + self.seat}::/48/64"
 
     @property
@@ -153,7 +153,7 @@ class Layout:
 
     @property
     def hubble_api(self) -> str:
-        """Hubble's API, as ``hubble --server`` takes it; no node's name has a dot."""
+        """Address for ``hubble --server``. The extra dot avoids a clash with a node's socket."""
         return f"unix://{self.directory}/hubble.api.sock"
 
     def agent_socket(self, node: str) -> Path:
@@ -161,7 +161,7 @@ class Layout:
         return self.directory / f"{node}.sock"
 
     def node_state(self, node: str) -> Path:
-        """Directory of what an agent keeps on disk."""
+        """State directory of a node's agent."""
         return self.directory / "state" / node
 
 
@@ -176,17 +176,13 @@ def node_names(count: int) -> tuple[NodeName, ...]:
     Raises:
         BadNodeCount: The number is out of range.
     """
-    if not 1 <= count <= LARGEST:
+    if not 1 <= count <= MAX_NODES:
         raise BadNodeCount(count)
     return tuple(NodeName(f"node{number}") for number in range(1, count + 1))
 
 
 def check_replicas(replicas: int) -> None:
-    """Refuse a number of replicas that makes no sense.
-
-    Raises:
-        BadReplicaCount: The number is out of range.
-    """
+    """Raise BadReplicaCount unless the number is between 1 and MAX_REPLICAS."""
     if not 1 <= replicas <= MAX_REPLICAS:
         raise BadReplicaCount(replicas)
 

@@ -1,4 +1,4 @@
-"""Logs of a local cluster's processes, read as ``tail`` would."""
+"""Reads and follows the log files of a local cluster's processes, like ``tail -f``."""
 
 import time
 from collections import deque
@@ -7,17 +7,17 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, Final
 
-PAUSE_SECONDS: Final = 0.2
+POLL_SECONDS: Final = 0.2
 
 
 def read_logs(logs: Mapping[str, Path], *, tail: int | None, follow: bool) -> Iterator[tuple[str, str]]:
-    """Yield the lines of logs with their names; of each the last ``tail``, then what follows."""
+    """Yield (name, line) for the last ``tail`` lines of each log, and with ``follow`` new lines."""
     with ExitStack() as stack:
         opened = {name: stack.enter_context(path.open("rb")) for name, path in logs.items()}
         for name, log in opened.items():
             yield from ((name, line) for line in deque(_whole_lines(log), tail))
         while follow:
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(POLL_SECONDS)
             yield from ((name, line) for name, log in opened.items() for line in _whole_lines(log))
 
 

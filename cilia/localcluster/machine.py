@@ -1,6 +1,6 @@
-"""Network namespaces of a local cluster, with sockets for servers and clients opened inside them.
+"""Opens sockets inside the network namespaces of a local cluster's pods and hosts.
 
-So a test runs all its servers and clients in one process (:mod:`cilia.reach.sockets`).
+This lets a test run all of its servers and clients in one process (:mod:`cilia.reach.sockets`).
 """
 
 import socket
@@ -12,14 +12,14 @@ from cilia.reach.sockets import listen, open_socket
 
 @dataclass(slots=True, kw_only=True)
 class Machine:
-    """Machine with a network namespace: a pod, a node's host, or the host beyond the nodes."""
+    """A network namespace with addresses: a pod, a node's host, or the external host."""
 
     name: str
     ipv4: str
     network: str
     """Name of its network namespace."""
     ipv6: str = ""
-    """IPv6 address; this or ``ipv4`` is empty where it has none of that family."""
+    """IPv6 address. On a single-stack machine, either this field or ``ipv4`` is empty."""
     sockets: list[socket.socket] = field(default_factory=list)
 
     @property
@@ -28,9 +28,7 @@ class Machine:
         return tuple(filter(None, (self.ipv4, self.ipv6)))
 
     def open_socket(self, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
-        """Open a non-blocking socket inside, of the family of the address ``to``; it is the
-        caller's to close.
-        """
+        """Open a non-blocking socket with the address family of ``to``. The caller closes it."""
         return open_socket(netns_path(self.network), kind, protocol, to=to)
 
     def listen(self, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:

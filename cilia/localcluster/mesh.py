@@ -1,8 +1,8 @@
-"""Mesh of local clusters: they share an underlay, and are connected by ``cilia mesh`` as users do.
+"""Connects local clusters on a shared underlay network into a mesh, by running ``cilia mesh``.
 
 ::
 
-    hub of seat 0  172.31.0.1 ---- trunk ---- hub of seat 1  172.31.1.1
+    first bridge   172.31.0.1 ---- veth ----- second bridge  172.31.1.1
       nodes 172.31.0.11, ...                    nodes 172.31.1.11, ...
       pods 10.244.0.0/16, id 1                  pods 10.245.0.0/16, id 2
 """
@@ -18,7 +18,7 @@ from cilia.localcluster.programs import local_environment
 
 
 class MeshCommandFailed(Failure):
-    """``cilia mesh`` did not do what it was asked."""
+    """A ``cilia mesh`` command failed."""
 
     def __init__(self, cluster: str, words: Sequence[str], said: str) -> None:
         super().__init__(f"cilia --cluster {cluster} mesh {' '.join(words)}: {said.strip().removeprefix('cilia: ')}")
@@ -38,19 +38,19 @@ def run_mesh(cluster: LocalCluster, *words: str) -> str:
 
 
 def connect(one: LocalCluster, other: LocalCluster, *options: str) -> None:
-    """Have two clusters follow each other, and wait until they do."""
+    """Connect two clusters in both directions, and wait until they are synchronised."""
     run_mesh(one, "connect", other.layout.name, "--wait", *options)
 
 
 def disconnect(one: LocalCluster, other: LocalCluster, *, grace_seconds: float = 0) -> None:
-    """Have two clusters forget each other, at once or after a while."""
+    """Disconnect two clusters, immediately or after a grace period."""
     run_mesh(
         one, "disconnect", other.layout.name, *(("--grace", f"{grace_seconds:g}s") if grace_seconds else ("--now",))
     )
 
 
 def join(cluster: LocalCluster, progress: Callable[[str], None]) -> None:
-    """Connect a new cluster with all others of its underlay; it is removed if that fails."""
+    """Connect a new cluster to all others on its underlay. Remove the cluster if that fails."""
     try:
         cluster.start_mesh(progress)
         for neighbour in cluster.neighbours():
@@ -64,7 +64,7 @@ def join(cluster: LocalCluster, progress: Callable[[str], None]) -> None:
 
 
 def leave(cluster: LocalCluster) -> list[str]:
-    """Have the others of its underlay forget a cluster that ends; return why some haven't."""
+    """Disconnect a cluster from all others on its underlay. Return the messages of any failures."""
     problems = []
     for neighbour in cluster.neighbours():
         if neighbour.state.mesh_commands.keys() & neighbour.state.processes.keys():

@@ -1,4 +1,4 @@
-"""Network namespaces of a local cluster, made and removed with iproute2."""
+"""Creates and deletes the network namespaces of a local cluster with iproute2."""
 
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -10,26 +10,26 @@ from cilia.localcluster.layout import Layout, netns_path
 from cilia.net.netns import DIRECTORY, inside
 
 HOST_SYSCTLS: Final = {"ipv4/ip_forward": "0"}
-"""As distributions ship a host. A new namespace would inherit this machine's IPv4 settings."""
+"""The distributions' default. Otherwise a new namespace inherits this machine's IPv4 settings."""
 ROUTER_SYSCTLS: Final = {"ipv4/ip_forward": "1", "ipv6/conf/all/forwarding": "1", "ipv6/conf/default/accept_dad": "0"}
 
 
 class NetworkFailed(Failure):
-    """iproute2 refused something."""
+    """An ``ip`` command failed."""
 
     def __init__(self, command: str, reason: str) -> None:
-        super().__init__(f"ip {command}: {reason.strip()}")
+        super().__init__(f"failed to configure the local cluster's network: ip {command}: {reason.strip()}")
 
 
 def create_namespace(name: str, *, is_router: bool = False) -> None:
-    """Make a network namespace with its loopback device up.
+    """Create a network namespace, and bring its loopback device up.
 
     Args:
-        is_router: It forwards. Its links also skip duplicate address detection, because for about
-            two seconds it would have no link-local address to send neighbour solicitations from.
+        is_router: Enable forwarding, and disable duplicate address detection. With detection, the
+            router would lack a link-local source for neighbour solicitations for about two seconds.
 
     Raises:
-        NetworkFailed: It exists already, or root is missing.
+        NetworkFailed: The namespace already exists, or the process does not run as root.
     """
     ip("", [f"netns add {name}"])
     ip(f"-n {name}", ["link set lo up"])
@@ -44,7 +44,7 @@ def set_sysctls(name: str, values: Mapping[str, str]) -> None:
 
 
 def delete_namespace(name: str) -> None:
-    """Remove a network namespace and the links in it; one that is gone is fine."""
+    """Delete a network namespace and its links, if it exists."""
     if netns_path(name).exists():
         subprocess.run(["ip", "netns", "del", name], check=False, capture_output=True)
 
@@ -57,10 +57,10 @@ def namespaces_of(layout: Layout) -> list[str]:
 
 
 def ip(options: str, commands: Sequence[str]) -> None:
-    """Run iproute2's commands in order, all in one process.
+    """Run ``ip`` commands in order, as one batch.
 
     Raises:
-        NetworkFailed: One was refused; those after it were not run.
+        NetworkFailed: A command failed. The commands after it were not run.
     """
     run = subprocess.run(
         ["ip", *options.split(), "-batch", "-"], input="\n".join(commands), text=True, capture_output=True, check=False

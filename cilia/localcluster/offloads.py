@@ -1,4 +1,4 @@
-"""Offloads of the devices in the calling thread's network namespace, set as ``ethtool -K`` does."""
+"""Turns offloads of network devices on or off in the current namespace, like ``ethtool -K``."""
 
 import socket
 import struct
@@ -18,13 +18,17 @@ class Offload(IntEnum):
 
 
 def set_offload(device: str, offload: Offload, *, is_on: bool) -> None:
-    """Switch an offload of a device."""
+    """Turn an offload of a device on or off."""
     value = array("I", (offload, is_on))
     with socket.socket() as control:
         ioctl(control, SIOCETHTOOL, struct.pack("16sP16x", device.encode(), value.buffer_info()[0]))
 
 
 def serve_xdp_peer(device: str) -> None:
-    """Have a veth take what XDP sends at its other end, and complete checksums that go there."""
+    """Configure a veth whose peer runs XDP.
+
+    GRO lets the veth receive the frames that XDP transmits. Checksum offload is turned off, so that
+    XDP sees complete checksums.
+    """
     set_offload(device, Offload.GRO, is_on=True)
     set_offload(device, Offload.TX_CHECKSUM, is_on=False)

@@ -26,16 +26,16 @@ class Pod(Machine):
 
     @property
     def reference(self) -> EndpointReference:
-        """Reference to it in calls."""
+        """The reference that identifies the pod in requests to the agent."""
         return EndpointReference(namespace=self.endpoint.namespace, name=self.endpoint.name)
 
     def relabel(self, labels: dict[str, str], namespace_labels: dict[str, str] | None = None) -> None:
-        """Give it other labels."""
+        """Replace the pod's labels."""
         request = RelabelEndpoint(self.reference, labels, namespace_labels or {})
         self.endpoint = agent_client.call(self.agent_socket, "endpoint-relabel", request, LocalEndpoint)
 
     def delete(self) -> None:
-        """Disconnect it and remove its namespace."""
+        """Disconnect the pod, and delete its network namespace."""
         self.close()
         agent_client.call(self.agent_socket, "endpoint-delete", self.reference, Empty)
         delete_namespace(self.network)
@@ -54,10 +54,10 @@ def create_pod(
     owner: str = "",
     service_account: str = "",
 ) -> Pod:
-    """Make a network namespace and have the node's agent connect it.
+    """Create a network namespace, and connect it through the node's agent.
 
     Raises:
-        Refused: The agent said no; the namespace is gone again.
+        Refused: The agent rejected the pod. The namespace has been deleted again.
     """
     network = layout.pod_namespace(namespace, name)
     create_namespace(network)

@@ -1,4 +1,8 @@
-"""Processes of a local cluster: started in a network namespace, ended by pid and start time."""
+"""Builds the command lines of a local cluster's processes, and starts and stops the processes.
+
+Each process runs in a network namespace. It is identified by its PID and its start time, because
+PIDs are reused.
+"""
 
 import os
 import signal
@@ -29,24 +33,27 @@ HEALTH_FLAG: Final = "--telemetry-listen"
 SERVICES: Final = ("ipam", "identity", "policy", "recorder", "operator", "loadbalancer")
 MESH: Final = "mesh"
 GATEWAY_PORTS: Final = range(2378, 2373, -1)
-"""Ports at which remote clusters read an export, one for each replica of the mesh service."""
+"""Ports on which remote clusters read this cluster's state, one for each mesh replica."""
 MAX_TXN_OPS: Final = 10_000
-"""Limit of etcd: a directory of policies is one transaction."""
+"""etcd's limit of operations per transaction. A directory of policies is one transaction."""
 MAX_REQUEST_BYTES: Final = 10 << 20
-"""Limit of etcd: the documents of a change, and those before and after that its revision keeps;
-etcd warns above 10 MiB.
+"""etcd's request size limit. etcd warns above 10 MiB.
+
+One request contains the changed documents, and their old and new versions for the history.
 """
 MAX_PAYLOAD_BYTES: Final = 8 << 20
-"""Limit of NATS: the text of a change, and its documents before and after in the answer to a dry
-run; nats-server warns above 8 MiB.
+"""NATS's message size limit. nats-server warns above 8 MiB.
+
+The largest messages are the text of a change, and a dry run's response with the old and new
+documents.
 """
 
 
 PING_SECONDS: Final = 2.0
-"""Pause between pings of NATS: a service that hangs is asked until a few are missing."""
+"""NATS's ping interval. A hung replica keeps receiving requests until it has missed a few pings."""
 
 ServiceSettings = Mapping[str, Mapping[str, str]]
-"""Service -> flag without its dashes -> value."""
+"""Component -> flag name without the leading dashes -> value."""
 
 
 class EtcdOpen(Failure):
@@ -68,10 +75,10 @@ def commands(
     """Return the processes of a cluster in starting order: name -> (namespace, command).
 
     Args:
-        otlp: Base URL of the OTLP/HTTP collector that services and agents report to; empty: none.
-        agent_settings: Flag without its dashes -> value, for every agent.
-        service_settings: Likewise by service; hubble and mesh are there only if they are named.
-        pki: Credentials of all processes; None: there is no TLS.
+        otlp: Base URL of an OTLP/HTTP collector for all components; empty for no collector.
+        agent_settings: Flags for every agent, by name without the leading dashes.
+        service_settings: Flags for each component. hubble and mesh are included only if listed.
+        pki: Credentials of all processes; None disables TLS.
     """
     hub, address = layout.hub, str(layout.hub_address)
     found: dict[str, tuple[str, tuple[str, ...]]] = {
@@ -105,22 +112,22 @@ def commands(
 
 
 def _credentials(pki: PkiDirectory | None, principal: str, *servers: str) -> dict[str, str]:
-    """Return the settings that show a principal to servers."""
+    """Return the TLS settings with which a principal authenticates to the given servers."""
     return {f"{server}-tls": str(pki.path / principal) for server in servers} if pki else {}
 
 
 def write_nats_config(layout: Layout, pki: PkiDirectory | None) -> None:
-    """Write what nats-server takes from a file only."""
+    """Write the configuration file of nats-server, for the options that have no flag."""
     pings = f'ping_interval: "{PING_SECONDS:g}s"\nping_max: 2\n'
     include = f'include "{layout.credentials.name}/nats/{NATS_CONFIG}"\n' if pki else ""
     layout.nats_config.write_text(f"max_payload: {MAX_PAYLOAD_BYTES}\n{pings}{include}")
 
 
 def authorize(layout: Layout) -> None:
-    """Tell etcd what each service may do.
+    """Create the components' users and permissions in etcd.
 
     Raises:
-        EtcdOpen: It can't be told.
+        EtcdOpen: ``cilia pki authorize`` failed.
     """
     command = (
         sys.executable,
@@ -133,7 +140,7 @@ def authorize(layout: Layout) -> None:
         "authorize",
         layout.etcd,
     )
-    told = subprocess.run(
+    result = subprocess.run(
         ("nsenter", f"--net={netns_path(layout.hub)}", *command, "--directory", str(layout.credentials)),
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -141,18 +148,19 @@ def authorize(layout: Layout) -> None:
         check=False,
         env=local_environment(),
     )
-    if told.returncode:
-        raise EtcdOpen(told.stderr.strip())
+    if result.returncode:
+        raise EtcdOpen(result.stderr.strip())
 
 
 def start(
     layout: Layout, name: str, namespace: str, command: tuple[str, ...], *, forks: bool = False
 ) -> StartedProcess:
-    """Start a process in its namespace, its output appended to its log.
+    """Start a process in a network namespace, and append its output to its log.
 
     Args:
-        forks: Fork modules of Python from a process that has imported them, which is faster; but
-            /proc shows the command and environment of that process. For tests: it needs a checkout.
+        forks: Fork Python components from a process that has already imported them. This is faster,
+            but /proc then shows the parent's command and environment. It is meant for tests, and
+            needs a source checkout.
     """
     log = layout.log(name)
     log.parent.mkdir(parents=True, exist_ok=True)
@@ -181,7 +189,7 @@ def start(
 
 
 def end(processes: Iterable[StartedProcess], *, grace_seconds: float = GRACE_SECONDS) -> None:
-    """Ask processes to end, all at once, and kill those that haven't after the grace period."""
+    """Send SIGTERM to all processes, and SIGKILL to those that outlast the grace period."""
     ending = list(processes)
     waiting = [process for process in ending if is_running(process)]
     for process in waiting:
@@ -198,7 +206,7 @@ def end(processes: Iterable[StartedProcess], *, grace_seconds: float = GRACE_SEC
 
 
 def kill(process: StartedProcess) -> None:
-    """kill -9, and wait until it is gone."""
+    """Send SIGKILL to a process, and wait until it has exited."""
     _signal(process, signal.SIGKILL)
     deadline = time.monotonic() + GRACE_SECONDS
     while is_running(process) and time.monotonic() < deadline:
@@ -207,17 +215,17 @@ def kill(process: StartedProcess) -> None:
 
 
 def freeze(process: StartedProcess) -> None:
-    """Have a process hang: its connections stay, and it answers nothing."""
+    """Suspend a process with SIGSTOP. Its connections stay open, but it does not respond."""
     _signal(process, signal.SIGSTOP)
 
 
 def thaw(process: StartedProcess) -> None:
-    """Have a process go on that hangs."""
+    """Resume a suspended process with SIGCONT."""
     _signal(process, signal.SIGCONT)
 
 
 def reload(process: StartedProcess) -> None:
-    """Have a process read its configuration again."""
+    """Send SIGHUP, so that a process reloads its configuration."""
     _signal(process, signal.SIGHUP)
 
 

@@ -1,4 +1,4 @@
-"""Processes in /proc, told apart by start time and by the mark of their cluster."""
+"""Reads /proc to find a local cluster's processes, their ports and their resource use."""
 
 import os
 import time
@@ -18,17 +18,22 @@ def start_time(pid: int) -> int | None:
 
 
 def is_running(process: StartedProcess) -> bool:
-    """Tell whether the very process runs, not a later one of its pid."""
+    """Return True if the process is running. The start time guards against a reused PID."""
     return start_time(process.pid) == process.started
 
 
 def cluster_mark(name: str) -> dict[str, str]:
-    """Return the environment by which a cluster's processes are known without its state file."""
+    """Return the environment variable that identifies a cluster's processes without a state
+    file.
+    """
     return {"LOCAL_CLUSTER_OF_CILIA": name}
 
 
 def marked_pids(name: str) -> set[int]:
-    """Return the processes that bear a cluster's mark; others in its namespaces don't."""
+    """Return the PIDs of the processes that have a cluster's environment variable.
+
+    Unrelated processes in the cluster's namespaces are not included.
+    """
     ((variable, value),) = cluster_mark(name).items()
     wanted = f"{variable}={value}".encode()
     found = set()
@@ -62,5 +67,5 @@ def cpu_seconds(pid: int) -> float:
 
 
 def resident_bytes(pid: int) -> int:
-    """Return the memory that a process has now."""
+    """Return the resident set size of a process."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

@@ -1,4 +1,4 @@
-"""State of a running cluster: one JSON file, replaced by rename after each change."""
+"""Stores the state of a running local cluster in a JSON file, which is replaced atomically."""
 
 from contextlib import suppress
 
@@ -25,7 +25,7 @@ class StartedProcess(Struct, frozen=True):
     namespace: str
     pid: int
     started: int
-    """Clock ticks since boot, which tell it from a later process of the same pid."""
+    """Start time in clock ticks since boot, to detect a reused PID."""
 
 
 class UnderlayNode(Struct, frozen=True):
@@ -42,10 +42,10 @@ class ClusterState(LocalClusterAddress, frozen=True):
     nodes: tuple[UnderlayNode, ...]
     processes: dict[str, StartedProcess] = msgspec.field(default_factory=dict)
     underlay: str = ""
-    """Token that all clusters of one underlay have."""
+    """Random ID of the underlay. Clusters that share an underlay have the same ID."""
     seat: int = 0
     mesh_commands: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
-    """Replicas of the mesh service, which run once they are asked for."""
+    """Commands of the mesh component's replicas, which are started on demand."""
 
     @property
     def layout(self) -> Layout:
@@ -53,7 +53,7 @@ class ClusterState(LocalClusterAddress, frozen=True):
         return Layout(self.name, self.seat)
 
     def save(self) -> None:
-        """Write it, all or nothing."""
+        """Write the state file atomically."""
         path = Layout(self.name).state_file
         path.parent.mkdir(parents=True, exist_ok=True)
         draft = path.with_suffix(".new")
@@ -62,17 +62,17 @@ class ClusterState(LocalClusterAddress, frozen=True):
 
 
 def load_state(name: str) -> ClusterState:
-    """Read what is known of a cluster.
+    """Read a cluster's state file.
 
     Raises:
-        BadClusterName, NoSuchCluster: The name is none, or no cluster's.
+        BadClusterName, NoSuchCluster: The name is invalid, or the cluster does not exist.
         UnsupportedFormat, DamagedStateFile: The state file cannot be read.
     """
     return read_state(name, ClusterState)
 
 
 def states_on(underlay: str) -> list[ClusterState]:
-    """Read what is known of the clusters of an underlay."""
+    """Return the states of all clusters on an underlay."""
     found = []
     for name in cluster_names():
         # A cluster that has just gone, or that this release cannot read, is not a neighbour.

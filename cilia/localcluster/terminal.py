@@ -24,7 +24,7 @@ def shell_environment(**more: str) -> dict[str, str]:
 def type_in(
     line: str, columns: int, environment: Mapping[str, str], directory: Path = EXAMPLES.parent
 ) -> tuple[int, str]:
-    """Run a line; return its exit code, and all that the terminal got."""
+    """Run a shell command in a pseudo-terminal. Return its exit code and its combined output."""
     ours, theirs = os.openpty()
     termios.tcsetwinsize(theirs, (LINES, columns))
     with subprocess.Popen(
@@ -32,7 +32,7 @@ def type_in(
     ) as shell:
         os.close(theirs)
         shown = b""
-        with open(ours, "rb", buffering=0) as screen, suppress(OSError):  # EIO: nobody has it open any more
+        with open(ours, "rb", buffering=0) as screen, suppress(OSError):  # EIO: the other end was closed
             while more := screen.read(65_536):
                 shown += more
     return shell.returncode, shown.decode().replace("\r\n", "\n")

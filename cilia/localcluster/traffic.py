@@ -12,21 +12,21 @@ from cilia.reach.patience import patience
 
 POLL_SECONDS: Final = 0.02
 ATTEMPT_SECONDS: Final = 0.4
-"""Time of one attempt: a packet between pods takes well under a millisecond, a drop all of it."""
+"""Timeout of one attempt, after which it counts as dropped. Delivery takes less than 1 ms."""
 SILENT_SECONDS: Final = 0.3
-"""Time after which answers to a stream that had none are not expected any more."""
+"""Time to wait for replies at the end of a stream that has received none."""
 LATE_SECONDS: Final = 2.0
-"""Time without an answer after which those that are missing are lost."""
+"""Time without further replies after which the missing packets count as lost."""
 
 
 @dataclass(slots=True)
 class Tally:
-    """Packets of a stream, or attempts: how many were sent, how many came back."""
+    """Counts of the packets or attempts that were sent, and of the replies."""
 
     sent: int = 0
     received: int = 0
     missing: tuple[int, ...] = ()
-    """Numbers, from 0, of a stream's packets that never came back; known after its block."""
+    """Sequence numbers, from 0, of the packets without a reply. Set when the stream ends."""
 
     @property
     def lost(self) -> int:
@@ -41,10 +41,10 @@ class Tally:
                 await asyncio.sleep(POLL_SECONDS)
 
     async def settle(self) -> None:
-        """Wait until what was sent is back, or nothing has come for a while.
+        """Wait until every packet has a reply, or until replies stop arriving.
 
-        That the newest is back tells nothing of those before it: they may wait at a processor that
-        doesn't run for a while, and the newest went by another.
+        The reply to the last packet is not enough, because earlier packets may still be queued on
+        another CPU.
         """
         quiet_seconds, received = 0.0, self.received
         while self.lost and quiet_seconds < (LATE_SECONDS if received else SILENT_SECONDS):
@@ -55,7 +55,7 @@ class Tally:
 
 @asynccontextmanager
 async def steady_udp(client: Machine, address: str, port: int, *, per_second: int = 500) -> AsyncIterator[Tally]:
-    """Send numbered datagrams on one flow to an echo server; the tally is final after the block."""
+    """Send numbered datagrams to an echo server on one flow. The counts are final on exit."""
     loop = asyncio.get_running_loop()
     tally = Tally()
     seen: set[int] = set()
@@ -88,7 +88,7 @@ async def steady_udp(client: Machine, address: str, port: int, *, per_second: in
 
 
 async def get(client: Machine, address: str, port: int, *, seconds: float = ATTEMPT_SECONDS) -> str | None:
-    """Return the body of one HTTP request; None if it doesn't come through."""
+    """Send an HTTP GET. Return the response body, or None on an error or a timeout."""
     with closing(client.open_socket(socket.SOCK_STREAM, to=address)) as opened:
         try:
             async with patience(seconds):

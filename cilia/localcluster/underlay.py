@@ -1,7 +1,8 @@
-"""Underlay of a local cluster: the nodes' namespaces, joined by a bridge in the hub's.
+"""Creates the network between a local cluster's nodes: a bridge in the control plane's namespace.
 
-Clusters that share an underlay have a trunk between each two of their bridges. No bridge forwards
-from one trunk to another, so there is no loop, and any cluster can go without parting the others.
+If clusters share an underlay, each pair of bridges is joined by a veth pair, called a trunk. No
+bridge forwards from one trunk to another. There is therefore no loop, and removing a cluster does
+not disconnect the others.
 """
 
 from collections.abc import Sequence
@@ -15,17 +16,17 @@ from cilia.net.netns import inside
 
 
 def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: bool = False) -> None:
-    """Make the hub with its bridge, and each node with a device ``eth0`` on it.
+    """Create the hub namespace with its bridge, and a namespace for each node on that bridge.
 
     Raises:
-        NetworkFailed: A namespace exists already, or root is missing.
+        NetworkFailed: A namespace already exists, or the process does not run as root.
     """
     hub, (ipv4, ipv6) = layout.hub, layout.hub_addresses
     create_namespace(hub, is_router=True)
     ip(
         f"-n {hub}",
         [
-            # without an address of its own, a bridge changes it as ports come and go
+            # Without a fixed MAC address, a bridge changes its address when its ports change.
             f"link add br0 address 02:00:{ipv4.packed.hex(':')} type bridge",
             f"addr add {ipv4}/{UNDERLAY_PREFIX} dev br0",
             f"addr add {ipv6}/{UNDERLAY_IPV6_PREFIX} dev br0 nodad",
@@ -68,7 +69,7 @@ def trunk_to(other: Layout) -> str:
 
 def plug_trunk(one: Layout, other: Layout) -> None:
     """Join the bridges of two clusters."""
-    with suppress(NetworkFailed):  # the kernel takes a while over that of the seat's former cluster
+    with suppress(NetworkFailed):  # the trunk of a deleted cluster may still exist
         ip(f"-n {other.hub}", [f"link del {trunk_to(one)}"])
     ip(f"-n {one.hub}", [f"link add {trunk_to(other)} type veth peer name {trunk_to(one)} netns {other.hub}"])
     for hub, port in ((one.hub, trunk_to(other)), (other.hub, trunk_to(one))):
@@ -77,7 +78,7 @@ def plug_trunk(one: Layout, other: Layout) -> None:
 
 
 def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
-    """Have the hub's ports be to the nodes' XDP programs what a wire is."""
+    """Configure the bridge's ports so that the nodes' XDP programs work as on a physical link."""
     with inside(netns_path(layout.hub)):
         for node in nodes:
             serve_xdp_peer(f"to-{node.name}")

@@ -100,7 +100,7 @@ def test_a_name_in_use_is_refused_and_its_cluster_unharmed(name: str) -> None:
     cluster = LocalCluster.up(name, nodes=1)
     again = cilia("cluster", "up", "--name", name)
     assert again.returncode == 1
-    assert f"cluster '{name}' exists" in again.stderr
+    assert f"cluster '{name}' already exists" in again.stderr
     assert cluster.problems() == dict.fromkeys(cluster.state.processes, "")
     cluster.down()
 

@@ -1,4 +1,4 @@
-"""Service of the demo: requests spread over its pods, and one pod is drained."""
+"""Demo step that balances requests over the pods of a Service, and then drains one pod."""
 
 from collections import Counter
 from typing import Final
@@ -13,7 +13,7 @@ REQUESTS: Final = 40
 
 
 async def balance(pods: dict[str, Pod]) -> list[str]:
-    """Ask the catalog by its service; return what came out otherwise than it should."""
+    """Send requests to the catalog's Service, and return the unexpected results."""
     print_title("Create a Service: one address for the catalog's pods, under the same policy")
     client = pods["shop/frontend-1"]
     show_command("cilia service apply -f examples/services/catalog.yaml --wait")

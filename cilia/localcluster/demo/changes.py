@@ -16,14 +16,14 @@ from cilia.reach.echo import UdpEcho
 
 
 def apply_policies(directory: str) -> tuple[int, str]:
-    """Apply policies; return their revision, and the time until the last node had them in force."""
+    """Apply policies. Return their revision, and the time until the last node enforced them."""
     shown = " ".join(show_command(f"cilia policy apply -f {directory} --wait").split())
     revision, slowest = re.findall(r"revision (\d+) is in effect .* slowest ([0-9.]+ ms)", shown)[0]
     return int(revision), slowest
 
 
 async def change_live(pods: dict[str, Pod], figures: Figures, before: int) -> list[str]:
-    """Let monitoring in, having seen what that does to the recorded flows; then go back."""
+    """Preview, apply and roll back a policy that allows monitoring. Return unexpected results."""
     print_title("Preview a policy that lets monitoring scrape the shop, then apply it")
     wait_for_output(f"cilia flows --drops --from {SCRAPE[0]} 2>/dev/null")
     show_command("cilia policy diff -f examples/live")
@@ -36,7 +36,7 @@ async def change_live(pods: dict[str, Pod], figures: Figures, before: int) -> li
 
 
 async def kill_agent(cluster: LocalCluster, pods: dict[str, Pod], figures: Figures) -> list[str]:
-    """kill -9 an agent under traffic, on its node and across nodes, and start it again."""
+    """Kill and restart an agent during same-node and cross-node traffic. Report any packet loss."""
     print_title("Kill an agent under traffic, and restart it")
     server = pods["shop/frontend-1"]
     near, far = pods["edge/gateway-1"], pods["edge/gateway-2"]

@@ -15,14 +15,14 @@ class DemoFailed(Failure):
     """A step of the demo failed."""
 
     def __init__(self, step: str, reason: str) -> None:
-        super().__init__(f"{step}: {reason.strip()}")
+        super().__init__(f"the demo failed to run {step}: {reason.strip()}")
 
 
 def run_command(line: str) -> str:
-    """Return what a line of shell shows on a terminal as wide as ours.
+    """Run a shell command in a pseudo-terminal of the current width, and return its output.
 
     Raises:
-        DemoFailed: It fails.
+        DemoFailed: The command failed.
     """
     # A shell function, because another installation's cilia may be first on PATH.
     script = f'cilia() {{ {shlex.quote(sys.executable)} -P -m cilia.commands.cli "$@"; }}; {line}'
@@ -35,7 +35,7 @@ def run_command(line: str) -> str:
 
 
 def show_command(line: str) -> str:
-    """Print a line and what it shows, and return that."""
+    """Print and run a command. Print and return its output."""
     say(styled(Style.BOLD, f"$ {line}"))
     shown = run_command(line)
     say(shown)

@@ -1,4 +1,4 @@
-"""Requests of the demo, and the drops that the nodes tell of them."""
+"""Sends the demo's HTTP requests between pods, and prints which were dropped and where."""
 
 import asyncio
 import json
@@ -18,7 +18,7 @@ Request = tuple[str, str]
 async def try_requests(
     pods: dict[str, Pod], title: str, *, allowed: Set[Request], requests: Sequence[Request] = REQUESTS
 ) -> list[str]:
-    """Try requests by IPv4 and IPv6; return what came out otherwise than ``allowed``."""
+    """Send requests over IPv4 and IPv6. Return the results that contradict ``allowed``."""
     print_title(title)
     began = datetime.now(UTC)
     outcomes = await asyncio.gather(*(_passes(pods[client], pods[server]) for client, server in requests))

@@ -1,4 +1,4 @@
-"""Screen of the demo: its text, and the figures that the summary shows."""
+"""Formats the demo's terminal output: colours, tables and the summary of measurements."""
 
 import os
 import re
@@ -8,7 +8,7 @@ from enum import StrEnum
 from itertools import zip_longest
 
 Figures = dict[str, str]
-"""Figure by what was measured, as text with its unit."""
+"""Description of a measurement -> its result, as text with a unit."""
 
 _CODES = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -24,14 +24,14 @@ class Style(StrEnum):
 
 
 def styled(style: Style, text: str) -> str:
-    """Return a text in a style; plain where stdout is no terminal, or ``$NO_COLOR`` is set."""
+    """Add ANSI codes to a text, unless stdout is not a terminal or ``$NO_COLOR`` is set."""
     if not sys.stdout.isatty() or os.environ.get("NO_COLOR"):
         return text
     return f"\x1b[{style}m{text}\x1b[0m"
 
 
 def align(rows: Iterable[Sequence[str]]) -> str:
-    """Return rows as lines of columns, as wide as their widest text; styles have no width."""
+    """Format rows as aligned columns. ANSI codes do not count towards the width."""
     table = [list(row) for row in rows]
     widths = [max(map(_width, column)) for column in zip_longest(*table, fillvalue="")]
     lines = ("  ".join(_pad(text, width) for text, width in zip(row, widths, strict=False)) for row in table)
@@ -47,7 +47,7 @@ def _pad(text: str, width: int) -> str:
 
 
 def say(text: str = "") -> None:
-    """Print a text at once."""
+    """Print a text, and flush stdout."""
     print(text, flush=True)
 
 
@@ -57,6 +57,6 @@ def print_title(text: str) -> None:
 
 
 def print_figures(figures: Figures) -> None:
-    """Print what was measured."""
+    """Print the summary of measurements."""
     print_title("Measured in this run")
     say(align((name, styled(Style.BOLD, figure)) for name, figure in figures.items()) + "\n")

@@ -1,4 +1,4 @@
-"""Shop of the demo: its pods, and the requests that are tried between them."""
+"""Defines the demo's example application, a web shop: its pods and the requests between them."""
 
 from typing import Final
 
@@ -34,4 +34,4 @@ REQUESTS: Final = (
 ALLOWED: Final = frozenset(REQUESTS[:6])
 """Requests that the policies of ``examples/shop`` allow."""
 SCRAPE: Final = ("edge/monitoring", "shop/catalog-2")
-"""Request that the policy of ``examples/live`` allows on top."""
+"""The additional request that the policy in ``examples/live`` allows."""

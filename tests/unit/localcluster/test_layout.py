@@ -11,7 +11,7 @@ from cilia.localcluster.discovery import BadClusterName
 from cilia.localcluster.layout import (
     HUB_ADDRESS,
     HUB_IPV6,
-    LARGEST,
+    MAX_NODES,
     SEATS,
     UNDERLAY_IPV6_PREFIX,
     UNDERLAY_PREFIX,
@@ -53,10 +53,10 @@ def test_a_name_that_would_not_do_in_a_path_is_refused(name: str) -> None:
 
 def test_nodes_are_numbered_from_one() -> None:
     assert node_names(3) == ("node1", "node2", "node3")
-    assert len(node_names(LARGEST)) == LARGEST
+    assert len(node_names(MAX_NODES)) == MAX_NODES
 
 
-@pytest.mark.parametrize("count", [-1, 0, LARGEST + 1])
+@pytest.mark.parametrize("count", [-1, 0, MAX_NODES + 1])
 def test_a_number_of_nodes_out_of_range_is_refused(count: int) -> None:
     with pytest.raises(BadNodeCount, match=f"nodes = {count}"):
         node_names(count)
@@ -70,8 +70,8 @@ def test_a_number_of_replicas_out_of_range_is_refused(replicas: int) -> None:
 
 
 def test_every_node_has_addresses_of_its_own_on_the_underlay() -> None:
-    addresses = [node_addresses(index) for index in range(LARGEST)]
-    assert len({ipv4 for ipv4, _ in addresses}) == len({ipv6 for _, ipv6 in addresses}) == LARGEST
+    addresses = [node_addresses(index) for index in range(MAX_NODES)]
+    assert len({ipv4 for ipv4, _ in addresses}) == len({ipv6 for _, ipv6 in addresses}) == MAX_NODES
     assert (HUB_ADDRESS, HUB_IPV6) not in addresses
     underlay = ip_network(f"{HUB_ADDRESS}/{UNDERLAY_PREFIX}", strict=False)
     underlay_ipv6 = ip_network(f"{HUB_IPV6}/{UNDERLAY_IPV6_PREFIX}", strict=False)
@@ -84,7 +84,7 @@ def test_seats_share_no_network_and_each_has_its_hub_and_nodes_in_its_own() -> N
     networks = []
     for layout in (Layout("one", seat) for seat in SEATS):
         own = [ip_network(each) for each in layout.node_networks]
-        for addresses in (layout.hub_addresses, *(node_addresses(index, layout.seat) for index in (0, LARGEST - 1))):
+        for addresses in (layout.hub_addresses, *(node_addresses(index, layout.seat) for index in (0, MAX_NODES - 1))):
             assert all(address in network for address, network in zip(addresses, own, strict=True))
         networks += [*own, *(ip_network(pool.partition("=")[2].rpartition("/")[0]) for pool in layout.pools)]
     assert not any(one.overlaps(other) for one, other in combinations(networks, 2))
