@@ -1,4 +1,4 @@
-"""Assembles the gRPC services of Hubble's API: the observer and two auxiliary services."""
+"""Assembles the gRPC services of Hubble's API: Observer, Peer and the standard health check."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,17 +12,17 @@ from cilia.hubble.transport import Replies, Services
 from cilia.relay.agents import Agents
 from cilia.relay.relay import Relay
 
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 CHECKED: Final = ("", "hubble.server.Observer", "observer.Observer", "peer.Peer")
-"""Names whose health may be asked for; ``hubble status`` asks for the second."""
+"""Service names that the health check accepts. ``hubble status`` uses the second name."""
 
 
 def hubble_api(relay: Relay, cluster: str, ailment: Callable[[], str], *, is_secure: bool) -> Services:
-    """Return all services.
+    """Return the methods of all gRPC services.
 
     Args:
-        ailment: Returns why the process can't do its work, or an empty text.
-        is_secure: Nodes are reached by TLS.
+        ailment: Returns the reason why the process is unhealthy, or an empty string.
+        is_secure: The connections to the nodes use TLS.
     """
     return {
         "observer.Observer": Observer(relay, cluster, is_secure=is_secure).methods(),
@@ -32,15 +32,18 @@ def hubble_api(relay: Relay, cluster: str, ailment: Callable[[], str], *, is_sec
 
 
 async def _notify(agents: Agents, cluster: str, _: Proto) -> Replies:
-    """Yield the nodes, then their changes: by comparison, so none is missed while ipam is away."""
-    notification, told = message_class("peer.ChangeNotification"), dict[str, str]()
+    """Yield all nodes, and then their changes.
+
+    Changes are found by comparing snapshots, so that none is missed during an outage of ipam.
+    """
+    notification, sent = message_class("peer.ChangeNotification"), dict[str, str]()
     while True:
         peers = {f"{cluster}/{name}": row.ipv4 for name, row in agents.nodes().items()}
-        changes = dict.fromkeys(told.keys() - peers.keys(), "PEER_DELETED")
-        changes |= {name: "PEER_UPDATED" if name in told else "PEER_ADDED" for name, _ in peers.items() - told.items()}
-        addresses, told = told | peers, peers
+        changes = dict.fromkeys(sent.keys() - peers.keys(), "PEER_DELETED")
+        changes |= {name: "PEER_UPDATED" if name in sent else "PEER_ADDED" for name, _ in peers.items() - sent.items()}
+        addresses, sent = sent | peers, peers
         yield [notification(name=name, address=addresses[name], type=kind) for name, kind in sorted(changes.items())]
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
 
 
 async def _check(ailment: Callable[[], str], request: Proto) -> Replies:
@@ -50,11 +53,11 @@ async def _check(ailment: Callable[[], str], request: Proto) -> Replies:
 
 
 async def _watch(ailment: Callable[[], str], request: Proto) -> Replies:
-    told = None
+    sent = None
     while True:
-        if (health := _health(ailment, request)) != told:
-            yield [told := health]
-        await asyncio.sleep(LOOK_SECONDS)
+        if (health := _health(ailment, request)) != sent:
+            yield [sent := health]
+        await asyncio.sleep(POLL_SECONDS)
 
 
 def _health(ailment: Callable[[], str], request: Proto) -> Proto:

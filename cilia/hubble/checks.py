@@ -16,10 +16,10 @@ Check = Callable[[Proto], bool]
 
 
 def read_checks(given: Proto) -> Iterator[Check]:
-    """Yield what must hold of a flow besides :func:`~.filters.read_filter`.
+    """Yield the checks for the fields that :func:`~.filters.read_filter` cannot express.
 
     Raises:
-        BadInput: Names a field, and a value of it that makes no sense.
+        BadInput: A field has an invalid value.
     """
     if given.uuid:
         yield lambda flow: flow.uuid in given.uuid
@@ -40,10 +40,10 @@ def read_checks(given: Proto) -> Iterator[Check]:
 
 
 def node_pattern(text: str) -> str:
-    """Return ``cluster/node`` with wildcards, for a pattern that may leave either out.
+    """Return a pattern as ``cluster/node``, with ``*`` for an omitted part.
 
     Raises:
-        ValueError: It is none.
+        ValueError: The pattern is empty, or has more than one slash.
     """
     cluster, _, node = text.rpartition("/")
     if not text or "/" in cluster:

@@ -21,23 +21,23 @@ from cilia.net.listener import accept
 
 MAX_CONNECTIONS: Final = 512
 MAX_PER_HOLDER: Final = 16
-LARGEST_REQUEST_BYTES: Final = 32 << 10
+MAX_REQUEST_BYTES: Final = 32 << 10
 Holder = Callable[[Any], str]
-"""Function that says whose a client's certificate, or None, is."""
+"""Function that returns a client's name from its certificate, which may be None."""
 
 
 @contextmanager
 def bounded_requests(stream: Any) -> Iterator[None]:
-    """Refuse, in the block, messages of a call that are too large; before they are read."""
+    """Within this context, reject a call's oversized messages before they are read."""
     receive = stream._stream.recv_data
 
-    async def receive_little(size: int) -> Any:
-        if size > LARGEST_REQUEST_BYTES:
-            text = f"the request has {size} bytes; the limit is {LARGEST_REQUEST_BYTES}"
+    async def receive_limited(size: int) -> Any:
+        if size > MAX_REQUEST_BYTES:
+            text = f"the request has {size} bytes; the limit is {MAX_REQUEST_BYTES}"
             raise GRPCError(const.Status.RESOURCE_EXHAUSTED, text)
         return await receive(size)
 
-    stream._stream.recv_data = receive_little
+    stream._stream.recv_data = receive_limited
     try:
         yield
     finally:
@@ -48,7 +48,7 @@ class _Calls(server.Handler):
     def accept(self, stream: Any, headers: Any, release_stream: Callable[[], Any]) -> None:
         def forget(_: object) -> None:
             self._tasks.pop(stream, None)
-            release_stream()  # also of a call that was reset before it began
+            release_stream()  # also if the call was reset before it started
 
         super().accept(stream, headers, lambda: None)
         self._tasks[stream].add_done_callback(forget)
@@ -97,13 +97,14 @@ class _Connection(H2Protocol):
 
 
 class Listener(server.Server):
-    """Server of some methods, by path.
+    """A gRPC server with keepalive pings and connection limits.
 
     Args:
-        keepalive_seconds: Pause between our pings, and time for the answer. Clients may ping as
-            often as they like.
-        holder: With it each holder has a share of connections, and beyond it loses his oldest;
-            without it all have one together, and the newest is refused.
+        methods: The handler of each request path.
+        keepalive_seconds: Interval and timeout of the server's pings. Clients may ping at any rate.
+        holder: Identifies clients. If it is given, each client may have MAX_PER_HOLDER connections,
+            and a further connection closes that client's oldest. Otherwise, connections beyond a
+            total of MAX_CONNECTIONS are refused.
     """
 
     def __init__(

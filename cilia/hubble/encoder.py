@@ -62,14 +62,14 @@ class _Layer4(NamedTuple):
 
 
 class _Template(NamedTuple):
-    """The constant fields of an event, and which of the others the mask has left."""
+    """The serialised constant fields of an event, and the variable fields that the mask selects."""
 
     flow: bytes
     response: bytes
     """The fields after ``flow``, up to the tag of ``time``."""
     origin: Origin
     variant: bytes
-    """The event's own digit of the UUID."""
+    """The UUID digit that distinguishes this event from the other events of its flow."""
     has_time: bool
     has_uuid: bool
     layer4: _Layer4 | None
@@ -78,10 +78,10 @@ class _Template(NamedTuple):
 
 
 class FlowEncoder:
-    """Encoder of many events. Its methods raise ValueError for a number that is out of range.
+    """Serialises events from cached templates. Raises ValueError for a number that is out of range.
 
     Args:
-        node_labels: Gives the labels of a node.
+        node_labels: Returns the labels of a node.
         mask: FieldMask of the fields to fill; None means all.
     """
 
@@ -153,7 +153,10 @@ class FlowEncoder:
 
 
 def _shape_of(flow: Flow) -> Flow:
-    """Return a flow with 1 in the fields that vary, so that it shows whether the mask kept them."""
+    """Return a flow with the placeholder 1 in its variable fields, for use as a template key.
+
+    The placeholder is not zero, so that a masked message shows which of these fields the mask kept.
+    """
     port = 1 if flow.protocol in WITH_PORTS else flow.destination_port
     dns = replace(flow.dns, latency_us=1) if flow.dns and flow.dns.latency_us else flow.dns
     if flow.http and flow.http.latency_us:  # the summary has whole milliseconds

@@ -1,7 +1,8 @@
-"""The fields of Hubble's FlowFilter in which the events of one flow differ. No I/O.
+"""Applies the verdict, drop reason, direction and event type of Hubble's FlowFilter. No I/O.
 
-Agents filter flows, not events. They send every flow that may have a matching event, and leave out
-a denied flow only if all of its events match. The relay then applies the fields exactly.
+One Cilia flow can become several Hubble events, which differ in these fields. Agents filter only
+flows. They send every flow that may have a matching event, and omit a flow for the denylist only if
+all of its events match. The relay then filters the individual events.
 """
 
 from operator import attrgetter
@@ -29,7 +30,7 @@ from cilia.hubble.schema import Proto
 
 VERDICTS: Final = {1: FlowVerdict.FORWARDED, 2: FlowVerdict.DROPPED, 4: FlowVerdict.AUDIT}
 REDIRECTED: Final = 5
-"""A kind of FORWARDED: agents cannot tell them apart, so a filter for FORWARDED matches both."""
+"""Agents do not distinguish this verdict from FORWARDED, so a FORWARDED filter matches both."""
 DIRECTIONS: Final = {1: Direction.INGRESS, 2: Direction.EGRESS}
 KINDS: Final = {
     DROP: {FlowKind.DROP},

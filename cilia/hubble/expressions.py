@@ -1,4 +1,7 @@
-"""Common Expression Language filters, using Google's runtime from the ``cel`` extra (60 MB)."""
+"""Evaluates Hubble's flow filters in Common Expression Language (CEL), and its DNS query filters.
+
+CEL needs Google's runtime, which the optional ``cel`` extra installs (60 MB).
+"""
 
 import json
 import re
@@ -10,7 +13,7 @@ from cilia.hubble.schema import POOL, Proto, message_class
 
 MAX_LENGTH: Final = 1024
 MAX_MACROS: Final = 2
-"""Macros bind values, and each may multiply the size of one: the runtime bounds only iterations."""
+"""Macros are limited because each can multiply a value's size. The runtime limits only loops."""
 _MACRO: Final = re.compile(r"\b(?:all|exists|exists_one|map|filter)\s*(?:\(|//)")
 _PLAIN: Final = re.compile(r"(\^?)((?:[\w-]|\\\.|\.[*+]?)*)(\$?)", re.ASCII)
 """A regular expression that a shell pattern can express."""
@@ -37,10 +40,11 @@ def compile_query(text: str) -> Callable[[Proto], bool]:
 
 
 def compile_expression(text: str) -> Callable[[Proto], bool]:
-    """Return the test that an expression makes of ``_flow``; an error in it is no match.
+    """Compile an expression over ``_flow`` into a predicate. An evaluation error means no match.
 
     Raises:
-        ValueError: It is no condition, or there is no runtime.
+        ValueError: The expression is invalid, too complex or not boolean, or the CEL runtime is not
+            installed.
     """
     loops = len(_MACRO.findall(text))
     if len(text) > MAX_LENGTH or loops > MAX_MACROS or (loops and "+" in text):
@@ -62,7 +66,7 @@ def compile_expression(text: str) -> Callable[[Proto], bool]:
     def holds(flow: Proto) -> bool:
         try:
             return expression.eval(data={"_flow": flow}).value() is True
-        except RuntimeError:  # beyond its budget of iterations
+        except RuntimeError:  # the iteration limit was exceeded
             return False
 
     return holds

@@ -23,20 +23,20 @@ from cilia.proxy.flow_conditions import condition
 
 T = TypeVar("T")
 ABSENT: Final = ("source_ip_xlated", "trace_id", "ip_trace_id")
-"""Fields about what no flow has yet."""
+"""Filter fields for data that Cilia's flows lack. A filter that sets one matches nothing."""
 FAMILIES: Final = {1: 4, 2: 6}
 PROTOCOLS: Final = ("tcp", "udp", "sctp", "icmp", "icmpv4", "icmpv6", "igmp", "vrrp", *LAYERS, "kafka")
 
 
 class _Impossible(Exception):
-    """A field has only values that no flow has."""
+    """No flow can match any value of a filter field."""
 
 
 def read_filter(given: Proto) -> list[FlowFilter]:
-    """Return filters of which a flow must match one; none: no flow does.
+    """Return the equivalent Cilia filters, which are ORed. An empty list matches no flow.
 
     Raises:
-        BadInput: Names a field, and a value of it that makes no sense.
+        BadInput: A field has an invalid value.
     """
     try:
         headers = _headers(given)
@@ -75,7 +75,11 @@ def read_http_conditions(given: Proto) -> list[tuple[str, ...]]:
 
 
 def selects_cluster(selectors: Iterable[str]) -> bool:
-    """Return True if label selectors name the cluster label, which local pods get only here."""
+    """Return True if selectors use the cluster label.
+
+    Agents cannot evaluate these, because the local cluster's pods get the label only when their
+    flows are converted for Hubble.
+    """
     return any(CLUSTER in each for each in selectors)
 
 
@@ -88,10 +92,10 @@ def only_layer7(base: FlowFilter, layers: tuple[str, ...] = LAYERS) -> list[Flow
 
 
 def read_each(given: Proto, field: str, read: Callable[[Any], T]) -> tuple[T, ...]:
-    """Return the values of a field as ``read`` gives them.
+    """Convert each value of a repeated field with ``read``.
 
     Raises:
-        BadInput: It raised a ValueError.
+        BadInput: ``read`` raised ValueError.
     """
     try:
         return tuple(map(read, getattr(given, field)))

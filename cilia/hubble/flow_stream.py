@@ -1,4 +1,4 @@
-"""Turns the relay's flows and notices into the responses of GetFlows."""
+"""Converts the merged flows of all nodes, and notices of losses, into Hubble's GetFlows stream."""
 
 import time
 from collections import Counter, deque
@@ -27,24 +27,26 @@ class FlowStream:
         self._pace = Pace()
 
     async def responses(self, query: FlowQuery, items: AsyncIterator[Item]) -> AsyncGenerator[Sequence[Proto], None]:
-        """Yield the responses to the items of a query, some at a time."""
+        """Yield batches of responses for the flows and notices of a query."""
         if query.is_backwards:
             for item in await self._latest(items, query.number):
                 yield await self._encode(item)
-        room = query.number if query.number and query.oldest_first else None
+        remaining = query.number if query.number and query.oldest_first else None
         async for item in items:
             if not isinstance(item, list):
                 yield await self._encode(item)
                 continue
             events = item
-            if room is not None:
-                events = (await self._select(item))[:room]
-                room -= len(events)
+            if remaining is not None:
+                events = (await self._select(item))[:remaining]
+                remaining -= len(events)
             for at in range(0, len(events), CHUNK):
                 yield await self._encode(events[at : at + CHUNK])
 
     async def _latest(self, items: AsyncIterator[Item], number: int) -> list[Item]:
-        """Read the past and keep its latest events. The relay has counted flows, not events."""
+        """Return the last ``number`` past events. The relay's own limit counts flows, not
+        events.
+        """
         events, notices = deque[Flow](maxlen=number), list[Item]()
         async for item in items:
             if isinstance(item, list):
@@ -68,7 +70,7 @@ class FlowStream:
         if not isinstance(item, list):
             notice = NodeNotice(NodeState.CONNECTED, item.nodes) if isinstance(item, Listening) else item
             return [encode_notice(notice, self._cluster, time.time_ns())]
-        responses, unfit = list[Proto](), Counter[NodeName]()
+        responses, invalid = list[Proto](), Counter[NodeName]()
         for flow in item:
             try:
                 if self._selection.is_exact or isinstance(flow, FlowEvent):
@@ -77,7 +79,7 @@ class FlowStream:
                     responses += self._encoder.pack(flow, self._selection.origins(flow))
                     await self._pace.keep()
             except ValueError:
-                unfit[flow.node] += 1
-        for node, count in unfit.items():
+                invalid[flow.node] += 1
+        for node, count in invalid.items():
             responses += await self._encode(Loss(node, LossCause.LOST, count))
         return responses

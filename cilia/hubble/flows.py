@@ -42,7 +42,7 @@ def as_hubble(flow: Flow, cluster: str) -> dict[str, Any]:
 
 
 def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) -> Proto:
-    """Return the response with all that is known of an event."""
+    """Return the GetFlowsResponse for an event, with all known fields set."""
     (source, destination), (kind, sub_type) = ends_of(flow), event_type_of(flow)
     seen = {"time": timestamp(flow.time_ns), "node_name": flow.node and f"{cluster}/{flow.node}"}
     addresses = {"source": flow.source, "destination": flow.destination, "ipVersion": f"IPv{flow.family}"}
@@ -88,7 +88,7 @@ def uuid_of(flow: Flow, origin: Origin = Origin.REPORTED) -> str:
 
 
 def uuid_parts(flow: Flow) -> tuple[bytes, bytes]:
-    """Return the IDs of a flow's events before and after the digit in which they differ."""
+    """Return the parts of a flow's UUIDs before and after the digit that identifies the event."""
     text = hexlify(_UUID.pack(flow.time_ns, zlib.crc32(flow.node.encode()), (flow.sequence & 0xFFFFFF) << 8))
     return b"%b-%b-8%b-" % (text[:8], text[8:12], text[12:15]), text[15:18] + b"-" + text[18:30]
 
@@ -107,7 +107,7 @@ def _trace_reason(event: FlowEvent) -> str:
 
 
 def _summary(flow: Flow) -> str:
-    """Return the packet in Hubble's words, and a drop reason that Hubble has no name for."""
+    """Return Hubble's ``Summary``. Append the drop reason if Hubble has no name for it."""
     if flow.http:
         return http_summary(flow.http, is_response=flow.is_reply)
     text = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else describe_header(flow)

@@ -1,4 +1,4 @@
-"""Selects events with filters in Cilium's JSON form, and encodes them as its exporter does."""
+"""Filters flows and encodes them as JSON lines, in the formats of Cilium's Hubble exporter."""
 
 import json
 from collections.abc import Callable, Sequence

@@ -36,10 +36,10 @@ VERDICT_FIELDS: Final = (
 
 
 def read_mask(paths: Sequence[str]) -> FieldMask | None:
-    """Return the mask of the paths that flows have; None: everything is wanted.
+    """Return a mask of the known paths, or None to select all fields.
 
     Raises:
-        BadInput: A path is mistyped, or none is known.
+        BadInput: A path is mistyped, or none of the paths is known.
     """
     known = [*filter(_is_known, paths)]
     if paths and not known:

@@ -1,4 +1,4 @@
-"""Notices of the relay and events of agents as Hubble's messages. Pure."""
+"""Converts notices of lost flows, node state changes and agent events into Hubble's messages."""
 
 from typing import Any, Final
 
@@ -48,7 +48,7 @@ def encode_notice(notice: Loss | NodeNotice | Horizon | Caveat, cluster: str, no
 
 
 def encode_event(event: AgentEvent, cluster: str, edit: PolicyEdit | None = None) -> Proto:
-    """Return an event, or one policy edit behind it, as a response of GetAgentEvents."""
+    """Return a GetAgentEvents response for an event, or for a policy edit that caused it."""
     response = message_class("observer.GetAgentEventsResponse")
     return response(
         agent_event=_policy_update(edit) if edit else _notification(event, cluster),

@@ -1,4 +1,4 @@
-"""The service ``observer.Observer``, over a relay."""
+"""Implements Hubble's gRPC service ``observer.Observer``, with data from :mod:`cilia.relay`."""
 
 import asyncio
 from collections.abc import Sequence
@@ -22,14 +22,14 @@ from cilia.relay.past import CHUNK
 from cilia.relay.relay import Relay
 
 NAMED_NODES: Final = 10
-"""Nodes that a status names of those that are away."""
+"""Maximum number of unavailable nodes that ServerStatus lists by name."""
 
 
 class Observer:
-    """Answers to Hubble's clients.
+    """Handles the requests of Hubble's clients.
 
     Args:
-        is_secure: Nodes are reached by TLS.
+        is_secure: The connections to the nodes use TLS.
     """
 
     def __init__(self, relay: Relay, cluster: str, *, is_secure: bool) -> None:
@@ -39,7 +39,7 @@ class Observer:
         self._is_secure = is_secure
 
     def methods(self) -> dict[str, Method]:
-        """Return its methods by their names in the API."""
+        """Return the handlers by gRPC method name."""
         return {
             "GetFlows": self._flows,
             "GetAgentEvents": self._agent_events,
@@ -75,7 +75,7 @@ class Observer:
                 yield responses
 
     async def _debug_events(self, request: Proto) -> Replies:
-        """Yield nothing, as Cilium does unless its data plane is compiled to be debugged."""
+        """Yield no events, like Cilium when datapath debugging is off."""
         follows = read_span(request).follow
         yield []
         if follows:

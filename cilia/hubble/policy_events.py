@@ -1,7 +1,8 @@
-"""Finds the policies behind the agents' ``policy-realised`` events.
+"""Finds the policy edits that took effect with an agent's ``policy-realised`` event.
 
-An agent knows only revisions and identities. The edits are fetched from the policy component while
-a client reads events, at most once per revision, however many nodes report it.
+Hubble's events name policies, but an agent knows only revisions and identities. The edits are
+fetched from the policy component while a client reads events. Each revision is fetched at most
+once, however many nodes report it.
 """
 
 import asyncio

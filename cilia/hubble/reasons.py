@@ -38,9 +38,9 @@ DROP_REASONS: Final[dict[int, str]] = {
     DropReason.TTL_EXCEEDED: "TTL_EXCEEDED",
     DropReason.POLICY_NOT_READY: "DROP_EP_NOT_READY",
 }
-"""Hubble's names of the reasons that it has too; the others go by their numbers alone."""
+"""Hubble's names for the drop reasons that Cilium also has. Others have only a numeric code."""
 REASON_NUMBERS: Final = {each.name.lower().replace("_", "-"): int(each) for each in DropReason} | {"too-big": 136}
-"""Reason as a flow has it -> its number for Hubble, whose "Fragmentation needed" has another."""
+"""Hubble's code for each drop reason. Its "Fragmentation needed" differs from Cilia's code."""
 REASON_NAMES: Final = {number: name for name, number in REASON_NUMBERS.items()} | {
     UNKNOWN_ICMPV6_TYPE: "unknown-icmp-type"
 }

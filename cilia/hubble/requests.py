@@ -1,4 +1,4 @@
-"""Requests for flows and events as queries of the relay. Pure."""
+"""Translates Hubble's GetFlows and GetAgentEvents requests into queries for :mod:`cilia.relay`."""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
@@ -22,7 +22,7 @@ from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
 
 ALL: Final = 1 << 31
-"""Number from which on all flows are meant: ``--all`` is the largest there is."""
+"""A count of at least this value means all flows. ``--all`` sends the largest possible count."""
 MAX_FILTERS: Final = 64
 MIN_RATE: Final = 1000
 _NONE: Final = frozenset[Origin]()
@@ -30,7 +30,7 @@ _NONE: Final = frozenset[Origin]()
 
 class _Filter:
     def __init__(self, given: Proto) -> None:
-        if unknown := UnknownFieldSet(given):  # to pass it over would show what isn't wanted
+        if unknown := UnknownFieldSet(given):  # ignoring a field would select the wrong flows
             raise BadInput("filter", f"unknown field number {unknown[0].field_number}")
         self.of_packets = tuple(read_filter(given))
         self.of_events = EventFilter(given)
@@ -54,17 +54,17 @@ class _Filter:
 
 
 class EventSelection:
-    """Hubble's lists of FlowFilter that allow and deny events.
+    """Applies the allowlist and the denylist of a Hubble request to events.
 
     Args:
-        encoder: One without a mask.
+        encoder: An encoder without a field mask.
 
     Attributes:
         wanted: Filters for agents, which pass at least the flows that have a selected event.
-        is_exact: All events of these flows are selected.
+        is_exact: The agents' filters are sufficient, so no further filtering is needed.
 
     Raises:
-        BadInput: Names the field that is invalid.
+        BadInput: A field is invalid, or the filters exceed a limit.
     """
 
     def __init__(self, allow: Sequence[Proto], deny: Sequence[Proto], encoder: FlowEncoder) -> None:
@@ -105,10 +105,10 @@ class EventSelection:
 
 
 def read_span(request: Proto) -> FlowQuery:
-    """Return of when a request wants how many, be it flows or events.
+    """Return a query with the time range and the count of a request for flows or events.
 
     Raises:
-        BadInput: Its fields contradict each other.
+        BadInput: The request's fields contradict each other.
     """
     if request.first and request.follow:
         raise BadInput("first", "cannot be combined with follow")
@@ -133,7 +133,7 @@ def read_query(request: Proto, nodes: Collection[NodeName], selection: EventSele
 
 
 def _named_nodes(filters: Sequence[Proto], nodes: Collection[NodeName]) -> tuple[NodeName, ...]:
-    """Return the only nodes that have to be asked; none: all."""
+    """Return the nodes to which the filters restrict a query. An empty tuple means all nodes."""
     named = {NodeName(text.rpartition("/")[2]) for each in filters for text in each.node_name or ("*",)}
     return tuple(sorted(named)) if named.issubset(nodes) else ()
 

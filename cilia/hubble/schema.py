@@ -1,4 +1,7 @@
-"""Messages of Hubble's API (``proto/``), in a descriptor pool of their own, as etcd's are."""
+"""Creates the protobuf classes of Hubble's API from the compiled definitions in ``proto/``.
+
+They have a private descriptor pool, so that their names cannot conflict with other libraries.
+"""
 
 from functools import cache
 from pathlib import Path
@@ -7,7 +10,7 @@ from typing import Any, Final
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 Proto = Any
-"""Message of protobuf; its class is made at run time."""
+"""A protobuf message. It has no static type, because its class is created at run time."""
 
 POOL: Final[Any] = descriptor_pool.DescriptorPool()
 _COMPILED: Final = Path(__file__).parent / "proto/descriptors.binpb"

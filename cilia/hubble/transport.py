@@ -26,7 +26,7 @@ from cilia.hubble.connections import Listener, bounded_requests
 from cilia.hubble.schema import POOL, Proto, message_class
 
 Replies = AsyncGenerator[Sequence[Proto], None]
-"""Answer of a method: its messages, some at a time. They may already be serialised."""
+"""The response messages of a method, in batches. They may already be serialised."""
 Method = Callable[[Proto], Replies]
 Services = Mapping[str, Mapping[str, Method]]
 
@@ -48,12 +48,12 @@ class _Service:
 
 
 class GrpcServer:
-    """Server of some services and of reflection; ``calls`` are under way.
+    """Serves gRPC services and server reflection. ``calls`` counts the calls in progress.
 
     Args:
-        refusal: Returns why a client with a certificate, or None, is not served, or an empty text.
-            It is asked again while a stream goes on.
-        keepalive_seconds: Pause between pings.
+        refusal: Takes a client's certificate, or None. Returns the reason to reject the client, or
+            an empty string. It is called again before each batch of a stream.
+        keepalive_seconds: Interval between pings.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class GrpcServer:
 
     async def serve(self, listening: socket.socket, tls: ssl.SSLContext | None) -> None:
         """Serve until cancelled."""
-        logging.getLogger("grpclib").setLevel(logging.WARNING)  # it tells of every client that leaves
+        logging.getLogger("grpclib").setLevel(logging.WARNING)  # it logs every disconnect
         ours = [
             _Service(dict(self._handler(name, *each) for each in some.items())) for name, some in self._services.items()
         ]
@@ -78,14 +78,14 @@ class GrpcServer:
         await Listener(guarded, self._keepalive_seconds).run(listening, tls)
 
     async def serve_unix(self, path: Path, tls: ssl.SSLContext | None = None) -> None:
-        """Serve the owner of a unix socket until cancelled; it replaces one that was left."""
+        """Serve on a Unix socket with mode 0600 until cancelled. An existing socket is replaced."""
         with _private_socket(path) as bound:
             await self.serve(bound, tls)
 
     def _handler(self, service: str, name: str, method: Method) -> tuple[str, Handler]:
         declared = POOL.FindServiceByName(service).methods_by_name[name]
         request, reply = message_class(declared.input_type.full_name), message_class(declared.output_type.full_name)
-        # On the wire a single answer is a stream of one.
+        # On the wire, a unary response is the same as a stream of one message.
         return f"/{service}/{name}", Handler(partial(self._answer, method), Cardinality.UNARY_STREAM, request, reply)
 
     async def _guard(self, answer: Callable[[Any], Awaitable[None]], stream: Any) -> None:
@@ -128,7 +128,7 @@ def _private_socket(path: Path) -> Iterator[socket.socket]:
     with socket.socket(socket.AF_UNIX) as bound:
         bound.bind(str(path))
         try:
-            path.chmod(0o600)  # nobody can connect before it listens
+            path.chmod(0o600)  # no race: clients cannot connect before listen()
             bound.listen()
             yield bound
         finally:

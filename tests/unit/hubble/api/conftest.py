@@ -20,7 +20,7 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 @pytest.fixture
 def api(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Services:
-    monkeypatch.setattr("cilia.hubble.api.LOOK_SECONDS", 0.01)
+    monkeypatch.setattr("cilia.hubble.api.POLL_SECONDS", 0.01)
     return hubble_api(nodes.relay, "east", lambda: "" if nodes.bus.connected else "away", is_secure=True)
 
 
