@@ -1,4 +1,7 @@
-"""Checks Cilium's annotations where no parser of Cilia reads them: on pods and inside charts."""
+"""Reports whether Cilia supports the Cilium annotations on pods, Helm values and other objects.
+
+Services have their own check in :mod:`cilia.migration.services`.
+"""
 
 import re
 from collections.abc import Iterator

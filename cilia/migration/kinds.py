@@ -1,4 +1,4 @@
-"""The consequences of objects that Cilium acts on and Cilia has no parser for."""
+"""Explains the effect of a migration on object kinds that Cilium handles and Cilia ignores."""
 
 from collections.abc import Collection, Iterator
 from typing import Final

@@ -1,4 +1,7 @@
-"""Checks objects with the parsers that Cilia's components use."""
+"""Checks whether existing policies, Services and related objects will work after a migration.
+
+It uses the same parsers as Cilia's components.
+"""
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
@@ -28,7 +31,7 @@ def check_objects(documents: Sequence[Field]) -> Iterator[MigrationFinding]:
     """Yield at least one finding for each object that concerns the network."""
     classes = {"cilium", *(text_at(at, "metadata", "name") for at in documents if is_cilium_class(at))} - {""}
     for document in documents:
-        # Charts take further objects among their values.
+        # Helm values may contain complete objects.
         inner = (at for _, at in walk(document) if group_of(at) == "cilium.io" and text_at(at, "metadata", "name"))
         for at in (document, *inner):
             for support, detail, where in _check(at, classes):
@@ -114,7 +117,10 @@ def _check_balancing(at: Field) -> Iterator[Result]:
 
 
 def _warning(text: str, at: Field) -> Result:
-    """Classify a parser's warning. Cilium reads null, empty fields and idle names as Cilia does."""
+    """Classify a parser's warning.
+
+    Null fields, empty fields and names that never match have the same effect in Cilium.
+    """
     if text.endswith((NO_EXEMPTION, ONLY_TCP)):
         return Support.DIFFERENT, text, at
     is_same = any(each in text for each in (" has no value (null) ", " is empty, so ", " never matches, because "))

@@ -1,4 +1,4 @@
-"""Combines the findings about objects and values into one report."""
+"""Builds the migration report from the findings about Kubernetes objects and Helm values."""
 
 from collections.abc import Iterable, Sequence
 

@@ -1,4 +1,7 @@
-"""Checks a Service as ``cilia-kubernetes`` imports it: unsupported parts are left out."""
+"""Reports which ports and annotations of a Service will work after a migration from Cilium.
+
+Like ``cilia-kubernetes``, it removes the unsupported parts and then parses the rest.
+"""
 
 from collections.abc import Iterator
 from typing import Final

@@ -1,4 +1,4 @@
-"""Converts the values for pod addresses and masquerading."""
+"""Converts Cilium's Helm values for IPAM and masquerading into Cilia's values."""
 
 from collections.abc import Sequence
 from ipaddress import ip_network
@@ -49,7 +49,7 @@ def _convert_pool(to: Conversion, mode: str, version: int, chosen: list[str]) ->
         return
     cidrs = chosen or to.read(keys[0], networks(version), [] if mode == "multi-pool" else [_CLUSTER_POOLS[version]])
     if not cidrs:
-        to.report(target, Support.UNKNOWN, "the network of the pool default is unknown; pass --pod-network")
+        to.report(target, Support.UNKNOWN, "the network of the IP pool 'default' is unknown; pass --pod-network")
         return
     if not chosen and cidrs == [_CLUSTER_POOLS[4]]:
         reason = "10.0.0.0/8 contains the usual Service networks, so pods move to 10.244.0.0/16; or pass --pod-network"
@@ -61,7 +61,7 @@ def _convert_pool(to: Conversion, mode: str, version: int, chosen: list[str]) ->
 
 
 def _convert_pod_cidrs(to: Conversion, version: int, chosen: list[str]) -> None:
-    """Cilium needs only each Node's podCIDR, so its values may not name the cluster's network."""
+    """Infer the cluster's pod network. Cilium uses only podCIDRs, so its values may omit it."""
     target, native = f"ipam.ipv{version}", f"ipv{version}NativeRoutingCIDR"
     cidrs = chosen or to.read(native, networks(version), list[str]())
     if not cidrs:

@@ -1,4 +1,4 @@
-"""The state of one conversion: Cilia's values so far, and a finding for each value read."""
+"""Collects the results of converting Cilium's Helm values: Cilia's values, and the findings."""
 
 import json
 from collections.abc import Callable
@@ -46,12 +46,12 @@ class Conversion:
         self.accept(f"it becomes {target}: {json.dumps(value)}", *keys)
 
     def accept(self, detail: str, *keys: str) -> None:
-        """Report those of some keys that are given as unchanged."""
+        """Report each of the keys as unchanged, if the installation sets it."""
         for key in keys:
             if key in self.installation.given:
                 self.report(key, Support.UNCHANGED, detail)
 
     def report(self, key: str, support: Support, detail: str) -> None:
-        """Record the finding about a key, which may have its default. The first finding stays."""
+        """Record a finding for a key, even if it is not set. Only a key's first finding is kept."""
         given = self.installation.given.get(key, Given(key, None, self.installation.source))
         self.findings.setdefault(key, MigrationFinding(support, f"value {given.name}", detail, given.source))

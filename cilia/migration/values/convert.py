@@ -1,4 +1,4 @@
-"""Converts the values that have a counterpart in Cilia's chart, and explains all others."""
+"""Converts Cilium's Helm values that have a counterpart in Cilia's chart, and explains the rest."""
 
 import re
 from collections.abc import Callable, Sequence

@@ -1,4 +1,4 @@
-"""Finds the note about a value that has no counterpart in Cilia's chart."""
+"""Looks up the explanation for a Cilium Helm value that has no counterpart in Cilia's chart."""
 
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
@@ -32,7 +32,7 @@ def explain(key: str, given: Mapping[str, Given], converted: Iterable[str]) -> t
     if note.unless and (advice := describe_unresolved(value)):
         return Support.UNKNOWN, f"not checked: {advice}"
     if str(value).lower() in note.unless:
-        return Support.UNCHANGED, f"Cilia behaves as with {str(value).lower()}"
+        return Support.UNCHANGED, f"Cilia already behaves like Cilium with the value {str(value).lower()}"
     return note.support, note.detail
 
 

@@ -18,7 +18,7 @@ _CONFIG_MAP_PATH: Final = "hubble-export-file-path"
 
 
 def convert_flow_export(to: Conversion) -> None:
-    """Convert the exporter. It stays off if a value is invalid, so that it never writes more."""
+    """Convert the exporter. An invalid value keeps it off, so that it cannot export too much."""
     switch = f"{STATIC}.enabled"
     if not (to.read(switch, boolean, False) or to.read(_CONFIG_MAP_PATH, str, "")):
         return

@@ -1,4 +1,7 @@
-"""Derives the values that Cilia needs for objects which need none in Cilium."""
+"""Derives Helm values from CiliumPodIPPool and CiliumLocalRedirectPolicy objects.
+
+Cilium needs only the objects, but Cilia also needs matching values in its chart.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress

@@ -60,11 +60,19 @@ _LACKING: Final = (
     _lacking("bpf.lbExternalClusterIP bpf-lb-external-clusterip", "ClusterIPs are not reachable from outside"),
     _lacking("bpf.lbSourceRangeAllTypes bpf-lb-source-range-all-types", "source ranges do not restrict ClusterIPs"),
     _lacking("sctp.enabled enable-sctp", "SCTP works in policies, but is neither balanced nor masqueraded"),
-    _lacking("cni.chainingMode cni.chainingTarget cni-chaining-*", "Cilia follows no other plugin", "none", "portmap"),
+    _lacking(
+        "cni.chainingMode cni.chainingTarget cni-chaining-*",
+        "Cilia cannot be chained after another CNI plugin",
+        "none",
+        "portmap",
+    ),
     _lacking("cni.customConf cni.configMap custom-cni-conf read-cni-conf", "Cilia writes its own CNI configuration"),
     _lacking("underlayProtocol underlay-protocol", "tunnels use the nodes' IPv4 addresses", "ipv4", "auto"),
-    _lacking("eni.enabled azure.enabled alibabacloud.enabled gke.enabled aksbyocni.enabled", "no cloud is integrated"),
-    _lacking("nodeinit.enabled", "no script prepares the nodes"),
+    _lacking(
+        "eni.enabled azure.enabled alibabacloud.enabled gke.enabled aksbyocni.enabled",
+        "Cilia has no integration with cloud providers",
+    ),
+    _lacking("nodeinit.enabled", "Cilia runs no initialisation script on nodes"),
     _lacking(
         "vtep.enabled enable-vtep nat46x64Gateway.enabled externalWorkloads.enabled highScaleIPcache.enabled "
         "customCalls.enabled multicast-enabled clustermesh-enable-* nodePort.enableHealthCheckLoadBalancerIP "
@@ -111,7 +119,7 @@ _DIFFERENT: Final = (
     _different("cni.exclusive cni-exclusive", "other CNI files stay; remove those that sort before 05-cilia", "false"),
     _different("nodePort.range node-port-range", "masquerading avoids only the ports 30000 to 32767", "30000,32767"),
     _different("nodePort.addresses nodeport-addresses", "NodePorts are served on all uplinks"),
-    _different("egressMasqueradeInterfaces egress-masquerade-interfaces", "all uplinks masquerade"),
+    _different("egressMasqueradeInterfaces egress-masquerade-interfaces", "Cilia masquerades on all uplinks"),
     _different("maglev bpf-lb-maglev-*", "the annotation service.cilia.io/maglev-table-size sets the size"),
     _different("annotateK8sNode annotate-k8s-node", "Nodes get no annotations", "false"),
     _different("l7Proxy enable-l7-proxy envoy.enabled", "Envoy runs only on nodes with HTTP or TLS rules", "false"),
@@ -140,12 +148,12 @@ _DIFFERENT: Final = (
     ),
     _different(
         "serviceNoBackendResponse service-no-backend-response",
-        "a Service rejects unless it has the annotation service.cilia.io/no-backend-response: drop",
+        "a Service without backends rejects connections, unless it has the annotation service.cilia.io/no-backend-response: drop",
         "reject",
     ),
     _different(
         "kubeProxyReplacementHealthzBindAddr kube-proxy-replacement-healthz-bind-address",
-        "nothing listens there; the agent serves /healthz on agent.port",
+        "Cilia does not listen on this address; the agent serves /healthz on agent.port",
     ),
     _different(
         "prometheus.enabled operator.prometheus.enabled *prometheus-serve-addr hubble-metrics-server",

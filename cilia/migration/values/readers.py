@@ -1,6 +1,7 @@
-"""Readers of single values. Helm and ConfigMaps also give numbers and booleans as strings.
+"""Parses and validates individual Helm values.
 
-Each reader raises ValueError with the reason.
+Numbers and booleans may also be strings, as they are in ConfigMaps. Each reader raises ValueError
+with the reason if a value is invalid.
 """
 
 import re
