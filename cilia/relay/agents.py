@@ -1,4 +1,8 @@
-"""The relay's interface to agents: all agents over the bus, or a single one in the same process."""
+"""Requests flows and events from agents, on behalf of the relay that merges them.
+
+:class:`Agents` is the interface, and :class:`ClusterAgents` implements it over NATS. An agent can
+also serve its own flows through this interface, within its process.
+"""
 
 import asyncio
 from collections import Counter
@@ -24,18 +28,17 @@ from cilia.relay.recovery import observe_with_recovery
 R = TypeVar("R")
 ANSWER_SECONDS: Final = 3.0
 STALE_ANSWER_SECONDS: Final = 0.5
-"""Time for a node that is said to be silent; it is asked all the same, since it may be back."""
-AT_ONCE: Final = 512
-"""Agents that are asked at a time: the answers of thousands would not be read before they are due.
-"""
-STARTS_AT_ONCE: Final = 64
+"""Timeout for a stale node. The node still gets the request, because it may have recovered."""
+MAX_CONCURRENT_REQUESTS: Final = 512
+"""Maximum number of concurrent requests. Thousands would time out before their replies are read."""
+STARTS_PER_ITERATION: Final = 64
 """Requests that start in one iteration of the event loop."""
 HISTORY_SECONDS: Final = (10.0, 30.0)
 """Timeouts of the attempts to get a page. NATS drops a hung replica during the first attempt."""
 RECONNECT_SECONDS: Final = 3.0
 """Time for the relay and the agents to reconnect before a request is repeated."""
 WAITING_BATCHES: Final = 5000
-"""Batches of events that wait for a reader: a change of policy brings one from each node."""
+"""Maximum number of queued event batches. A policy change causes one batch from each node."""
 
 
 class Agents(Protocol):
@@ -47,61 +50,61 @@ class Agents(Protocol):
         ...
 
     def nodes(self) -> Mapping[NodeName, Node]:
-        """Return the nodes that there are."""
+        """Return all known nodes."""
         ...
 
     def silent(self) -> Collection[NodeName]:
-        """Return those of them that are not heard."""
+        """Return the nodes that are stale or unreachable."""
         ...
 
     async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
-        """Ask an agent; None: it doesn't tell."""
+        """Send a request to an agent. Return its response, or None if the request fails."""
         ...
 
     async def history(self, request: RecallFlows) -> RecalledFlows | None:
-        """Ask for flows beyond the rings; None: nobody keeps any."""
+        """Fetch a page of the stored flow history. Return None if there is no history."""
         ...
 
     def observe(self, wanted: ObserveFlows) -> AbstractAsyncContextManager[Backlog]:
-        """Have flows sent for the block."""
+        """Subscribe to live flows for the duration of the context."""
         ...
 
     def events(self) -> AbstractAsyncContextManager["asyncio.Queue[AgentEvents]"]:
-        """Have events sent for the block."""
+        """Subscribe to agent events for the duration of the context."""
         ...
 
 
 async def ask_all(
     agents: Agents, call: str, request: Message, reply: type[R], nodes: Collection[NodeName] = ()
 ) -> dict[NodeName, R | None]:
-    """Return the answers of some agents, or of all, by name."""
+    """Send a request to the given nodes, or to all. Return each response, or None on failure."""
     nodes = sorted({*(nodes or agents.nodes())})
     answers, waiting = dict[NodeName, R | None].fromkeys(nodes), iter(nodes)
 
     async def ask_next(worker: int) -> None:
-        for _ in range(worker // STARTS_AT_ONCE):
+        for _ in range(worker // STARTS_PER_ITERATION):
             await asyncio.sleep(0)
         for node in waiting:
             answers[node] = await agents.ask(node, call, request, reply)
 
-    await asyncio.gather(*(ask_next(worker) for worker in range(min(len(nodes), AT_ONCE))))
+    await asyncio.gather(*(ask_next(worker) for worker in range(min(len(nodes), MAX_CONCURRENT_REQUESTS))))
     return answers
 
 
 @dataclass(frozen=True)
 class ClusterAgents:
-    """Agents of a cluster (:class:`Agents`); ``nodes`` and ``stale`` give ipam's tables."""
+    """Implements :class:`Agents` over NATS. ``nodes`` and ``stale`` read ipam's tables."""
 
     bus: Bus
     nodes: Callable[[], Mapping[NodeName, Node]]
     stale: Callable[[], Collection[NodeName]]
 
     def silent(self) -> Collection[NodeName]:
-        """Return the nodes that are not heard: without the bus, all."""
+        """Return the stale nodes, or all nodes while NATS is disconnected."""
         return self.stale() if self.bus.connected else self.nodes()
 
     async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
-        """Ask an agent; None: it doesn't tell."""
+        """Send a request to an agent. Return its response, or None if the request fails."""
         timeout = STALE_ANSWER_SECONDS if node in self.silent() else ANSWER_SECONDS
         subject, before = self.bus.subjects.node(node, call), self._connection()
         with suppress(Refused, Unavailable):
@@ -125,7 +128,7 @@ class ClusterAgents:
         return self.bus.connected
 
     async def history(self, request: RecallFlows) -> RecalledFlows | None:
-        """Ask a replica of hubble; None: none keeps a history."""
+        """Fetch a page of the flow history from hubble. Return None if no replica has a history."""
         subject = self.bus.subjects.request("hubble", "flows")
         failure: Exception | None = None
         for timeout in HISTORY_SECONDS:
@@ -140,10 +143,10 @@ class ClusterAgents:
 
     @asynccontextmanager
     async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
-        """Have flows sent for the block.
+        """Subscribe to live flows for the duration of the context.
 
         Raises:
-            Unavailable: The bus is away.
+            Unavailable: NATS is unreachable.
         """
         async with observe_with_recovery(self.bus, wanted) as backlog:
             await self.bus.flush()
@@ -151,10 +154,12 @@ class ClusterAgents:
 
     @asynccontextmanager
     async def events(self) -> AsyncIterator["asyncio.Queue[AgentEvents]"]:
-        """Have events sent for the block; a node's next batch counts those that found no room.
+        """Subscribe to agent events for the duration of the context.
+
+        If the queue is full, events are dropped and counted as lost in the node's next batch.
 
         Raises:
-            Unavailable: The bus is away.
+            Unavailable: NATS is unreachable.
         """
         waiting, lost = asyncio.Queue[AgentEvents](WAITING_BATCHES), Counter[NodeName]()
 
@@ -162,7 +167,7 @@ class ClusterAgents:
             with suppress(msgspec.DecodeError):
                 batch = msgspec.json.decode(message.data, type=AgentEvents)
                 if message.subject != self.bus.subjects.events(batch.node):
-                    return  # none speaks for another
+                    return  # a node may report only under its own name
                 if waiting.full():
                     lost[batch.node] += batch.lost + len(batch.events)
                 else:

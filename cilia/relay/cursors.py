@@ -26,7 +26,9 @@ class Missed(NamedTuple):
     """
 
     def extend(self, later: "Missed | None") -> "Missed":
-        """Return this range joined with the next. A restarted agent has only the later one."""
+        """Join this range with a later range. If the agent restarted, return only the later
+        range.
+        """
         if later is None or later.run != self.run:
             return later or self
         reported, is_exact = self.reported + later.reported, self.is_exact and later.is_exact
@@ -40,7 +42,7 @@ class _Cursor(NamedTuple):
 
 
 class Cursors:
-    """The end of the last batch of each node."""
+    """Tracks the stream position after the last batch of each node."""
 
     def __init__(self) -> None:
         self._cursors: dict[str, _Cursor] = {}

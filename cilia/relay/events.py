@@ -13,23 +13,23 @@ from cilia.relay.past import CHUNK
 from cilia.relay.query import FlowQuery
 
 MAX_RECALLED: Final = 100_000
-"""Events that are asked of all nodes together."""
+"""Maximum number of past events to request, summed over all nodes."""
 
 
 async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[AgentEvent] | Notice, None]:
-    """Yield events, the oldest first; of a query's filters only the nodes count.
+    """Yield agent events, oldest first. Only the node filter of ``query.wanted`` applies.
 
     Raises:
-        Unavailable: The bus is away at the beginning.
+        Unavailable: NATS is unreachable when the query starts.
     """
     nodes = query.wanted.nodes
     async with AsyncExitStack() as stack:
         coming = await stack.enter_async_context(agents.events()) if query.follow else None
-        most = MAX_RECALLED // max(1, len(nodes or agents.nodes()))
-        last = min(most, query.number) if query.is_backwards and not query.until_ns else most
+        limit = MAX_RECALLED // max(1, len(nodes or agents.nodes()))
+        last = min(limit, query.number) if query.is_backwards and not query.until_ns else limit
         request = RecallEvents(last, query.since_ns)
         answers = await ask_all(agents, "events", request, AgentEvents, nodes) if query.looks_back else {}
-        for item in _past(answers, query, most):
+        for item in _past(answers, query, limit):
             yield item
         if coming is None:
             return
@@ -46,12 +46,12 @@ async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[
 
 
 def _past(
-    answers: Mapping[NodeName, AgentEvents | None], query: FlowQuery, most: int
+    answers: Mapping[NodeName, AgentEvents | None], query: FlowQuery, limit: int
 ) -> Iterator[list[AgentEvent] | Notice]:
     told = {node: answer.events for node, answer in answers.items() if answer}
     if silent := tuple(node for node in answers if node not in told):
         yield NodeNotice(NodeState.UNAVAILABLE, silent)
-    if cut := {node: events[0].time_ns for node, events in told.items() if len(events) == most != query.number}:
+    if cut := {node: events[0].time_ns for node, events in told.items() if len(events) == limit != query.number}:
         yield Horizon(max(cut.values()), tuple(cut), 0)
     own = (
         [each for each in events if each.node == node and query.spans(each.time_ns)] for node, events in told.items()

@@ -12,7 +12,7 @@ from cilia.relay.agents import Agents
 from cilia.relay.gaps import bounded, overlapping
 
 MAX_SHIFT_NS: Final = 1_000_000
-"""Greatest distance between a flow's time and its place in the history, which cursors refer to."""
+"""Maximum difference between a flow's timestamp and its cursor position in the history."""
 
 
 def flow_key(flow: Flow) -> Hashable:

@@ -20,19 +20,21 @@ from cilia.relay.cursors import Cursors, Missed
 log = logging.getLogger(__name__)
 
 FLOWS_PER_SECOND: Final = 50_000
-"""Flows that an observer takes from all nodes together."""
+"""Maximum rate of flows for one observer, summed over all nodes."""
 BACKLOG_BYTES: Final = 1 << 20
-"""Messages that wait for a reader: packed, some 30,000 flows."""
+"""Maximum size of one reader's queued messages. This is about 30,000 encoded flows."""
 
 Received = tuple[FlowBatch, Missed | None]
 """A batch, and the flows that were missed just before it."""
 
 
 class Backlog:
-    """Batches that wait for one reader. The oldest make room; their counts stay.
+    """A bounded queue of flow batches for one reader.
+
+    When it is full, the oldest batches are dropped and their flows are counted as lost.
 
     Args:
-        past_seconds: How long before now the reader's interest starts.
+        past_seconds: The reader also wants the flows of this period before now.
     """
 
     def __init__(self, past_seconds: float = 0.0) -> None:
@@ -45,7 +47,7 @@ class Backlog:
         self._arrived = Wakeup()
 
     def put(self, node: str, payload: bytes, outages: int = 0) -> None:
-        """Take a message of a node. ``outages`` counts the reconnects of the bus so far."""
+        """Queue a message from a node. ``outages`` is the number of NATS reconnects so far."""
         self._waiting.append((node, payload, self._age_ns(), outages))
         self._size += len(payload)
         while self._size > BACKLOG_BYTES and len(self._waiting) > 1:
@@ -54,7 +56,7 @@ class Backlog:
         self._arrived.set()
 
     async def get(self, timeout_seconds: float | None = None) -> FlowBatch | None:
-        """Return the next batch; None: there is none yet."""
+        """Return the next batch, or None if there is none yet."""
         await (asyncio.sleep(0) if self._has_batches else self._arrived.wait(timeout_seconds))
         received = self._take()
         return received[0] if received else None
@@ -95,13 +97,13 @@ class Backlog:
             log.debug("failed to decode flows from node %s: %s", node, error)
             return None
         if {batch.node, *(flow.node for flow in batch.flows)} != {node}:
-            return None  # none speaks for another
+            return None  # a node may report only under its own name
         return self._cursors.advance(batch, age_ns, outages)
 
 
 @asynccontextmanager
 async def meanwhile(loop: Coroutine[None, None, None]) -> AsyncIterator[None]:
-    """Have a loop run for the block, which begins once it has taken its first step."""
+    """Run a coroutine in the background of a context. It starts before the context's body."""
     running = asyncio.create_task(loop)
     try:
         await asyncio.sleep(0)
@@ -113,17 +115,17 @@ async def meanwhile(loop: Coroutine[None, None, None]) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def observe(bus: Bus, wanted: ObserveFlows, into: Backlog | None = None) -> AsyncIterator[Backlog]:
-    """Have agents send flows for the block. The more of them send some, the fewer each may."""
-    backlog, heard = into or Backlog(), set[str]()
+    """Subscribe to live flows within a context. The sending nodes share the total rate limit."""
+    backlog, senders = into or Backlog(), set[str]()
 
     async def deliver(message: Msg) -> None:
         node = message.subject.split(".")[-2]
-        heard.add(node)
+        senders.add(node)
         backlog.put(node, message.data, bus.counters.reconnects)
 
     def announcement() -> ObserveFlows:
-        rate = max(1, min(wanted.rate, FLOWS_PER_SECOND // max(1, len(heard))))
-        heard.clear()
+        rate = max(1, min(wanted.rate, FLOWS_PER_SECOND // max(1, len(senders))))
+        senders.clear()
         return replace(wanted, rate=rate)
 
     subscription = await bus.subscribe(bus.subjects.flow(wanted.stream), deliver)

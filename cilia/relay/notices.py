@@ -1,4 +1,4 @@
-"""Notices that a relay inserts between flows, so that missing data is always reported."""
+"""Defines the notices in a flow stream that report lost flows, gaps and unavailable nodes."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -8,7 +8,7 @@ from cilia.contracts.ids import NodeName
 
 
 class LossCause(StrEnum):
-    """Cause of a loss, in words that follow its count."""
+    """The cause of a loss. The value is the text that is displayed after the count."""
 
     LOST = "events lost"
     LIMITED = "events above the limit of their pod or node"
@@ -18,7 +18,10 @@ class LossCause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """Flows of a node that are not shown; but for those skipped, wanted or not."""
+    """A number of flows of one node that the stream lacks.
+
+    Except for SKIPPED, the count may include flows that would not have matched the filters.
+    """
 
     node: NodeName
     cause: LossCause
@@ -32,12 +35,12 @@ class NodeState(StrEnum):
     UNAVAILABLE = "unavailable"
     GONE = "gone"
     BUSY = "busy"
-    """Its agent serves as many observers as it will."""
+    """The node's agent has reached its limit of observers."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeNotice:
-    """Nodes that are in a state from now on."""
+    """Reports that some nodes have entered a state."""
 
     state: NodeState
     nodes: tuple[NodeName, ...]
@@ -45,24 +48,26 @@ class NodeNotice:
 
 @dataclass(frozen=True, slots=True)
 class Horizon:
-    """Unix time in ns before which flows of some nodes were asked for and are not known."""
+    """Reports that the requested flows of some nodes are unavailable before a Unix time in ns."""
 
     since_ns: int
     nodes: tuple[NodeName, ...]
     overwritten: int
-    """Flows that have made room in their rings, wanted or not."""
+    """Number of flows overwritten in these nodes' ring buffers, regardless of the filters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Caveat:
-    """Reason, in words, why flows of the history may be missing."""
+    """A warning that explains why flows of the history may be missing."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Listening:
-    """End of the past: what follows is live, of these nodes as far as they are known."""
+    """Marks the end of past flows and the start of live flows. Lists the connected nodes, if
+    known.
+    """
 
     nodes: tuple[NodeName, ...] = ()
 

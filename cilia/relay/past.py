@@ -26,18 +26,18 @@ from cilia.relay.query import FlowQuery
 from cilia.relay.rings import DISORDER_NS, RingProgress
 
 MAX_LAST: Final = 100_000
-"""Latest flows that one query gets: they are held, to be given the oldest first."""
+"""Limit for a query of the last N flows, which are buffered in order to return the oldest first."""
 PAGES_FLOWS: Final = 20_000
-"""Flows in one page of each node, all together; and as many again for pages that grow."""
-LARGEST_PAGE: Final = 256
+"""Total size of the first pages of all nodes. Later pages may grow by the same total."""
+MAX_PAGE_FLOWS: Final = 256
 PAGES_SECONDS: Final = 15.0
 CHUNK: Final = 256
 AHEAD_SECONDS: Final = 1.0
-"""Lead of a node's clock from which on it is allowed for."""
+"""If a node's clock is ahead by more than this, its flows are sorted with a correction."""
 
 
 class Past:
-    """Past of one query; ``silent`` are the nodes that didn't tell theirs."""
+    """Reads the past flows of one query. ``silent`` lists the nodes that failed to respond."""
 
     def __init__(self, agents: Agents, query: FlowQuery) -> None:
         self._agents = agents
@@ -60,15 +60,15 @@ class Past:
         self.silent: set[NodeName] = set()
 
     def covers(self, flow: Flow) -> bool:
-        """Return True if a live flow was there already when its ring was asked."""
+        """Return True if a live flow was already in its node's ring buffer at the first request."""
         ring = self._rings.get(flow.node)
         return ring is not None and 0 < flow.sequence <= ring.state.seen and flow.time_ns <= ring.state.now_ns
 
     async def items(self) -> AsyncGenerator[Item, None]:
-        """Yield the flows, the oldest first, and what is missing of them.
+        """Yield the flows, oldest first, and notices about missing flows.
 
         Raises:
-            Unavailable: The history fell silent midway.
+            Unavailable: The history stopped responding during the query.
         """
         query, found, count = self._query, list[Flow](), 0
         number = min(query.number, MAX_LAST) if query.is_backwards else query.number
@@ -108,7 +108,7 @@ class Past:
         self._rings = {node: RingProgress(page.ring) for node, page in pages.items()}
         self.silent = set(self._nodes) - pages.keys()
         self._sources += (self._read_ring(node, page) for node, page in pages.items())
-        if self._has_times:  # times as the nodes told them
+        if self._has_times:  # use the nodes' timestamps without correction
             self._open_history(self._query.since_ns)
         else:
             self._leads_ns = _leads_ns({node: page.ring for node, page in pages.items()}, clock() - began)
@@ -123,11 +123,11 @@ class Past:
         while True:
             for flow in page.flows:
                 if flow.sequence <= ring.seen:
-                    yield replace(flow, node=node)  # none speaks for another
+                    yield replace(flow, node=node)  # a node may report only under its own name
             if not (page.flows and page.next) or page.next > ring.seen:
                 self._spare += request.last - self._request.last
                 return
-            more = min(request.last, self._spare) if request.last < LARGEST_PAGE else 0
+            more = min(request.last, self._spare) if request.last < MAX_PAGE_FLOWS else 0
             self._spare -= more
             request = replace(request, before=page.next, last=request.last + more)
             following = await self._ask_again(node, request)
@@ -142,7 +142,7 @@ class Past:
             page = following
 
     async def _ask_again(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
-        """Return a node's next page, unless it has kept all others waiting for long enough."""
+        """Return a node's next page, or None on failure or after PAGES_SECONDS of total waiting."""
         clock = asyncio.get_running_loop().time
         began, page = clock(), await self._agents.ask(node, "flows", request, RecalledFlows)
         self._waited[node] = self._waited.get(node, 0.0) + clock() - began
@@ -199,7 +199,10 @@ class Past:
 
 
 def _leads_ns(rings: Mapping[NodeName, RingState], asking_seconds: float) -> dict[NodeName, int]:
-    """Return the clocks' leads over the median that the time between answers can't explain."""
+    """Return how far each fast clock is ahead of the median.
+
+    Differences that the duration of the requests can explain are ignored.
+    """
     median_ns = median_low([ring.now_ns for ring in rings.values()] or [0])
     latest_ns = median_ns + int((asking_seconds + AHEAD_SECONDS) * 1e9)
     return {node: ring.now_ns - median_ns for node, ring in rings.items() if ring.now_ns > latest_ns}
@@ -208,7 +211,7 @@ def _leads_ns(rings: Mapping[NodeName, RingState], asking_seconds: float) -> dic
 async def _merge(
     sources: Sequence[AsyncGenerator[Flow, None]], rank: Callable[[Flow], int]
 ) -> AsyncGenerator[Flow, None]:
-    """Yield flows by their rank; the order within each source stays. ``sources`` may grow."""
+    """Merge sources by rank, keeping the order within each. ``sources`` may grow meanwhile."""
     heads: list[tuple[int, int, Flow]] = []
 
     async def advance(index: int) -> None:

@@ -8,28 +8,32 @@ from cilia.contracts.flow_events import Flow, ObserveFlows
 
 @dataclass(frozen=True, slots=True)
 class FlowQuery:
-    """Query; times are Unix times in ns, and 0 is no limit. One with a time reaches the history."""
+    """A query for flows.
+
+    Times are Unix times in ns, and 0 means no limit. A query with a time limit also searches the
+    stored history.
+    """
 
     wanted: ObserveFlows
     number: int = 0
-    """Flows of the past, counted after the filters: the latest, or with ``oldest_first`` those."""
+    """Number of matching past flows to return: the latest, or the oldest with ``oldest_first``."""
     oldest_first: bool = False
     since_ns: int = 0
     until_ns: int = 0
     follow: bool = False
     keeps: Callable[[Flow], bool] | None = None
-    """Further filter, for what agents are not asked to do."""
+    """An additional filter in the relay, for conditions that agents do not evaluate."""
 
     @property
     def looks_back(self) -> bool:
-        """Tell whether flows of the past are wanted: who only follows begins with now."""
+        """Whether the query includes past flows. A query with only ``follow`` starts now."""
         return bool(self.number or self.since_ns or self.oldest_first) or not self.follow
 
     @property
     def is_backwards(self) -> bool:
-        """Tell whether the past is searched from its end."""
+        """Whether past flows are searched from the newest to the oldest."""
         return bool(self.number) and not self.oldest_first
 
     def spans(self, time_ns: int) -> bool:
-        """Tell whether a time is wanted."""
+        """Return True if a time is within the query's range."""
         return self.since_ns <= time_ns <= (self.until_ns or time_ns)

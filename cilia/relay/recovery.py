@@ -1,7 +1,8 @@
-"""Fetches the live flows that an observer has missed from the agents' ring buffers.
+"""Recovers flows that a subscriber has missed, by fetching them from the agents' ring buffers.
 
-Each observer asks for itself. Agents cannot resend flows in the stream, because observers with the
-same filters share it. Only nodes whose batches show a gap are asked.
+Each subscriber (observer) fetches its own missing flows. Agents cannot resend them in the live
+stream, because observers with the same filters share it. Only nodes whose batches show a gap get a
+request.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from cilia.relay.live import Backlog, Received, observe
 log = logging.getLogger(__name__)
 
 MAX_NODES: Final = 8
-"""Nodes that are asked at a time."""
+"""Maximum number of nodes from which flows are fetched concurrently."""
 MAX_FLOWS: Final = 16_384
 """Limit of the flows fetched for one gap, and of the live flows that wait behind all gaps."""
 MAX_PAGES: Final = 128
@@ -138,10 +139,12 @@ def _reaches_back(ring: RingState, after: int, since_ns: int) -> bool:
 
 @asynccontextmanager
 async def observe_with_recovery(bus: Bus, wanted: ObserveFlows, past_seconds: float = 0.0) -> AsyncIterator[Backlog]:
-    """Receive flows for the block, including missed ones. It needs permission to call ``flows``.
+    """Subscribe to live flows within a context, and recover missed flows.
+
+    The caller needs permission to send the request ``flows`` to agents.
 
     Args:
-        past_seconds: The flows of this period before the block also count as missed.
+        past_seconds: Also recover the flows of this period before the subscription.
     """
     backlog = RecoveringBacklog(bus, wanted, past_seconds)
     try:

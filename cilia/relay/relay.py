@@ -25,7 +25,7 @@ from cilia.relay.sort_buffer import CAPACITY, HOLD_NS, SortBuffer
 
 SORT_SECONDS: Final = 0.05
 REPORT_SECONDS: Final = 1.0
-"""Pause between two reports of losses and of nodes."""
+"""Interval between reports of lost flows and of node states."""
 
 
 @dataclass(slots=True)
@@ -40,10 +40,10 @@ class RelayCounters:
 
 
 class Relay:
-    """Relay over some agents; ``queries`` are under way.
+    """Serves flow queries from a set of agents. ``queries`` counts the queries in progress.
 
     Args:
-        unix_ns: Gives the time.
+        unix_ns: Returns the current Unix time in ns.
     """
 
     def __init__(self, agents: Agents, unix_ns: Callable[[], int] = time.time_ns) -> None:
@@ -53,22 +53,22 @@ class Relay:
         self.counters = RelayCounters()
 
     def measure(self, metrics: Metrics) -> None:
-        """Show its counters and queries."""
+        """Register the relay's metrics."""
         metrics.count("relay", self.counters)
         metrics.gauge("relay_queries", "flow queries in progress", lambda: self.queries)
 
     async def flows(self, query: FlowQuery) -> AsyncGenerator[Item, None]:
-        """Yield flows, and notices between them. It must be closed (``aclosing``).
+        """Yield flows and notices. The caller must close the generator (``aclosing``).
 
         Raises:
-            Unavailable: The bus is away at the beginning, or the history fell silent midway.
+            Unavailable: NATS is unreachable at the start, or the history stopped responding.
         """
         past = Past(self.agents, query)
         parts = [past.items()] if query.looks_back else []
         self.queries += 1
         try:
             async with AsyncExitStack() as stack:
-                if query.follow:  # before the rings are asked, so that nothing falls between
+                if query.follow:  # subscribe before reading past flows, to leave no gap
                     backlog = await stack.enter_async_context(self.agents.observe(query.wanted))
                     parts.append(self._follow(query, backlog, past))
                 for part in parts:
@@ -114,7 +114,7 @@ class Relay:
 
 
 async def _keep(query: FlowQuery, flows: list[Flow]) -> list[Flow]:
-    """Return the live flows that pass what agents don't look at."""
+    """Apply the filters that agents do not apply to live flows: the time range and ``keeps``."""
     if query.since_ns or query.until_ns:
         flows = [flow for flow in flows if query.spans(flow.time_ns)]
     if query.keeps is None:

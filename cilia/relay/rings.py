@@ -1,4 +1,7 @@
-"""Tracks which flows of an agent's ring a query has read, from the ring or the history. No I/O."""
+"""Tracks which flows of an agent's ring buffer a query has already returned. No I/O.
+
+The stored history may contain the same flows, so duplicates must be removed.
+"""
 
 from typing import Final
 
@@ -54,7 +57,7 @@ class RingProgress:
         return bool(gone)
 
     def count_missing(self) -> int:
-        """Count the overwritten flows, wanted or not, that the history did not supply."""
+        """Count the overwritten flows that the history did not supply, regardless of filters."""
         missing = sum(gone.stop - gone.start for gone in self.overwritten)
         for gone in self.overwritten:
             for block, bits in self._read.items():

@@ -13,15 +13,15 @@ from cilia.contracts.flow_events import Flow
 
 SKEW_NS: Final = 250_000_000
 HOLD_NS: Final = 500_000_000
-"""Age at which a flow leaves: the pause between an agent's batches, and the skew."""
+"""Age at which a flow is emitted: the interval between an agent's batches, plus the clock skew."""
 STEP_NS: Final = 50_000_000
-"""Change of our wall clock that is a step, and no error of reading it."""
+"""A larger change of the wall clock's offset is treated as a clock step, not as jitter."""
 CAPACITY: Final = 8192
 _due = itemgetter(0)
 
 
 class SortBuffer:
-    """Flows that wait; ``now_ns`` is of a monotonic clock."""
+    """Buffers flows for sorting. All ``now_ns`` arguments come from a monotonic clock."""
 
     def __init__(self) -> None:
         self._waiting: list[tuple[int, Flow]] = []
@@ -32,17 +32,17 @@ class SortBuffer:
         return len(self._waiting)
 
     def add(self, node: str, flows: Sequence[Flow], now_ns: int, unix_ns: int) -> None:
-        """Take the next flows of a node."""
+        """Add the next flows of a node."""
         if abs(unix_ns - now_ns - self._offset_ns) > STEP_NS:
             self._offset_ns = unix_ns - now_ns
-        latest, most = self._latest.get(node, -self._offset_ns), now_ns + SKEW_NS
+        latest, limit = self._latest.get(node, -self._offset_ns), now_ns + SKEW_NS
         for flow in flows:
-            latest = max(latest, min(flow.time_ns - self._offset_ns, most))
+            latest = max(latest, min(flow.time_ns - self._offset_ns, limit))
             self._waiting.append((latest, flow))
         self._latest[node] = latest
 
     def take(self, now_ns: int) -> list[Flow]:
-        """Return the flows that have waited enough; of a full buffer, a quarter at least."""
+        """Remove and return the flows that are due. A full buffer releases at least a quarter."""
         self._waiting.sort(key=_due)
         excess = len(self) - CAPACITY * 3 // 4 if len(self) >= CAPACITY else 0
         count = max(excess, bisect_right(self._waiting, now_ns - HOLD_NS, key=_due))
