@@ -19,13 +19,13 @@ class Outcome(NamedTuple):
 
     reached: bool
     reason: str = ""
-    """Reason why it wasn't reached, as the sender's socket knows it."""
+    """The reason for a failure, as seen by the sender's socket."""
     source_port: int = 0
-    """Port that it was sent from, by which the data plane's reports name it; 0 for ICMP."""
+    """The source port, which identifies the attempt in flow events; 0 for ICMP."""
 
 
 async def try_tcp(client: Client, address: str, port: int, *, seconds: float, size: int = 16) -> Outcome:
-    """Make a TCP connection and have ``size`` bytes come back."""
+    """Connect to a TCP echo server, send ``size`` bytes, and verify the echo."""
     return await _try_exchange(client, socket.SOCK_STREAM, (address, port), partial(_echo, size), seconds)
 
 
@@ -38,12 +38,12 @@ async def try_tcp_request(client: Client, address: str, port: int, *, seconds: f
 
 
 async def try_udp(client: Client, address: str, port: int, *, seconds: float, size: int = 16) -> Outcome:
-    """Have a datagram of ``size`` bytes come back; a big one travels in fragments."""
+    """Send ``size`` bytes to a UDP echo server, and verify the echo. Large datagrams fragment."""
     return await _try_exchange(client, socket.SOCK_DGRAM, (address, port), partial(_echo, size), seconds)
 
 
 async def try_icmp(client: Client, address: str, *, seconds: float, identifier: int = 0) -> Outcome:
-    """Have an echo request answered; without an identifier it has the process's."""
+    """Send an ICMP echo request, and wait for the reply. The identifier defaults to the PID."""
     identifier = identifier or os.getpid() & 0xFFFF
     echo = _ECHO_IPV6 if ":" in address else _ECHO_IPV4
     with closing(client.open_socket(socket.SOCK_RAW, echo.protocol, to=address)) as opened:
@@ -105,7 +105,7 @@ def _reason(error: OSError | TimeoutError, seconds: float) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _Echo:
-    """Echo messages of a family, and where a raw socket shows the answer."""
+    """The ICMP echo types of an IP version, and the offset of ICMP in data from a raw socket."""
 
     protocol: int
     question: int
@@ -113,7 +113,7 @@ class _Echo:
     header_bytes: int
 
     def request(self, identifier: int) -> bytes:
-        """Return the message; in that of IPv6 the kernel fills the checksum in."""
+        """Return an echo request. For IPv6, the kernel overwrites the checksum."""
         check = checksum(struct.pack("!BBHHH", self.question, 0, 0, identifier, 1))
         return struct.pack("!BBHHH", self.question, 0, check, identifier, 1)
 

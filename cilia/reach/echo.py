@@ -11,10 +11,10 @@ PKTINFO_BYTES: Final = 20
 """``struct in6_pktinfo``: an address, and the index of a device."""
 SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 MAX_CONCURRENT: Final = 64
-"""Datagrams that are answered before others on the loop have their turn."""
+"""Maximum number of datagrams to echo before yielding to the event loop."""
 BUFFER_BYTES: Final = 1 << 23
-"""Room for datagrams that wait for a processor with other work: the answers to all clients would be
-dropped at once.
+"""Size of the socket buffers. They are large, because an overflow on a busy CPU would drop the
+datagrams of all clients at once.
 """
 
 
@@ -36,10 +36,10 @@ async def echo_tcp(listening: socket.socket, *, seconds: float | None = None) ->
 
 
 class UdpEcho:
-    """Server that sends datagrams back from the address to which they came: a host has several.
+    """A UDP echo server. It replies from the address that was contacted, as a host has several.
 
     Args:
-        reply: Makes the answer of a datagram and its sender.
+        reply: Builds the reply from a datagram and its sender's address.
     """
 
     def __init__(self, opened: socket.socket, reply: Callable[[bytes, Any], bytes] = lambda data, _: data) -> None:
@@ -51,18 +51,18 @@ class UdpEcho:
         asyncio.get_running_loop().add_reader(opened, self._answer)
 
     def close(self) -> None:
-        """Stop answering."""
+        """Stop the server, and close its socket."""
         if self._socket.fileno() >= 0:  # its machine may have closed it
             asyncio.get_running_loop().remove_reader(self._socket)
             self._socket.close()
 
     def _answer(self) -> None:
-        """Answer all that has come: one at a time would fall behind on a loop with other work."""
+        """Echo a batch of datagrams. One per callback would be too slow on a busy event loop."""
         for _ in range(MAX_CONCURRENT):
             try:
                 data, ancillary, _, sender = self._socket.recvmsg(MAX_DATAGRAM_BYTES, socket.CMSG_SPACE(PKTINFO_BYTES))
             except BlockingIOError:
                 return
-            came_to = [(level, kind, value[:16] + bytes(4)) for level, kind, value in ancillary]  # by any device
+            came_to = [(level, kind, value[:16] + bytes(4)) for level, kind, value in ancillary]  # ifindex 0: any
             with suppress(OSError):
                 self._socket.sendmsg([self._reply(data, sender)], came_to, 0, sender)

@@ -10,13 +10,13 @@ SLICES: Final = 8
 
 @asynccontextmanager
 async def patience(seconds: float) -> AsyncIterator[None]:
-    """Bound the block's time, as a sum of short waits.
+    """Apply a timeout that consists of several short timers in sequence.
 
-    On a busy machine this process may not run for a while; an answer that has arrived meanwhile is
-    not late.
+    If a busy machine stalls this process, the stall uses up only one timer. A reply that arrived
+    during the stall is therefore still accepted.
 
     Raises:
-        TimeoutError: The time is up.
+        TimeoutError: The last timer expired.
     """
     async with asyncio.timeout(None) as bound:
         countdown = _Countdown(seconds / SLICES, lambda: bound.reschedule(0))
@@ -27,7 +27,7 @@ async def patience(seconds: float) -> AsyncIterator[None]:
 
 
 class _Countdown:
-    """Timer of several short waits."""
+    """Runs SLICES timers one after another, and then calls ``end``."""
 
     def __init__(self, slice_seconds: float, end: Callable[[], None]) -> None:
         self._slice_seconds = slice_seconds

@@ -13,7 +13,7 @@ from cilia.net.netns import inside
 
 
 class Client(Protocol):
-    """Whoever opens sockets: a pod, or a host."""
+    """A pod or a host in whose network namespace sockets can be opened."""
 
     def open_socket(self, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
         """Open a non-blocking socket of the family of the address ``to``; the caller closes it."""
