@@ -46,18 +46,18 @@ _REPLACE: Final = NLM_F_CREATE | NLM_F_REPLACE
 
 
 def new_veth(name: str, mac: str, *, peer: str, peer_mac: str, peer_netns: int, mtu_bytes: int) -> Request:
-    """Make a pair, the peer in another network namespace (a descriptor) from the start."""
+    """Create a veth pair, with the peer in the namespace whose descriptor is ``peer_netns``."""
     other = _named(peer, mtu_bytes, peer_mac) + attribute(IFLA_NET_NS_FD, _u32(peer_netns))
     return _veth(_named(name, mtu_bytes, mac), other)
 
 
 def new_local_veth(name: str, *, peer: str, mtu_bytes: int, indexes: tuple[int, int] = (0, 0)) -> Request:
-    """Make a pair whose ends are both here. For an index of 0, the kernel chooses one."""
+    """Create a veth pair in the current namespace. For an index of 0, the kernel chooses one."""
     return _veth(_named(name, mtu_bytes), _named(peer, mtu_bytes), indexes)
 
 
 def new_vxlan(name: str, port: int, ifindex: int = 0) -> Request:
-    """Make a VXLAN device that gets its peer with each packet, and learns none."""
+    """Create a VXLAN device in external (collect metadata) mode, with learning disabled."""
     options = attribute(IFLA_VXLAN_COLLECT_METADATA, b"\1") + attribute(IFLA_VXLAN_LEARNING, b"\0")
     options += attribute(IFLA_VXLAN_PORT, struct.pack("!H", port))
     return _new_link("vxlan", attribute(IFLA_IFNAME, name.encode() + b"\0"), options, ifindex)
@@ -69,7 +69,7 @@ def new_wireguard(name: str) -> Request:
 
 
 def delete_link(name: str) -> Request:
-    """Remove a device, and the other end of a pair with it."""
+    """Delete a device. Deleting a veth also deletes its peer."""
     return Request(RTM_DELLINK, 0, _link() + attribute(IFLA_IFNAME, name.encode() + b"\0"))
 
 
@@ -81,7 +81,7 @@ def set_group(name: str, group: int) -> Request:
 
 
 def delete_group(group: int) -> Request:
-    """Remove all devices of a group, and the other ends of pairs with them, at once."""
+    """Delete all devices of a group, and their veth peers, in one operation."""
     return Request(RTM_DELLINK, 0, _link() + attribute(IFLA_GROUP, _u32(group)))
 
 
@@ -91,32 +91,32 @@ def set_up(ifindex: int) -> Request:
 
 
 def set_mtu(ifindex: int, mtu_bytes: int) -> Request:
-    """Give a device another MTU."""
+    """Set the MTU of a device."""
     return Request(RTM_SETLINK, 0, _link(ifindex) + attribute(IFLA_MTU, _u32(mtu_bytes)))
 
 
 def without_arp(ifindex: int) -> Request:
-    """Have a device ask for no neighbour."""
+    """Disable ARP and neighbour discovery on a device (IFF_NOARP)."""
     return Request(RTM_SETLINK, 0, _link(ifindex, IFF_NOARP, IFF_NOARP))
 
 
 def sync_link_state(ifindex: int) -> Request:
-    """Have what became of a device's link take effect before the answer, as Linux does since 6.8.
+    """Query a link, which since Linux 6.8 also applies its pending carrier change.
 
-    The kernel learns of a link's other end later and under RTNL; until then the device drops what
-    it is to send.
+    Otherwise the kernel applies the change later, under RTNL, and until then the device drops
+    outgoing packets.
     """
     return Request(RTM_GETLINK, 0, _link(ifindex))
 
 
 def without_link_local(ifindex: int) -> Request:
-    """Give a device no link-local address: each of its solicitations would count as a drop."""
+    """Disable a device's IPv6 link-local address, whose solicitations would count as drops."""
     mode = attribute(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
     return Request(RTM_SETLINK, 0, _link(ifindex) + attribute(IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
 
 
 def add_address(ifindex: int, address: str) -> Request:
-    """Give a device an address, alone on its link and in use at once, without DAD."""
+    """Add a /32 or /128 address to a device, without duplicate address detection."""
     parsed = ip_address(address)
     head = IFADDRMSG.pack(_family(parsed), parsed.max_prefixlen, IFA_F_NODAD, RT_SCOPE_UNIVERSE, ifindex)
     packed = parsed.packed
@@ -131,7 +131,7 @@ def delete_address(ifindex: int, address: str) -> Request:
 
 
 def set_neighbour(ifindex: int, address: str, mac: str) -> Request:
-    """Have an address at a MAC address, for good."""
+    """Add or replace a permanent neighbour entry."""
     parsed = ip_address(address)
     head = _NEIGHBOUR.pack(_family(parsed), ifindex, NUD_PERMANENT, 0, 0)
     return Request(
@@ -140,7 +140,7 @@ def set_neighbour(ifindex: int, address: str, mac: str) -> Request:
 
 
 def set_host_route(ifindex: int, address: str) -> Request:
-    """Have one address on a device's link."""
+    """Add or replace a link-scope route to a single address."""
     parsed = ip_address(address)
     destination = attribute(RTA_DST, parsed.packed)
     return Request(
@@ -149,7 +149,7 @@ def set_host_route(ifindex: int, address: str) -> Request:
 
 
 def add_default_route(ifindex: int, gateway: str, table: int = RT_TABLE_MAIN) -> Request:
-    """Route all else by way of a gateway that is on the device's link, whatever its address."""
+    """Add a default route with the flag ``onlink``, so that the gateway may have any address."""
     parsed = ip_address(gateway)
     head = _ROUTE.pack(_family(parsed), 0, 0, 0, table, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST, RTNH_F_ONLINK)
     return Request(RTM_NEWROUTE, _NEW, head + attribute(RTA_GATEWAY, parsed.packed) + _by(ifindex))
@@ -165,7 +165,7 @@ def deliver_locally(family: int, device: str, table: int) -> list[Request]:
 
 
 def delete_local_rule() -> Request:
-    """Stop routing IPv4 packets by the table ``local``."""
+    """Delete the IPv4 rule that looks up the routing table ``local``."""
     return Request(RTM_DELRULE, 0, _ROUTE.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_LOCAL, 0, 0, FR_ACT_TO_TBL, 0))
 
 
@@ -183,7 +183,10 @@ def route_by_mark(family: int, mark: int, table: int) -> Request:
 
 
 def _new_rule(family: int, table: int, selector: bytes) -> Request:
-    """Add a rule whose priority is its table. Without a priority, a repetition adds a copy."""
+    """Add a rule with its table's ID as the priority.
+
+    Without an explicit priority, repeating the request would add a duplicate rule.
+    """
     head = _ROUTE.pack(family, 0, 0, 0, table, 0, 0, FR_ACT_TO_TBL, 0)  # struct fib_rule_hdr
     return Request(RTM_NEWRULE, _NEW, head + attribute(FRA_PRIORITY, _u32(table)) + selector)
 

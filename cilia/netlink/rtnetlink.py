@@ -27,15 +27,15 @@ HEADER: Final = struct.Struct("=IHHII")
 ATTRIBUTE: Final = struct.Struct("=HH")
 RECEIVE_BYTES: Final = 1 << 18
 BATCH: Final = 64
-"""Requests sent at once; the receive buffer holds the acknowledgements of some 250."""
+"""Requests per batch. The receive buffer has space for about 250 acknowledgements."""
 
 
 DUMP_ATTEMPTS: Final = 10
-"""Most readings of what changes while it is read."""
+"""Maximum number of attempts at a dump that concurrent changes interrupt."""
 
 
 class Message(NamedTuple):
-    """One message of the kernel: its header's fields, and what follows."""
+    """A message from the kernel: its header fields and its payload."""
 
     kind: int
     flags: int
@@ -44,7 +44,7 @@ class Message(NamedTuple):
 
 
 class Request(NamedTuple):
-    """One message: its type, flags beyond REQUEST and ACK, and what follows the header."""
+    """A request: its type, its flags other than REQUEST and ACK, and its payload."""
 
     kind: int
     flags: int
@@ -52,7 +52,7 @@ class Request(NamedTuple):
 
 
 class RtNetlink:
-    """A socket in the network namespace in which it was opened."""
+    """A netlink socket. It operates on the network namespace in which it was opened."""
 
     def __init__(self, protocol: int = socket.NETLINK_ROUTE) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
@@ -68,31 +68,31 @@ class RtNetlink:
         self.close()
 
     def close(self) -> None:
-        """Give the socket back."""
+        """Close the socket."""
         self._socket.close()
 
     def call(self, kind: int, flags: int, body: bytes) -> None:
-        """Have the kernel carry one request out.
+        """Send one request, and wait for its acknowledgement.
 
         Raises:
-            OSError: The kernel's answer.
+            OSError: The kernel rejected the request.
         """
         (error,) = self.call_many([Request(kind, flags, body)])
         if error:
             raise OSError(error, os.strerror(error))
 
     def call_many(self, requests: Sequence[Request]) -> list[int]:
-        """Have the kernel carry requests out, each for itself; return the errno of each, or 0."""
+        """Send requests that succeed or fail independently. Return the errno of each, or 0."""
         errors: list[int] = []
         for first in range(0, len(requests), BATCH):
             errors += self._call_batch(requests[first : first + BATCH])
         return errors
 
     def get(self, kind: int, body: bytes) -> bytes:
-        """Return what follows the header of the answer to a question about one thing.
+        """Request one object, and return the payload of the response.
 
         Raises:
-            OSError: The kernel's answer.
+            OSError: The kernel rejected the request.
         """
         self._sequence += 1
         self._send([Request(kind, 0, body)], self._sequence, acknowledge=False)
@@ -103,14 +103,14 @@ class RtNetlink:
         return answer.payload
 
     def dump(self, kind: int, body: bytes) -> list[bytes]:
-        """Return what follows the header of each answer to a dump.
+        """Request a dump, and return the payload of each message.
 
-        What changes while the kernel walks over it may be missing or there twice; the kernel says
-        so, and the dump is repeated.
+        A concurrent change can cause missing or duplicate entries. The kernel flags such a dump
+        with NLM_F_DUMP_INTR, and this method then repeats it.
 
         Raises:
-            OSError: The kernel's answer, such as EINVAL for a filter that it doesn't know; EAGAIN:
-                each dump was disturbed.
+            OSError: The kernel rejected the request, for example with EINVAL for an unknown filter.
+                EAGAIN means that every attempt was interrupted.
         """
         for _ in range(DUMP_ATTEMPTS):
             answers = self._dump(kind, body)
@@ -119,7 +119,7 @@ class RtNetlink:
         raise OSError(errno.EAGAIN, "concurrent changes kept interrupting the netlink dump")
 
     def _dump(self, kind: int, body: bytes) -> list[Message]:
-        """Return all answers to a dump, the last of which ends it."""
+        """Return all messages of a dump, including the terminating message."""
         self._sequence += 1
         self._send([Request(kind, NLM_F_DUMP, body)], self._sequence, acknowledge=False)
         answers: list[Message] = []

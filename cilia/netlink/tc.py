@@ -39,7 +39,7 @@ ETH_P_ALL: Final = 3
 PRIORITY: Final = 1
 INFO: Final = PRIORITY << 16 | socket.htons(ETH_P_ALL)
 HANDLE: Final = 0xC111A
-"""Handle of our filters: on a device that others use, theirs of the same priority stay."""
+"""Handle of Cilia's filters. It is distinctive, so that other filters are not replaced."""
 
 
 class Filter(NamedTuple):
@@ -50,11 +50,11 @@ class Filter(NamedTuple):
     """Priority in the upper half, protocol in the lower."""
     handle: int
     program_id: int
-    """0: it is no BPF filter."""
+    """ID of the BPF program, or 0 if this is not a BPF filter."""
 
     @property
     def is_ours(self) -> bool:
-        """Tell whether it stands where our filters do."""
+        """Whether the filter has the kind, priority, protocol and handle of Cilia's filters."""
         return (self.kind, self.info, self.handle) == ("bpf", INFO, HANDLE)
 
     def __str__(self) -> str:
@@ -62,7 +62,7 @@ class Filter(NamedTuple):
 
 
 class Side(IntEnum):
-    """Sides of a device with a clsact qdisc; values of TC_H_MAKE(TC_H_CLSACT, TC_H_MIN_*)."""
+    """The hooks of a clsact qdisc, as values of TC_H_MAKE(TC_H_CLSACT, TC_H_MIN_*)."""
 
     INGRESS = 0xFFFF_FFF2
     EGRESS = 0xFFFF_FFF3
@@ -76,7 +76,7 @@ class TcBlocks(NamedTuple):
 
 
 class TrafficControl:
-    """A netlink socket in the network namespace in which it was opened."""
+    """Manages qdiscs and filters in the network namespace in which this object was created."""
 
     def __init__(self) -> None:
         self._netlink = RtNetlink()
@@ -88,14 +88,14 @@ class TrafficControl:
         self.close()
 
     def close(self) -> None:
-        """Give the socket back."""
+        """Close the netlink socket."""
         self._netlink.close()
 
     def bind_to_blocks(self, ifindex: int, blocks: TcBlocks) -> None:
-        """Give a device a clsact qdisc whose two sides are the shared blocks.
+        """Add a clsact qdisc to a device, with shared blocks for ingress and egress.
 
         Raises:
-            OSError: EEXIST if it has one; ENODEV.
+            OSError: EEXIST if the device already has the qdisc; ENODEV if it does not exist.
         """
         self._netlink.call(*bind_to_blocks(ifindex, blocks))
 
@@ -107,8 +107,7 @@ class TrafficControl:
             return
 
     def replace_block_filter(self, block: int, program_fd: int, name: str) -> None:
-        """Have ``program_fd`` run, direct-action, on every device bound to ``block``; each packet
-        meets a program.
+        """Atomically set the direct-action program of all devices that are bound to a block.
 
         Raises:
             OSError: ENOENT or EINVAL if no device is bound to the block.
@@ -116,11 +115,11 @@ class TrafficControl:
         self._replace_filter(TCM_IFINDEX_MAGIC_BLOCK, block, program_fd, name)
 
     def replace_filter(self, ifindex: int, side: Side, program_fd: int, name: str) -> None:
-        """Have ``program_fd`` run, direct-action, on one side of a device with its own clsact."""
+        """Set the direct-action program on one hook of a device that has no shared block."""
         self._replace_filter(ifindex, side, program_fd, name)
 
     def delete_filter(self, ifindex: int, side: Side) -> None:
-        """Take our filter off one side of a device, if it is there; others' filters stay."""
+        """Delete Cilia's filter from one hook of a device, if it exists. Other filters stay."""
         try:
             self._netlink.call(RTM_DELTFILTER, 0, _tcmsg(ifindex, HANDLE, side, INFO) + attribute(TCA_KIND, b"bpf\0"))
         except OSError as error:
@@ -128,7 +127,7 @@ class TrafficControl:
                 raise
 
     def bound_blocks(self) -> dict[int, tuple[int, int]]:
-        """Return the devices with a clsact qdisc -> its ingress and egress block; 0: no block."""
+        """Return ifindex -> (ingress block, egress block) for each clsact. 0 means no block."""
         found = {}
         for payload in self._netlink.dump(RTM_GETQDISC, _tcmsg(0, 0, 0, 0)):
             ifindex, given = _device_of(payload), attributes(payload[TCMSG.size :])
@@ -139,7 +138,7 @@ class TrafficControl:
         return found
 
     def delete_clsact(self, ifindex: int) -> None:
-        """Take the clsact qdisc off a device, and with it its filters."""
+        """Delete a device's clsact qdisc, together with its filters."""
         self._netlink.call(RTM_DELQDISC, 0, _tcmsg(ifindex, CLSACT_HANDLE, TC_H_CLSACT, 0))
 
     def block_filters(self, block: int) -> list[Filter]:
@@ -155,7 +154,7 @@ class TrafficControl:
         return found
 
     def delete_block_filter(self, block: int, found: Filter) -> None:
-        """Remove a filter of a block, also a foreign one; one that is gone changes nothing."""
+        """Delete a filter of a block if it still exists. The filter need not be Cilia's."""
         message = _tcmsg(TCM_IFINDEX_MAGIC_BLOCK, found.handle, block, found.info)
         try:
             self._netlink.call(RTM_DELTFILTER, 0, message + attribute(TCA_KIND, found.kind.encode() + b"\0"))
@@ -172,14 +171,14 @@ class TrafficControl:
 
 
 def bind_to_blocks(ifindex: int, blocks: TcBlocks) -> Request:
-    """Give a device a clsact qdisc whose two sides are the shared blocks; numbers above 0."""
+    """Return a request that adds a clsact qdisc with two shared blocks, whose IDs must not be 0."""
     sides = attribute(TCA_INGRESS_BLOCK, struct.pack("=I", blocks.ingress))
     sides += attribute(TCA_EGRESS_BLOCK, struct.pack("=I", blocks.egress))
     return _add_clsact(ifindex, sides)
 
 
 def bind_ingress_to_block(ifindex: int, block: int) -> Request:
-    """Give a device a clsact qdisc whose ingress side is a shared block."""
+    """Return a request that adds a clsact qdisc with a shared block for ingress only."""
     return _add_clsact(ifindex, attribute(TCA_INGRESS_BLOCK, struct.pack("=I", block)))
 
 
@@ -189,7 +188,7 @@ def _add_clsact(ifindex: int, sides: bytes = b"") -> Request:
 
 
 def _tcmsg(ifindex: int, handle: int, parent: int, info: int) -> bytes:
-    """``struct tcmsg``; a block's number stands where the parent would."""
+    """Pack ``struct tcmsg``. For a shared block, ``parent`` is the block's ID."""
     return TCMSG.pack(socket.AF_UNSPEC, ifindex, handle, parent, info)
 
 
