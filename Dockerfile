@@ -1,4 +1,4 @@
-# The images of a cluster, a stage each: cilia (services, agents, command line), etcd and nats.
+# Builds three images, one per target: cilia (all components and the CLI), etcd and nats.
 # cilia is built on Debian 12, with the clang and Python that the tests use. The servers come from
 # Debian 13, because Debian 12 has only etcd 3.4 and a nats-server that is too old for Cilia's TLS.
 
@@ -12,7 +12,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends \
 RUN python3 -m venv /opt/cilia
 ENV PATH=/opt/cilia/bin:$PATH PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 WORKDIR /src
-# What we depend on changes less often than what we write.
+# Install the dependencies first, so that their layer stays cached when the source changes.
 COPY pyproject.toml requirements.lock ./
 RUN python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")' \
         >dependencies && pip install -r dependencies cel-expr-python -c requirements.lock
@@ -63,7 +63,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends bird2 iptables 
     && rm -rf /var/lib/apt/lists/* && install -d -o nobody -g nogroup -m 700 /pki /west-pki /hubble
 COPY --from=envoy /usr/local/bin/envoy /usr/local/bin/
 COPY --from=build /opt/cilia /opt/cilia
-# For Kubernetes' nodes that lack it.
+# The loopback CNI plugin, for Kubernetes nodes that lack it.
 COPY --from=plugins /usr/lib/cni/loopback /usr/lib/cni/
 ENV PATH=/opt/cilia/bin:$PATH PYTHONUNBUFFERED=1
 USER nobody

@@ -6,66 +6,66 @@ BPF_SOURCES := $(wildcard bpf/*.c bpf/*/*.c bpf/*/*.h bpf/*/*/*.h)
 # A cluster is a dozen processes; without bytecode on disk each would compile all of its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-# Tests mostly wait, for processes and for the kernel: more of them at a time than processors.
+# Tests mostly wait for processes and for the kernel, so more workers than CPUs are useful.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
 .PHONY: help setup build demo dist packages images test test-all suites test-cluster test-page pictures compose kubernetes scan simulation screens reference abi complexity kernels kernels-arm64 format figures check bench proofs clean
 
-help: ## this list
+help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  \1\t/'
 
-setup: ## install what is missing: packages, .venv, compiled parts
+setup: ## install missing packages, create .venv and compile the native code
 	@tools/bootstrap
 
-build: setup ## compile the data plane and its binding
+build: setup ## compile the data plane and its Python binding
 
-demo: ## three nodes, a dozen pods, real policy on real traffic (KEEP=1 leaves the cluster up)
+demo: ## run the demo on a local cluster of three nodes (KEEP=1 keeps the cluster)
 	@tools/bootstrap demo
 	@.venv/bin/cilia demo $(if $(KEEP),--keep)
 
-dist: packages images ## the packages and the images, under one version (REGISTRY=, PUSH=1)
+dist: packages images ## build the packages and the images with the same version (REGISTRY=, PUSH=1)
 
-packages: ## the sdist, both wheels and the chart archive, in dist/
+packages: ## build the sdist, both wheels and the chart archive, in dist/
 	@tools/bootstrap packages
 	@$(PYTHON) -m tools.dist
 
-images: ## REGISTRY/cilia, cilia-etcd and cilia-nats; needs only Docker (REGISTRY=, PUSH=1)
+images: ## build the images REGISTRY/cilia, cilia-etcd and cilia-nats; needs only Docker (REGISTRY=, PUSH=1)
 	@tools/images
 
-test: setup ## the fast tests: unit, property, BPF, component, simulation and two smoke clusters
+test: setup ## run the fast tests: unit, property, BPF, component, simulation and two smoke clusters
 	@$(PYTHON) -m pytest $(PARALLEL)
 
-test-all: setup ## every suite, or only SUITES="mesh cni"; ends with a table of results
+test-all: setup ## run every test suite, or only SUITES="mesh cni"; ends with a table of results
 	@$(PYTHON) -m tools.suites $(SUITES)
 
 suites: setup ## list the suites, their durations and when CI runs them
 	@$(PYTHON) -m tools.suites --list
 
-test-cluster: setup ## the suites cluster, services, cni and mesh
+test-cluster: setup ## run the suites cluster, services, cni and mesh
 	@$(PYTHON) -m tools.suites cluster services cni mesh
 
-test-page: ## the web page in Chromium, on a cluster with traffic
+test-page: ## test the web page in Chromium, on a cluster with traffic
 	@tools/bootstrap browser
 	@$(PYTHON) -m pytest tests/page
 
-pictures: ## take docs/web from the page, in both themes and three widths
+pictures: ## regenerate the screenshots in docs/web, in both themes and three widths
 	@tools/bootstrap browser
 	@$(PYTHON) -m tests.page.pictures
 
-compose: setup ## compose.yaml from end to end, on a Docker engine of its own; some ten minutes
+compose: setup ## test compose.yaml end to end on a private Docker engine (about ten minutes)
 	@$(PYTHON) -m tests.compose
 
-kubernetes: ## Cilia on real Kubernetes with two nodes, and upstream's conformance; about an hour
+kubernetes: ## test on two Kubernetes nodes, including upstream conformance tests (about an hour)
 	@tools/bootstrap runtimes
 	@$(PYTHON) -m tests.kubernetes
 
-scan: setup ## packages that the images carry, and which vulnerabilities of them are known
+scan: setup ## list the images' packages and their known vulnerabilities
 	@$(PYTHON) -m tools.scan
 
-simulation: setup ## 200 random histories with faults on the whole control plane in memory
+simulation: setup ## run 200 random fault scenarios on an in-memory control plane
 	@$(PYTHON) -m bench.simulation --quick
 
-screens: setup ## take docs/screens from a real cluster, and write docs/cli.schema.json
+screens: setup ## record the CLI output in docs/screens on a real cluster, and write docs/cli.schema.json
 	@$(PYTHON) -m tools.schema
 	@$(PYTHON) -m tools.screens
 
@@ -75,26 +75,26 @@ reference: setup ## generate docs/reference from the code and the Helm chart
 abi: setup ## generate cilia/abi from the C objects' BTF
 	@$(PYTHON) -m tools.abi
 
-complexity: setup ## record what the programs cost the verifier, after a change of bpf/ that is worth it
+complexity: setup ## record the BPF programs' verifier complexity as the new baseline
 	@$(PYTHON) -m tools.complexity --record
 
-kernels: ## the data plane on Debian's kernels 6.1 and 6.12, in QEMU
+kernels: ## test the data plane on Debian's kernels 6.1 and 6.12, in QEMU
 	@tools/bootstrap qemu
 	@$(PYTHON) -m tools.kernels
 
-kernels-arm64: ## the same in emulated arm64 guests; takes hours
+kernels-arm64: ## run the kernel tests in emulated arm64 guests (takes hours)
 	@tools/bootstrap qemu-arm64
 	@$(PYTHON) -m tools.kernels --arch arm64
 
-format: setup ## format Python, C and the page
+format: setup ## format Python, C and the web page
 	@.venv/bin/ruff format $(SOURCES)
 	@clang-format -i $(BPF_SOURCES)
 	@$(PYTHON) tools/build.py --npm format
 
-figures: ## sizes, layers, prose, tests and copies, beside those of a revision (BASE=REV)
+figures: ## print code metrics, such as size and duplication (BASE=REV compares with a revision)
 	@$(PYTHON) -m tools.figures $(if $(BASE),--base $(BASE))
 
-check: setup ## lint, types, layers, generated files, the released interface, what the programs cost the verifier
+check: setup ## check style, types, layers, generated files, compatibility and verifier complexity
 	.venv/bin/ruff check $(SOURCES)
 	.venv/bin/ruff format --check $(SOURCES)
 	.venv/bin/mypy
@@ -110,13 +110,13 @@ check: setup ## lint, types, layers, generated files, the released interface, wh
 	$(PYTHON) -m tools.suites --check
 	$(PYTHON) -m tools.interface
 
-bench: setup ## every benchmark, as tables
+bench: setup ## run the benchmarks, and print their results
 	@for name in kvstore table identity datapath noisy_neighbour endpoint policy scale cli flows kubernetes mesh; do $(PYTHON) -m bench.$$name || exit 1; done
 
-proofs: setup ## why the client isn't etcd3, the loader isn't bcc and the agent has no pyroute2, shown by running them
+proofs: setup ## demonstrate why Cilia does not use etcd3, bcc as its loader, or pyroute2 in the agent
 	@$(PYTHON) -m tools.proofs.etcd3
 	@$(PYTHON) -m tools.proofs.bcc
 	@$(PYTHON) -m tools.proofs.pyroute2
 
-clean: ## remove what the build made
+clean: ## remove build output and caches
 	rm -rf build dist cilia/datapath/objects cilia/datapath/_libbpf* .pytest_cache .mypy_cache .ruff_cache
