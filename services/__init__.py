@@ -1,0 +1,1 @@
+"""Cilia's components: the node agent, its proxies and the control plane."""

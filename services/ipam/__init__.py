@@ -1,0 +1,1 @@
+"""The ipam component, which registers nodes and grants them blocks of pod addresses."""

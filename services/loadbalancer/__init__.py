@@ -1,0 +1,1 @@
+"""The loadbalancer component, which allocates Service addresses and computes backends."""

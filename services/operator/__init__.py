@@ -1,0 +1,1 @@
+"""The operator component, which finds cluster-wide problems for ``cilia status``."""

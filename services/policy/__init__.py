@@ -1,0 +1,1 @@
+"""The policy component, which stores policies and resolves them once for the whole cluster."""

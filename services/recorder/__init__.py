@@ -1,0 +1,1 @@
+"""The recorder component, which summarises flows so that policies can be tested on them."""

@@ -1,0 +1,1 @@
+"""Resolves network policies into the policy map entries of each identity."""

@@ -1,0 +1,1 @@
+"""Parses and validates Kubernetes and Cilium network policies."""

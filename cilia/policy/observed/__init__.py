@@ -1,0 +1,1 @@
+"""Evaluates policies against recorded flows, and proposes policies from those flows."""

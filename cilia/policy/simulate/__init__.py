@@ -1,0 +1,1 @@
+"""Tests network policies offline, against a description of a cluster."""

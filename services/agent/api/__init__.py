@@ -1,0 +1,1 @@
+"""Serves the agent's API for managing pods and inspecting the node."""

@@ -1,0 +1,1 @@
+"""Installs the CNI plugin, and handles the requests that it forwards to the agent."""

@@ -1,0 +1,1 @@
+"""Deletes expired conntrack entries, and maintains each endpoint's conntrack quota."""

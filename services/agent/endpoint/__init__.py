@@ -1,0 +1,1 @@
+"""Creates, restores and deletes the endpoints (pods) of this node."""

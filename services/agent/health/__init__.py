@@ -1,0 +1,1 @@
+"""Probes the network paths to other nodes, and responds to their probes."""

@@ -1,0 +1,1 @@
+"""Tracks the node's own IP addresses, and publishes them to the data and control planes."""

@@ -1,0 +1,1 @@
+"""Provides this node's flows in Hubble's formats, through a local API and an exporter."""

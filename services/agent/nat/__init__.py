@@ -1,0 +1,1 @@
+"""Configures masquerading in the data plane, and deletes unused NAT entries."""

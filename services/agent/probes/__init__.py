@@ -1,0 +1,1 @@
+"""Runs the test pods of ``cilia connectivity test`` on this node."""

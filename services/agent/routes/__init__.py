@@ -1,0 +1,1 @@
+"""Maintains the node's kernel routes to pod networks."""

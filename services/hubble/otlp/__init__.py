@@ -1,0 +1,1 @@
+"""Exports flows as log records to an OpenTelemetry collector."""

@@ -1,0 +1,1 @@
+"""Validates changes to policies, and stores them in etcd transactions."""

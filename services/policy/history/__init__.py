@@ -1,0 +1,1 @@
+"""Reads the revision history of policies, and finds the revisions that changed them."""

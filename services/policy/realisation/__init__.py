@@ -1,0 +1,1 @@
+"""Tracks which nodes have applied and acknowledged each policy revision."""

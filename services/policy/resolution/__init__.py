@@ -1,0 +1,1 @@
+"""Resolves the stored policies into the per-identity rules that agents receive."""
