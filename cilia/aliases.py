@@ -1,20 +1,20 @@
 """Keeps Python modules and names importable from where a release had them (docs/compatibility.md).
 
-:data:`MODULES` lists moved modules, and :data:`ALIASES` lists moved or renamed names. A module with
-old names ends with ``keep_old_names(__name__)``. Type checkers see neither table, so that new code
-uses the current names.
+:data:`MODULES` lists moved modules, and :data:`ALIASES` lists moved or renamed names. Importing
+``cilia`` installs import hooks for both tables, so the modules need no code of their own. Type
+checkers see neither table, so that new code uses the current names.
 """
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Final
 
 
 def _moved(module: str, names: str) -> dict[str, str]:
-    return {name: f"cilia.contracts.{module}:{name}" for name in names.split()}
+    return {name: f"cilia.{module}:{name}" for name in names.split()}
 
 
 def _renamed(module: str, **names: str) -> dict[str, dict[str, str]]:
@@ -70,41 +70,121 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
         "SeenEnd": "cilia.contracts.flows:FlowPeer",
         "SeenFlow": "cilia.contracts.flows:DistinctFlow",
     },
-    "cilia.contracts.identities": _moved("retired", "CLUSTER_ID_SHIFT LAST_ALLOCATED cluster_range"),
-    "cilia.contracts.ids": _moved("retired", "LeaseId"),
+    "cilia.contracts.identities": _moved("contracts.retired", "CLUSTER_ID_SHIFT LAST_ALLOCATED cluster_range"),
+    "cilia.contracts.ids": _moved("contracts.retired", "LeaseId"),
     "cilia.contracts.keys": {"Book": "cilia.contracts.keys:RecordSummary", "Held": "cilia.contracts.keys:FormerGrant"},
     "cilia.contracts.messages": {
-        **_moved("drift", "ForeignChange"),
-        **_moved("flow_events", "Flow FlowBatch"),
-        **_moved("identity_service", "AllocateIdentity AllocatePrefixes Allocated ReleaseIdentity"),
-        **_moved("identity_service", "PublishEndpoint Published WithdrawEndpoint"),
-        **_moved("ipam", "Granted GrowBlocks Heartbeat RegisterNode Registered ShrinkBlocks UnregisterNode"),
-        **_moved("policies", "ApplyPolicies DeletePolicies SyncPolicies PolicyFile"),
-        **_moved("policies", "NodeForecast PoliciesChanged PolicyChange"),
-        **_moved("realisation", "Acknowledgement NodeRealised Realised WaitRealised"),
+        **_moved("contracts.drift", "ForeignChange"),
+        **_moved("contracts.flow_events", "Flow FlowBatch"),
+        **_moved("contracts.identity_service", "AllocateIdentity AllocatePrefixes Allocated ReleaseIdentity"),
+        **_moved("contracts.identity_service", "PublishEndpoint Published WithdrawEndpoint"),
+        **_moved("contracts.ipam", "Granted GrowBlocks Heartbeat RegisterNode Registered ShrinkBlocks UnregisterNode"),
+        **_moved("contracts.policies", "ApplyPolicies DeletePolicies SyncPolicies PolicyFile"),
+        **_moved("contracts.policies", "NodeForecast PoliciesChanged PolicyChange"),
+        **_moved("contracts.realisation", "Acknowledgement NodeRealised Realised WaitRealised"),
     },
     "cilia.contracts.tables": {
-        **_moved("distribution", "Beacon Delta SnapshotChunk SnapshotRequest"),
-        **_moved("retired", "TABLES"),
+        **_moved("contracts.distribution", "Beacon Delta SnapshotChunk SnapshotRequest"),
+        **_moved("contracts.retired", "TABLES"),
         "Parcel": "cilia.contracts.distribution:DeltaBatch",
     },
+    "cilia.commands.observe.filters": {
+        **_moved("client.flows.filters", "VERDICTS TYPES FLAGS FAMILIES REASONS ENTITIES RECORDS_SECONDS NAMED"),
+        **_moved("client.flows.filters", "THIS_CLUSTER OURS SIDES Term read_peers at_home at_side read_term"),
+        **_moved("client.flows.filters", "values_of namespaces_of wanted_flows"),
+    },
+    "cilia.commands.observe.record": _moved("client.flows.recorded", "as_event"),
+    "cilia.commands.output": {
+        **_moved("client.formatting", "NAMED join_addresses name_some count"),
+        **_moved("client.formatting", "format_time format_age format_bytes format_volume"),
+        "PATIENCE_SECONDS": "cilia.commands.output:SLOW_SECONDS",
+    },
+    "cilia.commands.policy.explain": _moved("client.explanations", "describe_mismatch describe_reason"),
+    "cilia.commands.session": _moved(
+        "client.session", "READ_SECONDS SILENCE_SECONDS LAST_SECONDS CHANGE_SECONDS choose_endpoint"
+    ),
+    "cilia.hubble.filters": _moved("hubble.event_filters", "VERDICTS"),
+    "cilia.hubble.flows": {
+        **_moved("hubble.encoder", "TEMPLATES FlowEncoder"),
+        **_moved("hubble.events", "DROP"),
+        **_moved("hubble.headers", "WITH_PORTS ICMP_TYPES"),
+        "TRACE_POINTS": "cilia.hubble.events:HOOK_POINTS",
+    },
+    **_renamed("cilia.balancing.backends", MOST_HINTS="MAX_HINTS"),
+    **_renamed(
+        "cilia.balancing.choices",
+        MOST_AFFINITY_SECONDS="MAX_AFFINITY_SECONDS",
+        MOST_RANGES="MAX_RANGES",
+        MOST_CLUSTERS="MAX_CLUSTERS",
+    ),
+    **_renamed("cilia.balancing.fields", MOST_WEIGHT="MAX_WEIGHT"),
+    **_renamed("cilia.balancing.pools", MOST_BLOCKS="MAX_BLOCKS"),
+    **_renamed("cilia.balancing.ports", MOST_PORTS="MAX_PORTS"),
+    **_renamed("cilia.balancing.services", MOST_ADDRESSES="MAX_ADDRESSES"),
     **_renamed("cilia.bus.connection", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.commands.endpoint.changes", PATIENCE_SECONDS="JOIN_CONNECT_SECONDS"),
+    **_renamed("cilia.commands.kubernetes.objects", MOST_CHOSEN="MAX_CHOSEN"),
+    **_renamed("cilia.commands.observe.printer", LEAST_REST="MIN_REST"),
+    **_renamed("cilia.commands.policy.frontends", MOST_JUDGED="MAX_EVALUATED"),
+    **_renamed("cilia.commands.service.trace", MOST_JUDGED="MAX_EVALUATED"),
+    **_renamed("cilia.commands.service.words", MOST_NAMED="MAX_NAMED"),
+    **_renamed("cilia.commands.status.command", MOST_ROWS="MAX_ROWS"),
+    **_renamed("cilia.concurrency.backoff", LEAST_PART="MIN_FRACTION"),
     **_renamed("cilia.contracts.ipam", MOST_NODE_ADDRESSES="MAX_NODE_ADDRESSES"),
     **_renamed("cilia.contracts.labels", MOST_LABELS="MAX_LABELS", MOST_LABEL="MAX_LABEL_LENGTH"),
     **_renamed("cilia.contracts.names", LONGEST_NODE="MAX_NODE_NAME_LENGTH", MOST_TEXT="MAX_TEXT_LENGTH"),
     **_renamed("cilia.contracts.node_health", MOST_AILING="MAX_UNHEALTHY_PEERS"),
     **_renamed("cilia.contracts.principals", LONGEST_NAME="MAX_NAME_LENGTH"),
     **_renamed("cilia.contracts.services", MOST_BACKENDS="MAX_BACKENDS"),
+    **_renamed("cilia.flows.selection", MOST_VALUES="MAX_VALUES"),
+    **_renamed("cilia.flows.traffic", MOST_PAIRS="MAX_PAIRS", LONGEST_NAME="MAX_NAME_LENGTH"),
+    **_renamed("cilia.hubble.connections", MOST_CONNECTIONS="MAX_CONNECTIONS", MOST_OF_HOLDER="MAX_PER_HOLDER"),
+    **_renamed("cilia.hubble.expressions", LONGEST="MAX_LENGTH", MOST_MACROS="MAX_MACROS"),
+    **_renamed("cilia.hubble.requests", MOST_FILTERS="MAX_FILTERS", LEAST_RATE="MIN_RATE"),
+    **_renamed("cilia.hubble.transport", MOST_CALLS="MAX_CALLS"),
     **_renamed("cilia.kvstore", Witnesses="RestoreDetector"),
-    **_renamed("cilia.owner.leadership", office="leader_fence"),
+    **_renamed("cilia.kvstore.channel", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.kvstore.election", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.kvstore.replica", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed(
+        "cilia.kvstore.restore_detector",
+        LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS",
+        MOST="MAX_EVENTS",
+        Witnesses="RestoreDetector",
+    ),
+    **_renamed("cilia.kvstore.watch", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.mesh.claims", MOST_NETWORKS="MAX_NETWORKS", SHORTEST_PREFIX="MIN_PREFIX_LENGTH"),
+    **_renamed("cilia.net.listener", MOST_HANDSHAKES="MAX_HANDSHAKES"),
+    **_renamed("cilia.owner.history", MOST_REVISIONS="MAX_REVISIONS"),
+    **_renamed("cilia.owner.leadership", office="leader_fence", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.owner.mirror", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.policy.explain.explanation", MOST_NEAR="MAX_NEAR"),
+    **_renamed("cilia.policy.explain.subjects", MOST_ISOLATING="MAX_ISOLATING", MOST_COMPARED="MAX_COMPARED"),
+    **_renamed("cilia.policy.language.documents", MOST_ERRORS="MAX_ERRORS"),
+    **_renamed("cilia.policy.language.objects", MOST_CHARACTERS="MAX_CHARACTERS"),
+    **_renamed("cilia.policy.language.parse", MOST_RULES="MAX_RULES"),
+    **_renamed(
+        "cilia.policy.language.texts",
+        MOST_DOCUMENTS="MAX_DOCUMENTS",
+        MOST_UNFOLDED="MAX_EXPANDED_LENGTH",
+        MOST_PATH="MAX_PATH_LENGTH",
+        MOST_DEPTH="MAX_DEPTH",
+    ),
+    **_renamed("cilia.reach.echo", LONGEST_DATAGRAM="MAX_DATAGRAM_BYTES", MOST_AT_ONCE="MAX_CONCURRENT"),
+    **_renamed("cilia.relay.events", MOST_RECALLED="MAX_RECALLED"),
+    **_renamed("cilia.relay.past", MOST_LAST="MAX_LAST"),
+    **_renamed("cilia.rpc.reports", MOST_LOG="MAX_LOG_LENGTH", MOST_METRICS="MAX_METRICS"),
     **_renamed("cilia.table.resync", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
     **_renamed("cilia.table.shards", MOST_ASKED="MAX_REQUESTED"),
 }
-"""Module -> old name -> its current place, as ``module:name``."""
+"""Current module path -> old name -> its current place, as ``module:name``."""
 
 
 def keep_old_names(module: str) -> None:
-    """Make a module resolve its old names on first use (PEP 562)."""
+    """Make a module resolve its old names on first use (PEP 562).
+
+    A module outside ``cilia`` must call this itself, because it may be imported before the hooks.
+    """
 
     def resolve(name: str) -> object:
         if name not in ALIASES[module]:
@@ -130,6 +210,25 @@ class _MovedModules:
         sys.modules[module.__name__] = import_module(MODULES[module.__name__])
 
 
+class _OldNamesLoader(SourceFileLoader):
+    """Loads a module normally, and then adds its old names."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        keep_old_names(self.name)
+
+
+class _OldNamesFinder:
+    """Import finder that selects :class:`_OldNamesLoader` for the modules in :data:`ALIASES`."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name in ALIASES else None
+        if spec and isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _OldNamesLoader(name, spec.loader.path)
+        return spec
+
+
 def keep_old_modules() -> None:
-    """Make the paths in :data:`MODULES` importable. Python tries them after its normal search."""
+    """Install the import hooks. Python tries old module paths only after its normal search."""
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), _OldNamesFinder())
     sys.meta_path.append(_MovedModules())

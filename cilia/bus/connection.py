@@ -9,7 +9,6 @@ from typing import Any, Final
 
 import nats.errors
 
-from cilia.aliases import keep_old_names
 from cilia.bus.client import Bus
 from cilia.bus.config import BusConfig, authentication
 from cilia.bus.link import Link
@@ -121,6 +120,3 @@ def next_server(servers: list[Any], _info: object) -> tuple[Any, float]:
     backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     backoff.failures = server.reconnects
     return server, backoff.next_seconds()
-
-
-keep_old_names(__name__)

@@ -1,5 +1,1 @@
-"""Keeps the old import path of :class:`cilia.localcluster.cluster.LocalCluster` working."""
-
-from cilia.aliases import keep_old_names
-
-keep_old_names(__name__)
+"""The old module of ``LocalCluster``. :mod:`cilia.aliases` resolves the name on first use."""

@@ -4,7 +4,6 @@ from enum import StrEnum
 
 from msgspec.structs import force_setattr
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.direction import Direction
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.ids import Revision
@@ -236,6 +235,3 @@ class Explained(Message, frozen=True):
         """The condition under which an allowed request passes; empty if the verdict is certain."""
         claims = dict.fromkeys(filter(None, (self.egress.assumption, self.ingress.assumption)))
         return " and ".join(claims) if self.allowed else ""
-
-
-keep_old_names(__name__)

@@ -7,7 +7,6 @@ it was seen. Agents count locally and send new flows and increased counts. The r
 
 from enum import StrEnum
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.ids import NamedPort
 from cilia.contracts.messages import Message, NodeMessage
@@ -198,6 +197,3 @@ class ShadowVerdicts(Message, frozen=True):
 
     node: str
     verdicts: tuple[ShadowVerdict, ...]
-
-
-keep_old_names(__name__)

@@ -6,7 +6,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.ids import Identity
 
 
@@ -138,6 +137,3 @@ def is_any_pod(identity: Identity) -> bool:
 def is_reserved(identity: Identity) -> bool:
     """Return True if the identity is reserved, and so needs no allocation."""
     return identity < FIRST_ALLOCATED
-
-
-keep_old_names(__name__)

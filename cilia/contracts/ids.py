@@ -2,8 +2,6 @@
 
 from typing import Final, NewType
 
-from cilia.aliases import keep_old_names
-
 Identity = NewType("Identity", int)
 """Numeric security identity, 32 bits. Bits 24..31 hold the scope: 0 for pods, and see
 :mod:`cilia.contracts.identities` for the others. In scope 0, the upper bits of the remaining 24
@@ -37,6 +35,3 @@ def history_of(revision: int) -> int:
 
 NamedPort = tuple[str, str, int]
 """(name, protocol, port) of a port that policies can refer to by name."""
-
-
-keep_old_names(__name__)

@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec import Raw
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.builds import Build
 from cilia.contracts.encryption import Plan
 from cilia.contracts.ids import Incarnation, NodeName, Revision
@@ -180,6 +179,3 @@ class PoolUsages(Message, frozen=True):
     """Response to ``ipam.usage``: all pools, by name."""
 
     pools: tuple[PoolUsage, ...]
-
-
-keep_old_names(__name__)

@@ -84,7 +84,6 @@ key                                                         value
 
 from msgspec import Struct
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 
 
@@ -277,6 +276,3 @@ class Keys:
     def leader(self, service: str) -> str:
         """Key of a component's leader, which is the replica that publishes its tables."""
         return self.leaders + service
-
-
-keep_old_names(__name__)

@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NamedPort
 
 DEFAULT_SOURCE: Final = "k8s"
@@ -176,6 +175,3 @@ def named_port_labels(ports: Iterable[NamedPort]) -> Labels:
     identity share one policy map state, so these labels ensure that they agree on the number.
     """
     return frozenset(Label(NAMED_PORT, f"{name}/{protocol.upper()}/{port}", "") for name, protocol, port in ports)
-
-
-keep_old_names(__name__)

@@ -8,7 +8,6 @@ from typing import Annotated, Generic, TypeVar
 
 from msgspec import Meta, Struct
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.principals import ANONYMOUS
 
@@ -105,6 +104,3 @@ class Revised(Message, frozen=True):
     """Response to a change: the revision at which it takes effect."""
 
     revision: Revision
-
-
-keep_old_names(__name__)

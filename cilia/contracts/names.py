@@ -10,7 +10,6 @@ import zlib
 from collections.abc import Iterable
 from typing import Final
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NodeName
 from cilia.contracts.spelling import count_typos
 
@@ -98,6 +97,3 @@ def suggest(wrong: str, known: Iterable[str]) -> str:
         typos = {name: count for name in by_lower if (count := count_typos(wrong, name)) is not None}
         near = sorted(typos, key=lambda name: (typos[name], -len(name), name))
     return f"; did you mean {by_lower[near[0]]}?" if near else ""
-
-
-keep_old_names(__name__)

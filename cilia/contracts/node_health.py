@@ -8,7 +8,6 @@ describes the probes.
 from enum import StrEnum
 from typing import Final
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Count, Message
 
@@ -61,6 +60,3 @@ class NodeHealth(Message, frozen=True):
     peers: tuple[PeerHealth, ...]
     endpoint_error: str = ""
     """Reason why this node's health endpoint does not work; empty if it does."""
-
-
-keep_old_names(__name__)

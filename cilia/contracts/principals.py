@@ -8,7 +8,6 @@ have that role: ``policy``, ``agent.node1``, ``admin.ann``.
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 
 
@@ -90,6 +89,3 @@ def read_principal(text: str) -> Principal:
     if len(text) > MAX_NAME_LENGTH:
         raise ValueError(f"it has {len(text)} characters; a certificate name allows at most {MAX_NAME_LENGTH}")
     return Principal(Role(role), name)
-
-
-keep_old_names(__name__)

@@ -10,7 +10,6 @@ from collections.abc import Collection
 from enum import StrEnum
 from typing import Final
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.redirects import Redirect
 from cilia.contracts.tables import Row, Table
 
@@ -222,6 +221,3 @@ SERVICES: Final = Table[str, Service]("services", "loadbalancer", str, Service, 
 BACKENDS: Final = Table[BackendKey, Backend](
     "backends", "loadbalancer", BackendKey, Backend, lambda key: shard_of(key.service)
 )
-
-
-keep_old_names(__name__)

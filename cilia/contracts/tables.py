@@ -13,7 +13,6 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 from cilia.contracts.layer7 import Layer7
 
@@ -427,6 +426,3 @@ RESOLVED: Final = Table[SubjectKey, PolicyEntry](
 """Resolved policy, one shard per subject identity. An agent subscribes to the identities of its
 local pods.
 """
-
-
-keep_old_names(__name__)

@@ -4,7 +4,6 @@ Cilia has its own etcd v3 client, on grpc.aio, because every other Python client
 loses events when etcd fails.
 """
 
-from cilia.aliases import keep_old_names
 from cilia.kvstore.channel import Stranger
 from cilia.kvstore.client import Etcd, connect_kvstore
 from cilia.kvstore.config import EtcdConfig
@@ -85,6 +84,3 @@ __all__ = [
     "unchanged_prefix",
     "value_is",
 ]
-
-
-keep_old_names(__name__)

@@ -5,7 +5,6 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Protocol
 
-from cilia.aliases import keep_old_names
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.cancellation import CLEANUP_SECONDS, end
 from cilia.concurrency.notify import Broadcast
@@ -80,6 +79,3 @@ async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]
             await backoff.pause()
         finally:
             await end(running, again_seconds=CLEANUP_SECONDS)
-
-
-keep_old_names(__name__)

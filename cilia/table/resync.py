@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from cilia.aliases import keep_old_names
 from cilia.concurrency.backoff import Backoff
 from cilia.table.shards import ResyncReason
 
@@ -97,6 +96,3 @@ class ResyncSchedule:
     def settle(self, shard: str) -> None:
         """Complete a request. The next request for the shard starts without backoff."""
         self._requests.pop(shard, None)
-
-
-keep_old_names(__name__)

@@ -11,7 +11,6 @@ from enum import Enum, auto
 from itertools import chain
 from typing import Final, Generic, TypeVar
 
-from cilia.aliases import keep_old_names
 from cilia.contracts.distribution import Beacon, Delta, SnapshotRequest
 from cilia.contracts.subjects import EVERY_SHARD
 from cilia.contracts.tables import Table
@@ -213,6 +212,3 @@ def _reason(known: SubscribedShard[K, V]) -> ResyncReason:
     if not known.complete:
         return ResyncReason.NEW
     return ResyncReason.GAP if known.behind else ResyncReason.SUSPECT
-
-
-keep_old_names(__name__)

@@ -79,6 +79,8 @@ def test_each_old_module_path_imports_the_current_module(old, current):
         "import cilia.config; cilia.config.load",
         "from cilia import config; config.load",
         "from cilia.config import load",
+        "from cilia.kvstore.witnesses import Witnesses",
+        "from cilia.commands.output import name_some",
     ],
 )
 def test_every_form_of_import_finds_an_old_module_in_a_new_process(program):
