@@ -219,6 +219,12 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
     )
     group.add_argument("--not", dest="negates", action="store_true", help="exclude flows that match the next filter")
     add = partial(group.add_argument, dest="terms", default=[], action=_AddTerm)
+    _add_peer_filters(add)
+    _add_packet_filters(add)
+    group.add_argument("-A", "--all-namespaces", action="store_true", help="all namespaces (same as omitting -n)")
+
+
+def _add_peer_filters(add: Callable[..., object]) -> None:
     for subject, short, value, summary in (
         ("pod", (), "NAME", "pods whose [namespace/]name has this prefix"),
         ("namespace", ("-n",), "NAME", "pods in this namespace"),
@@ -252,6 +258,9 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
             else f"like --peer-cluster, but only as the {side}"
         )
         add(option, const=Term("cluster", side, ""), metavar="NAME", help=summary)
+
+
+def _add_packet_filters(add: Callable[..., object]) -> None:
     add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="verdict: FORWARDED, DROPPED or AUDIT")
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
@@ -291,7 +300,6 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
     )
     add("--reply", const=Term("reply", "", ""), nargs=0, help="only reply packets")
     add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="flows that this node reported")
-    group.add_argument("-A", "--all-namespaces", action="store_true", help="all namespaces (same as omitting -n)")
 
 
 def values_of(terms: Iterable[Term], subject: str) -> list[str]:

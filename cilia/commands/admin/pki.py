@@ -43,6 +43,11 @@ class CertificateView(Struct, frozen=True):
 def add_parser(nouns: Nouns) -> None:
     """Add the command."""
     verbs = noun(nouns, "pki")
+    _add_issuing(verbs)
+    _add_maintenance(verbs)
+
+
+def _add_issuing(verbs: Nouns) -> None:
     init = _command(
         verbs,
         "init",
@@ -69,6 +74,9 @@ def add_parser(nouns: Nouns) -> None:
             default="",
             help="host names and addresses of NATS and etcd (default: the previous ones, or this host)",
         )
+
+
+def _add_maintenance(verbs: Nouns) -> None:
     rotate = _command(
         verbs,
         "rotate",

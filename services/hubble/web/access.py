@@ -74,10 +74,9 @@ class Gate:
 
     def check_viewer(self, request: web.Request) -> None:
         """Refuse a cross-site request, or a request without the token or a user's certificate."""
+        # An <img> request from another site carries the user's certificate, but no Origin.
         if request.headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
-            raise web.HTTPForbidden(
-                text="cross-site requests are not allowed"
-            )  # an <img> request has the certificate, but no Origin
+            raise web.HTTPForbidden(text="cross-site requests are not allowed")
         if not self.admits(request):
             raise web.HTTPUnauthorized(text="the token is missing or wrong", headers={"WWW-Authenticate": "Bearer"})
 
