@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* DNS caches: the names that each pod has looked up, their addresses, and its open queries.
  *
- * A pod has two caches. Answers under a DNS rule go to the trusted one, which policy reads. Other
- * answers go to a smaller one, which only names flows.
+ * A pod has two caches. Answers that a DNS rule covers go to the trusted cache, which policy reads.
+ * Other answers go to a smaller cache, which is used only to show names in flow events.
  *
  * The caches are set-associative. A hash selects one of the pod's sets, and a new record replaces
- * another of that set. That bounds a pod's memory without a collector, and no pod can evict the
- * records of another. A set is allocated on first use. A pod is known by the ifindex of its veth's
- * host end, which the kernel does not reuse.
+ * another record of that set. That bounds a pod's memory without garbage collection, and no pod can
+ * evict the records of another. A set is allocated on first use. A pod is identified by the ifindex
+ * of its veth's host end, which the kernel does not reuse.
  *
  * Writers: the programs. The agent deletes the sets of deleted pods. Lifetime: pinned; outlives the
  * agent. Times are CLOCK_MONOTONIC. */
@@ -18,14 +18,15 @@
 
 #include "maps/address.h"
 
-/* Records per set. Each kind of set fills an allocation of the kernel. */
+/* Records per set. The numbers are chosen so that a set fills one of the kernel's allocation
+ * sizes. */
 enum dns_ways {
 	DNS_WAYS_NAME = 14,
 	DNS_WAYS_ADDRESS = 24,
 	DNS_WAYS_QUERY = 56,
 };
 
-/* Sets per pod. The settings determine those of the trusted cache. */
+/* Sets per pod. The size of the trusted cache is configurable; see lib/base/config.h. */
 enum dns_sets {
 	DNS_SETS_OBSERVED_NAMES = 8,
 	DNS_SETS_OBSERVED_ADDRESSES = 16,
@@ -39,7 +40,8 @@ struct dns_set_key {
 	__u8 pad;
 };
 
-/* Size of a cache. It is fixed at the first answer, so that a new setting loses no record. */
+/* Size of a cache. It is fixed when the cache is created, so that a change of the settings loses no
+ * record. */
 struct dns_cache {
 	__u16 name_sets;
 	__u16 address_sets;
@@ -68,7 +70,7 @@ struct dns_address {
 	__u64 name;      /* `id` of the question's name; 0: unused, or being written */
 	struct address address;
 	__u32 expires;         /* second from which it allows no new flow: TTL plus grace */
-	__u32 ttl : 31;        /* of the latest answer, in seconds */
+	__u32 ttl : 31;        /* TTL of the latest answer, in seconds */
 	__u32 is_rotating : 1; /* its name has had many addresses, so it is evicted first */
 };
 
@@ -80,7 +82,8 @@ struct dns_address_set {
 	__u8 byte[DNS_WAYS_ADDRESS * sizeof(struct dns_address)];
 };
 
-/* A query is one word: a hash of its flow, ID and question above, and its time in us below. */
+/* Each query is a 64-bit word. The upper half is a hash of its flow, ID and question, and the lower
+ * half is its time in microseconds. */
 struct dns_query_set {
 	__u8 byte[DNS_WAYS_QUERY * sizeof(__u64)];
 };

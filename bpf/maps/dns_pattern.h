@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Name patterns of policies, compiled to automata (cilia/dns/automaton.py).
  *
- * Rules about names are egress entries in cilia_policy under keys that no packet has, so they
- * switch with the rest of a policy, and programs that do not know them allow nothing more:
+ * DNS and toFQDNs rules are egress entries in cilia_policy, so they change atomically with the rest
+ * of a policy. Their keys match no packet, so the programs of a release without such rules ignore
+ * them:
  *
  *   toFQDNs     identity PEER_BY_NAME, with the rule's protocol and port
  *   rules.dns   the server's identity and port, with PROTOCOL_DNS_UDP or PROTOCOL_DNS_TCP
@@ -52,7 +53,8 @@ struct {
 	__type(value, struct dns_state_page);
 } cilia_dns_states SEC(".maps");
 
-/* The cookie of the policy that has each pattern. Under the hash 0 is that of any one. */
+/* Maps an automaton and a pattern's hash to the cookie of the policy that contains the pattern. The
+ * hash 0 maps to the cookie of any one of the automaton's policies. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 32768);

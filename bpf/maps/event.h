@@ -2,8 +2,10 @@
 /* Events: the verdict on each new flow, each drop, and periodic traces of established flows.
  *
  * Writers: the programs. If the ring buffer is full, the event is counted as LOST_EVENT in
- * cilia_metrics. Reader: the agent. A wake-up costs the sending CPU about 6 us, so the agent is
- * woken only once per 64 KiB of pending events. It must poll for smaller amounts. */
+ * cilia_metrics.
+ *
+ * Reader: the agent. A wake-up is expensive for the sending CPU, so the agent is woken only by the
+ * first event in an empty ring, and once per 64 KiB of pending events. It must poll in between. */
 #pragma once
 
 #include <linux/bpf.h>

@@ -22,11 +22,12 @@ enum proxy_link {
 };
 
 /* HTTP and TLS rules are entries of cilia_policy with the protocol PROXY_RULE_PROTOCOL. No packet
- * has it, so programs that do not know such entries allow nothing more. The peer's longest match
- * counts, or else the wildcard's.
+ * has that protocol, so the programs of a release without such rules ignore the entries. The
+ * longest match for the peer's identity applies, or else the longest match for the wildcard.
  *
- * `precedence` is a listener ID. `deny` requires authentication, and `audit` makes that an audit.
- * `audit` alone means that an audited deny rule matches.
+ * In these entries, `precedence` is a listener ID. `deny` means that the peer must be
+ * authenticated; if `audit` is set too, a failure is only reported. `audit` alone means that an
+ * audited deny rule matches.
  *
  * If the listener depends on toFQDNs, `precedence` lacks PROXY_RULE_LISTENER, and the entry refers
  * to an automaton (maps/dns_pattern.h) whose result has a bit for each rule that matches a name.
@@ -35,8 +36,8 @@ enum proxy_link {
 enum proxy_rule {
 	PROXY_RULE_PROTOCOL = 60, /* an IPv6 extension header, which the parser never reports */
 	PROXY_RULE_LISTENER = 0x80000000, /* set in every listener ID */
-	/* Added to the ID for an endpoint in audit mode. The ID without it serves until that
-	 * listener exists. */
+	/* Added to the listener ID for an endpoint in audit mode. Until that listener exists,
+	 * connections go to the listener whose ID lacks this bit. */
 	PROXY_RULE_AUDITED = 1,
 };
 

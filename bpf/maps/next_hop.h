@@ -2,8 +2,8 @@
 /* Next hop: where the packets of one direction of a flow go.
  *
  * The policy stage chooses the next hop on a flow's first packet and stores it in the conntrack
- * entry. Only send_to_next_hop() in lib/emit/next_hop.h acts on it.
- */
+ * entry. lib/emit/next_hop.h sends packets to it. The forward stage itself handles NEXT_HOP_PROXY
+ * and NEXT_HOP_RESET. */
 #pragma once
 
 #include <linux/types.h>

@@ -95,8 +95,9 @@ const volatile __u32 ticks_per_second = 250;
  * are also traced when they open or close. 0: no trace events. */
 const volatile __u32 trace_ticks = 0;
 
-/* DNS (lib/pipeline/dns.h). `observes_dns`: UDP port 53 is inspected without a DNS rule too. The
- * numbers of sets are those of a new trusted cache (maps/dns_cache.h). */
+/* DNS (lib/pipeline/dns.h). `observes_dns`: UDP port 53 is inspected even without a DNS rule.
+ * `dns_name_sets` and `dns_address_sets` are the size of each newly created trusted cache
+ * (maps/dns_cache.h). */
 const volatile bool observes_dns = false;
 const volatile __u8 dns_denial_rcode = 3;
 const volatile __u16 dns_name_sets = 64;

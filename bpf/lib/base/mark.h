@@ -25,7 +25,7 @@
 #define MARK_RELAYED_SNAT 0xc4000000
 /* The DNS proxy sent the packet for a pod. A pod's own mark is cleared by its veth pair. */
 #define MARK_UPSTREAM 0xc5000000
-/* The same for Envoy. */
+/* Envoy sent the packet with a pod's address. */
 #define MARK_ENVOY 0xc6000000
 
 _Static_assert(!(MARK_MASK & (0x00ff0000 | 0xc000 | 0xd0c4e3)), "marks of other software");

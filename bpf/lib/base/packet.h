@@ -37,7 +37,7 @@ struct packet {
 	__be32 sequence;     /* TCP: sequence number */
 	__be32 acknowledged; /* TCP: acknowledgement number, if the ACK flag is set */
 	__u8 icmp_code;
-	__u8 is_from_envoy; /* Envoy sent it in the place of a pod; see MARK_ENVOY */
+	__u8 is_from_envoy; /* Envoy sent it with a pod's address; see MARK_ENVOY */
 	__u8 pad[2];
 	/* Frontend of a service flow. `source` and `destination` are then the client and the
 	 * backend. */

@@ -33,13 +33,13 @@ static __always_inline bool is_proxy_side(const struct ct_side *side)
 	return side->source_ifindex & SOURCE_PROXY;
 }
 
-/* Return the listener ID in an initiator's next hop, or 0. */
+/* Return the ID of the Envoy listener that an initiator's next hop leads to, or 0. */
 static __always_inline __u32 listener_of(const struct next_hop *hop)
 {
 	return hop->kind == NEXT_HOP_PROXY ? *(const __u32 *)hop->mac : 0;
 }
 
-/* Give a side another kind of next hop, before its entry is in the table. */
+/* Change the kind of a side's next hop. The entry must not be in the table yet. */
 static __always_inline void divert_side(struct ct_side *side, __u8 kind, __u32 listener)
 {
 	struct next_hop hop = next_hop_of(side);

@@ -77,7 +77,8 @@ static __always_inline bool uses_quota(const struct flow_account *account,
 	return (__u64)own * 256 * QUOTA_FULL >= (__u64)(capacity - held) * account->share * eighths;
 }
 
-/* Count a new flow (1) for its endpoint and for the node, or take the count back (-1). */
+/* Add `flows` to the counts of an endpoint and of the node: 1 for a new flow, or -1 to undo
+ * that. */
 static __always_inline void count_created(struct flow_account *account, struct flow_share *share,
 					  __u32 ipv6, int flows)
 {
@@ -117,8 +118,9 @@ static __always_inline bool has_flow_quota(struct flow_account *account,
 	return !uses_quota(account, share, ipv6, QUOTA_FULL);
 }
 
-/* Take back the count of a deleted flow. The agent's current sweep ignores flows that were created
- * after it began (`is_young`). It may already have counted an older flow. */
+/* Subtract a deleted flow from its quota. The agent's current sweep ignores flows that were created
+ * after it began (`is_young`), so their creation is undone. The sweep may already have counted an
+ * older flow, so that flow is counted as removed. */
 static __always_inline void count_deleted(struct flow_account *account, struct flow_share *share,
 					  __u32 ipv6, bool is_young)
 {

@@ -28,7 +28,7 @@
 
 /* A name that is being read from a message. */
 struct name_reader {
-	__u64 hash; /* of the labels so far, in lower case */
+	__u64 hash; /* hash of the labels read so far, in lower case */
 	__u32 offset;
 	__u32 start; /* where the current labels began; a pointer must lead further back */
 	__u32 end;   /* offset after the name's first pointer or last label; 0: not reached yet */
@@ -43,52 +43,52 @@ enum record_use {
 	RECORD_WANTED,  /* an address of the question's name or of one of its aliases */
 };
 
-/* A record of the answer section. Names are hashes. */
+/* A record of the answer section. Names are stored as their hashes. */
 struct dns_record {
 	__u64 owner;
-	__u64 target; /* of a CNAME */
+	__u64 target; /* the name that a CNAME points to */
 	__u32 ttl;
-	__u16 offset; /* of its data */
+	__u16 offset; /* offset of the record's data in the message */
 	__u8 bytes;
 	__u8 use; /* enum record_use */
 };
 
 struct dns_message {
-	/* Both buffers have room for a label at their last offset. */
+	/* Both buffers are padded, so that a label that starts at their last offset fits. */
 	__u8 byte[DNS_LIMIT_BYTES + DNS_MAX_LABEL + 1];
-	__u8 text[sizeof(struct dns_text) + DNS_MAX_LABEL + 1]; /* of the name that was read last */
+	__u8 text[sizeof(struct dns_text) + DNS_MAX_LABEL + 1]; /* the name that was read last */
 	__u32 bytes;
 	__u32 is_partial; /* `byte` has only the beginning of the message */
-	__u32 offset;     /* of the next record */
+	__u32 offset;     /* offset of the next record */
 	__u32 question_end;
 	__u64 question; /* hash of the question's name */
 	__u64 owner;    /* the name of the CNAME chain whose records are being collected */
 	__u64 alias;    /* the next name of that chain; 0: none */
 	__u32 records;
 	__u32 addresses; /* records that are RECORD_WANTED */
-	__u32 ttl;       /* least TTL of these and of the chain */
+	__u32 ttl;       /* lowest TTL of those records and of the CNAME chain */
 	__u32 pad;
 	struct name_reader reader;
 	struct dns_record record[DNS_LIMIT_RECORDS];
 };
 
-/* The rules that apply to a flow, and the pattern of theirs that matches a name. */
+/* The DNS or toFQDNs rules that apply to a flow, and the state of matching a name against them. */
 struct name_rules {
 	__u64 automaton[SHAPES];
 	__u64 running; /* the automaton that is reading the name */
 	__u32 count;
 	__u32 started; /* automata that have been run */
-	__u32 unread;  /* characters that the running one has not read */
+	__u32 unread;  /* characters that the running automaton has not read yet */
 	__u32 state;
 	__u32 pattern;
 	__u32 cookie;
 	__u8 matches[SHAPES]; /* enum match_bits of each rule */
-	__u8 match;           /* of the rule that gave `cookie` */
+	__u8 match;           /* enum match_bits of the rule that `cookie` belongs to */
 };
 
-/* The search of a set for a record, or for the one to replace. */
+/* State of a search in one cache set, for an existing record or else for a record to replace. */
 struct set_search {
-	__u64 rank;  /* of the best record so far; the lowest wins, and RANK_SAME is a hit */
+	__u64 rank;  /* rank of the best record so far; the lowest wins, and RANK_SAME is a hit */
 	__u64 claim; /* its first word, for the compare-and-swap */
 	__u32 way;
 	__u32 is_done;
@@ -102,7 +102,7 @@ struct dns_context {
 	struct dns_set_key pod; /* the cache in use */
 	struct dns_cache sizes;
 	__u32 name_length;
-	__u32 expires; /* of the addresses that are being learnt */
+	__u32 expires; /* expiry time of the addresses that are being learnt */
 	__u32 query_hash;
 	__u32 now_us;
 	__u32 latency_us;
@@ -115,7 +115,7 @@ struct dns_context {
 	struct policy_query query __attribute__((aligned(8)));
 	struct policy_result plain; /* the verdict on the flow without its DNS rules */
 	struct dns_message message;
-	struct packet packet; /* the query that a response is written to, or that of the proxy */
+	struct packet packet; /* the query to respond to, or the TCP proxy's message */
 	/* Only for inspect_dns, which has no pipeline. */
 	struct dns_request request;
 	struct event_info info;
@@ -146,7 +146,7 @@ static __always_inline struct dns_context *dns_context(__u32 user)
 	return bpf_map_lookup_elem(&cilia_dns_scratch, &user);
 }
 
-/* Return an index that is below `size` in a form that shows this to the verifier. */
+/* Return `index`, which must be below `size`, in a form whose bound the verifier can prove. */
 static __always_inline __u64 bounded(__u64 index, __u64 size)
 {
 	barrier_var(index);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* DNS messages in UDP packets: reading them, and the changes that policy needs. */
+/* DNS over UDP: reads the message of a packet, limits a query's EDNS size, and rewrites a packet
+ * into an empty response. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -19,8 +20,9 @@
 #define MAX_EDNS_BYTES  1232 /* fits the smallest IPv6 MTU */
 #define MAX_REPLY_BYTES 272  /* the header and the longest question, in whole words */
 
-/* Copy a packet's message to `dns`. It is partial if the packet is a fragment, too long, or several
- * datagrams. Paged data is made linear first, because its sender could still change it. */
+/* Copy a packet's DNS message to `dns`. The copy is marked as partial if the packet is a fragment,
+ * is too long, or is a GSO packet. Paged data is made linear first, because its sender could
+ * otherwise change it after the check. */
 __noinline int load_datagram(struct __sk_buff *ctx, const struct packet *packet,
 			     struct dns_context *dns)
 {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The verdict on one DNS message, and its event. The DNS stage and the TCP proxy share this. */
+/* Checks one DNS message against policy, learns the addresses of an answer, and emits the event.
+ * Both the DNS stage and the TCP proxy use this code. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -24,7 +25,7 @@
 #include "maps/dns_event.h"
 #include "maps/metrics.h"
 
-#define DNS_BUDGET (HOOKS - 1) /* no hook has this number */
+#define DNS_BUDGET (HOOKS - 1) /* index of the DNS event budget; no hook has this number */
 
 /* Look up the client's current policy for a packet's flow; returns false if it has none. */
 __noinline bool begin_inspection(struct dns_context *dns, const struct packet *packet,
@@ -61,13 +62,14 @@ __noinline bool begin_inspection(struct dns_context *dns, const struct packet *p
 	return true;
 }
 
-/* Return true if only its DNS rules allow the flow, so that nothing but their queries may pass. */
+/* Return true if a flow is allowed only by DNS rules. It may then carry only the queries that those
+ * rules allow, and their answers. */
 static __always_inline bool is_filtered(const struct dns_context *dns)
 {
 	return dns->plain.verdict;
 }
 
-/* Return true if the pod must not get an address that was not learnt. */
+/* Return true if an answer may reach the pod only after its addresses are stored in the cache. */
 static __always_inline bool must_learn(const struct dns_context *dns)
 {
 	return dns->pod.is_trusted && !dns->plain.audited;
@@ -90,7 +92,8 @@ static __always_inline enum dns_outcome inspect_query(struct dns_context *dns,
 									   : outcome;
 }
 
-/* A malformed answer leaves its query open, so that it cannot keep the real answer out. */
+/* Match an answer with its query, and learn its addresses. A malformed answer leaves the query
+ * open, so that the real answer is still accepted. */
 static __always_inline enum dns_outcome inspect_answer(struct dns_context *dns,
 						       const struct packet *packet)
 {
@@ -112,7 +115,7 @@ static __always_inline bool is_invalid(enum dns_outcome outcome)
 	return outcome == DNS_OUTCOME_MALFORMED || outcome == DNS_OUTCOME_UNSOLICITED;
 }
 
-/* Return true if the pod gets a message of Cilia's instead of the server's. */
+/* Return true if the pod gets a response that Cilia generates, instead of the server's answer. */
 static __always_inline bool is_replaced(const struct dns_context *dns, enum dns_outcome outcome)
 {
 	return outcome == DNS_OUTCOME_DENIED ||

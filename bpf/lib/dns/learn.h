@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Learning: the addresses of a parsed answer go into the pod's cache. */
+/* Stores the name and the addresses of a parsed DNS answer in the pod's cache. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -15,8 +15,9 @@
 #include "lib/dns/sets.h"
 #include "maps/dns_cache.h"
 
-/* Further addresses of one name evict each other, so that an object store cannot displace the pod's
- * other names. */
+/* Once a name has had this many addresses, its further addresses are evicted first. A name whose
+ * addresses change constantly, such as an object store's, then cannot displace the pod's other
+ * names. */
 #define ROTATING_ADDRESSES 256
 
 static __always_inline bool is_same_text(const struct dns_text *one, const struct dns_text *other)

@@ -58,8 +58,8 @@ static __always_inline __u32 field_at(struct dns_message *message, __u32 offset)
 	return bytes[0] << 8 | bytes[1];
 }
 
-/* The character that a struct dns_text has for each byte of a label. In a section for strings,
- * clang 14 gives it invalid BTF. */
+/* Maps each byte of a label to its character in a struct dns_text. The section is explicit, because
+ * clang 14 generates invalid BTF for the table in a string section. */
 static const char LABEL_TEXT[256 + 1] SEC(".rodata") =
     "?????????????????????????????????????????????"
     "-??0123456789??????"

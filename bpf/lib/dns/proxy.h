@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The link and the requests of the proxy for DNS over TCP (maps/dns_proxy.h). */
+/* Redirects packets to the proxy for DNS over TCP, and checks the messages that the proxy passes to
+ * the program inspect_dns (maps/dns_proxy.h). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -36,7 +37,8 @@ static __always_inline bool is_from_proxy(struct __sk_buff *ctx)
 	return proxy && proxy->ifindex == ctx->ifindex;
 }
 
-/* Return true if an entry is that of a pod's connection that ends at the proxy. */
+/* Return true if a conntrack entry belongs to a pod's connection that is redirected to the
+ * proxy. */
 static __always_inline bool is_proxied(const struct ct_entry *entry)
 {
 	return entry && (entry->state & (CT_DNS | CT_UPSTREAM)) == CT_DNS;

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Open UDP queries. An answer counts only if it has the flow, ID and question of one. */
+/* Tracks the UDP queries that await an answer. The addresses of an answer are learnt only if its
+ * flow, ID and question match such a query. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -27,7 +28,8 @@ static __always_inline void hash_query(struct dns_context *dns, const struct pac
 	dns->now_us = dns->now_ns / 1000;
 }
 
-/* Queries are not in either cache, so that they outlive a change of the DNS rules. */
+/* Return the key of the set that holds the current query. The key does not depend on which of the
+ * pod's two caches is in use, so open queries survive a change of the DNS rules. */
 static __always_inline struct dns_set_key query_set_key(const struct dns_context *dns)
 {
 	return (struct dns_set_key){.ifindex = dns->pod.ifindex,
@@ -69,7 +71,8 @@ static long store_query(__u32 attempt, struct dns_loop *outer)
 	return LOOP_BREAK;
 }
 
-/* Record a query; returns false if there is no room. The agent finds a pod's sets by its cache. */
+/* Record a query; returns false if it cannot be stored. This also creates the pod's entry in
+ * cilia_dns_caches, which the agent needs to find the pod's sets. */
 __noinline bool open_query(struct dns_context *dns, const struct packet *packet)
 {
 	struct dns_loop loop;

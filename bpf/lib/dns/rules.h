@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Lookup of a policy's rules about names, and their automata (maps/dns_pattern.h). */
+/* Finds the DNS and toFQDNs rules of a policy, and matches names against their patterns
+ * (maps/dns_pattern.h). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -20,7 +21,7 @@ static __always_inline struct policy_key egress_key(const struct policy_query *q
 	    .slot = query->slot, .set = query->version.set, .direction = POLICY_EGRESS};
 }
 
-/* Add the rule that a key has for a peer, if there is one. */
+/* Look up the policy entry for `key` and `peer`, and append it to `rules` if it exists. */
 static __always_inline void add_rule(struct name_rules *rules, struct policy_key *key, __u32 peer)
 {
 	const struct policy_entry *entry = find_entry(key, peer);
@@ -85,7 +86,7 @@ __noinline __u32 find_fqdn_rules(struct dns_context *dns)
 	return dns->rules.count;
 }
 
-/* The symbol of each character that a struct dns_text can have. */
+/* Maps each character of a struct dns_text to its input symbol for the automata. */
 /* clang-format off */
 static const __u8 SYMBOLS[128] = {
 	['a'] = 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25,
@@ -94,7 +95,8 @@ static const __u8 SYMBOLS[128] = {
 };
 /* clang-format on */
 
-/* Run the current automaton within one page. The next automaton starts when it has failed. */
+/* Advance the current automaton until it leaves its current page of states. If it rejects the name,
+ * the next call starts the next rule's automaton. */
 static long run_automaton(__u32 step, struct dns_loop *loop)
 {
 	struct dns_context *dns = loop->dns;
@@ -154,8 +156,8 @@ static long probe_pattern(__u32 index, struct dns_loop *loop)
 	return LOOP_BREAK;
 }
 
-/* Return the cookie of a policy that has a pattern among the found rules, or 0. Every rule has the
- * pattern 0. */
+/* Return the cookie of the first rule in `dns->rules` that contains the pattern with this hash, or
+ * 0 if none does. The hash 0 matches every rule. */
 __noinline __u32 cookie_of_pattern(struct dns_context *dns, __u32 pattern)
 {
 	struct dns_loop loop;
@@ -169,7 +171,7 @@ __noinline __u32 cookie_of_pattern(struct dns_context *dns, __u32 pattern)
 	return dns->rules.cookie;
 }
 
-/* Return the hash of a pattern of the found rules that matches `dns->name`, or 0. */
+/* Match `dns->name` against `dns->rules`; returns the hash of a matching pattern, or 0. */
 __noinline __u32 match_name(struct dns_context *dns)
 {
 	struct dns_loop loop;

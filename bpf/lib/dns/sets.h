@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* The sets of a pod's DNS caches (maps/dns_cache.h), which CPUs change without a lock.
  *
- * A writer ranks the records of a set, and claims the best one by a compare-and-swap of its time.
- * The record is then the youngest, so other writers choose another. Readers check a record's ID
- * before and after they read it. */
+ * A writer ranks the records of a set, and claims the best record to replace by a compare-and-swap
+ * of its timestamp. That record is then the newest, so other writers choose another. Readers check
+ * a record's ID before and after they read it. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -24,12 +24,12 @@
 enum record_class {
 	RANK_SAME, /* the record that is being written exists already */
 	RANK_EXPIRED,
-	RANK_SPARE, /* an expired name that flows may have, or a rotating address */
+	RANK_SPARE, /* an expired name that flows may still use, or a rotating address */
 	RANK_LIVE,
 	RANK_YOUNG,
 };
 
-/* The largest kind of set, all zero. */
+/* Initial value of a new set of any kind. A set of names is the largest kind. */
 static const struct dns_name_set EMPTY_SET = {};
 
 static __always_inline __u32 seconds_of(const struct dns_context *dns)
@@ -42,7 +42,8 @@ static __always_inline __u32 set_of(__u64 hash, __u32 sets)
 	return (__u32)(mix_hash(hash, 0) >> 32) % sets;
 }
 
-/* cilia/datapath/dns_cache.py computes the same. */
+/* Return the index of the set for `dns->address`. cilia/datapath/dns_cache.py computes the same
+ * index. */
 static __always_inline __u32 address_set_of(const struct dns_context *dns)
 {
 	return set_of(mix_address(0, &dns->address), dns->sizes.address_sets);
@@ -53,7 +54,8 @@ static __always_inline struct dns_set_key set_key(const struct dns_context *dns,
 	return (struct dns_set_key){dns->pod.ifindex, set, dns->pod.is_trusted, 0};
 }
 
-/* Return a value of a map, which is created from `initial` if necessary; NULL: there is no room. */
+/* Look up a map entry, and create it from `initial` if it is missing. Returns NULL if it cannot be
+ * created. */
 static __always_inline void *find_or_create(void *map, struct dns_set_key key, const void *initial)
 {
 	void *value = bpf_map_lookup_elem(map, &key);
@@ -81,7 +83,8 @@ __noinline bool open_cache(struct dns_context *dns)
 	return true;
 }
 
-/* Offer a record to the search. `claim` is its first word, which was read before the others. */
+/* Make a record the search's best candidate if its rank is the lowest so far. `claim` is the
+ * record's first word, which the caller must have read before its other members. */
 static __always_inline long offer(struct dns_context *dns, __u32 way, __u64 claim, __u64 rank)
 {
 	if (rank < dns->search.rank)
@@ -95,7 +98,7 @@ static __always_inline long offer_same(struct dns_context *dns, __u32 way, __u64
 	return LOOP_BREAK;
 }
 
-/* Offer a name or an address for replacement. */
+/* Rank the record of another name or address as a candidate for replacement. */
 static __always_inline long offer_other(struct dns_context *dns, __u32 way, __u64 time_ns,
 					__u64 class)
 {
@@ -114,7 +117,8 @@ static __always_inline void rank_records(struct dns_loop *loop, __u32 ways, void
 	bpf_loop(ways, rank, loop, 0);
 }
 
-/* Claim the record that the search has found, by its first word. */
+/* Claim the record that the search has found, by a compare-and-swap of its first word. Returns
+ * false if another CPU has changed the record. */
 static __always_inline bool claim_record(struct dns_context *dns, __u64 *word, __u64 value)
 {
 	__u64 claim = dns->search.claim;

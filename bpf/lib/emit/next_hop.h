@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Execution of a next hop. Every packet of a conntrack flow leaves through send_to_next_hop(),
- * except that the fast path calls send_along_route() itself. */
+/* Sends a packet to its next hop. Packets of conntrack flows leave through send_to_next_hop(),
+ * except that the fast path calls send_along_route() itself, and that the forward stage redirects
+ * packets to Envoy and the DNS proxy. */
 #pragma once
 
 #include <linux/bpf.h>

@@ -27,7 +27,8 @@ static __always_inline __u32 current_second(void)
 	return (1 + coarse_now() / ticks_per_second % (ENDPOINT_MAC_LEARNT / unit)) * unit;
 }
 
-/* Make the flows of an address find their next hop again; see cilia_change. */
+/* Invalidate the conntrack entries of an address, so that the next packet of each flow looks up its
+ * next hop again; see cilia_change. */
 static __always_inline void renew_flows(const struct address *address)
 {
 	__u32 zero = 0, bucket = bucket_of(address);
@@ -42,7 +43,8 @@ static __always_inline void renew_flows(const struct address *address)
 	__sync_fetch_and_add(counter, CHANGE_DONE);
 }
 
-/* Learn that `address` is at `mac`, as a message from a pod says; returns 0 or a verdict.
+/* Store `mac` as the MAC address of the pod that announced it for `address`; returns 0 or a
+ * verdict.
  *
  * The message is ignored unless the address is the pod's own and `mac` is the frame's source. Each
  * change takes all flows of the node off the fast path for one packet, so an address may change

@@ -51,7 +51,8 @@ __noinline int drop_by_denial(struct __sk_buff *ctx, struct denial *denial,
 		return FAST_MISS;
 	port =
 	    family == 6 ? port_of(6, &fast->key, fast->from) : port_of(4, &fast->key, fast->from);
-	if (unlikely(denial->event.port[0] != port)) { /* the port denied last has no entry */
+	/* The port that was denied last is known to have no conntrack entry. */
+	if (unlikely(denial->event.port[0] != port)) {
 		if (find_slot(family, &fast->key) != NO_SLOT)
 			return FAST_MISS;
 		denial->event.port[0] = port;

@@ -63,7 +63,7 @@ static __always_inline bool is_fast_route(const struct fast_packet *fast,
 	       !entry->role && entry->initiator == fast->from;
 }
 
-/* Forward a packet by its side of an entry, and count it; returns a TC action or FAST_MISS. The
+/* Forward a packet to the next hop in `side`, and count it; returns a TC action or FAST_MISS. The
  * stamp is compared after the next hop is copied: if the slot was reused meanwhile, the stamp
  * differs. */
 static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast_packet *fast,
@@ -90,8 +90,8 @@ static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast
 	return verdict;
 }
 
-/* Return true if a packet comes from where its flow's packets come from; see is_expected_source().
- */
+/* Return true if a packet arrived on the device that its conntrack entry expects and, if it was
+ * tunnelled, from the expected node and identity; see is_expected_source(). */
 static __always_inline bool is_fast_source(struct __sk_buff *ctx, const struct fast_packet *fast,
 					   struct ct_entry *entry, const struct ct_side *side,
 					   __u32 hook)

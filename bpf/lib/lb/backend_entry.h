@@ -27,7 +27,7 @@
 #define SPARE_PORTS    61000 /* first port above that range */
 #define SLOTS_SEARCHED 64
 
-/* Use of a conntrack key. */
+/* Whether a conntrack key is in use, and by which flow. */
 enum key_use {
 	KEY_FREE,
 	KEY_CLOSED, /* by a closed connection, and the packet is a SYN */

@@ -112,8 +112,8 @@ static __always_inline bool is_public_address(const struct address *address)
 	return bpf_map_lookup_elem(&cilia_frontends, &key);
 }
 
-/* Return true if only services have an address: it is a ClusterIP or a LoadBalancer IP. An external
- * IP may also be a machine's address. */
+/* Return true if an address is used only by services: it is a ClusterIP or a LoadBalancer IP. An
+ * external IP does not count, because it may also be a machine's address. */
 __noinline bool is_service_address(const struct address *address)
 {
 	struct frontend_key key = {};

@@ -68,14 +68,15 @@ static __always_inline struct ct_twin backend_tuple(const struct packet *packet)
 	return destination_tuple(packet);
 }
 
-/* Return true if a service entry may forward packets without a look at its backend entry. */
+/* Return true if a service entry is fresh: it was updated from its backend entry less than a second
+ * ago, so packets need no lookup of the backend entry. */
 static __always_inline bool is_service_entry_fresh(const struct ct_entry *service, __u32 now)
 {
 	return now - service->started < ticks_per_second;
 }
 
-/* Copy the client's counters from a service entry to its backend entry, and end the service entry's
- * fresh second. */
+/* Copy the client's counters from a service entry to its backend entry, and mark the service entry
+ * as no longer fresh. */
 static __always_inline void merge_counters(struct ct_entry *service, struct ct_entry *backend)
 {
 	const struct ct_side *latest = side_of(service, service->initiator);

@@ -100,8 +100,9 @@ static __always_inline bool forwards_like(struct ct_entry *service, struct ct_en
 	       identity_of(service, service->initiator) == identity_of(backend, backend->initiator);
 }
 
-/* Make a service entry fresh for a second, unless the flow is DNS, opening or closing. This writes
- * nothing that steers packets, because the slot may belong to another flow by now (see tag_of). */
+/* Update a service entry from its backend entry. It then forwards packets on its own for a second,
+ * unless the flow is inspected as DNS, is opening or is closing. No address or next hop is written,
+ * because the slot may belong to another flow by now (see tag_of). */
 static __always_inline void refresh_service_entry(const struct packet *packet,
 						  struct ct_entry *service,
 						  struct ct_entry *backend, __u32 stamp)

@@ -207,7 +207,8 @@ static __always_inline bool wildcard_wins(const struct policy_matches *found)
 	       (found->any->precedence == found->exact->precedence && found->is_any_longer);
 }
 
-/* Amend the result of an entry about authentication, which was read as a deny rule. */
+/* Correct `result` if the matching entry concerns authentication. Such entries have `deny` set, so
+ * lookup_policy() first treats them as deny rules. */
 static __always_inline void read_auth_entry(__u32 precedence, struct policy_result *result,
 					    struct policy_auth *auth)
 {

@@ -79,7 +79,7 @@ static __always_inline __u32 device_role(__u32 ifindex)
 	return device ? device->role : DEVICE_UNKNOWN;
 }
 
-/* Prepare a query for a packet that arrived on `from_ifindex`. It fits into any MTU. */
+/* Prepare a route lookup for a packet that arrived on `from_ifindex`, without an MTU check. */
 static __always_inline void begin_route(struct route *route, const struct packet *packet,
 					__u32 from_ifindex)
 {

@@ -59,7 +59,8 @@ __noinline bool is_non_masquerade(const struct packet *packet)
 	return is_allocated(entry->identity);
 }
 
-/* Return true if a pod's packet is a reply. Its client reached the pod's own address. */
+/* Return true if a pod's packet is a reply. Replies are not masqueraded, because the client
+ * connected to the pod's own address. */
 __noinline bool is_reply(const struct packet *packet)
 {
 	const struct ct_entry *entry;
@@ -170,8 +171,8 @@ static __always_inline bool is_for_node(struct __sk_buff *ctx, const struct pack
 	return yield_to_socket(ctx, key);
 }
 
-/* Look up the pod that a packet to the node's address is a reply for; returns false if it is none.
- */
+/* Find the pod's address and port for a reply to a masqueraded flow; returns false if the packet is
+ * not such a reply. */
 static __always_inline bool find_reverse_mapping(struct __sk_buff *ctx, const struct packet *packet,
 						 struct nat_target *target)
 {

@@ -97,7 +97,8 @@ __noinline bool translate_by_entry(struct packet *packet, struct ct_entry *entry
 	return true;
 }
 
-/* Send a packet on to be evaluated. A pod's packet may be for a service. */
+/* Return the next stage for a packet without a valid conntrack entry: the service stage if a pod
+ * may have sent it to a frontend, and otherwise the policy stage. */
 static __always_inline enum stage evaluate_again(struct pipeline *state)
 {
 	const struct packet *packet = &state->packet;
@@ -108,8 +109,9 @@ static __always_inline enum stage evaluate_again(struct pipeline *state)
 		   : STAGE_POLICY;
 }
 
-/* Send a packet from an uplink to its pod through the host's stack. to_pod checks the packet
- * afterwards, but would trust one of the node's addresses. */
+/* Send a packet from an uplink to its pod through the host's stack. to_pod applies policy
+ * afterwards, but would treat a packet with a source address of this node as the host's, so such a
+ * packet is dropped here. */
 __noinline enum stage pass_to_host(struct __sk_buff *ctx, struct pipeline *state)
 {
 	if (!state)
@@ -135,8 +137,8 @@ static __always_inline void describe_entry(struct event_info *info, const struct
 	};
 }
 
-/* Release the load of a closed connection, and delete its entries if its endpoint's quota is tight.
- */
+/* Subtract a closed connection from its backend's load. Also delete its entries if its endpoint
+ * uses at least half of its quota. */
 static __always_inline void release_closed(const struct packet *packet, const struct ct_key *key,
 					   struct ct_entry *entry)
 {

@@ -24,7 +24,7 @@
 #include "lib/pipeline/stage.h"
 #include "lib/trace/drop.h"
 
-/* Answer a pod's query in the server's place. */
+/* Rewrite a pod's query into an empty response with `rcode`, and send that back to the pod. */
 static __always_inline enum stage answer_query(struct __sk_buff *ctx, struct pipeline *state,
 					       struct dns_context *dns, __u32 rcode)
 {
@@ -41,7 +41,8 @@ static __always_inline enum stage answer_query(struct __sk_buff *ctx, struct pip
 	return done(state, bpf_redirect_peer(ctx->ifindex, 0));
 }
 
-/* Replace a message that cannot pass. A client repeats a truncated lookup over TCP. */
+/* Replace a DNS message that must not be forwarded with an empty response to the pod. For an answer
+ * that is too long, the response has the truncation flag, so that the client retries over TCP. */
 __noinline enum stage replace_message(struct __sk_buff *ctx, struct pipeline *state,
 				      struct dns_context *dns, __u32 outcome)
 {
@@ -62,8 +63,10 @@ __noinline enum stage replace_message(struct __sk_buff *ctx, struct pipeline *st
 	return STAGE_FORWARD;
 }
 
-/* Steer a TCP segment; returns 0 or a verdict. The proxy gets what the pod sends on its own
- * connection, and what the server sends on the proxy's. Nobody else may send on either. */
+/* Decide whether a TCP segment goes to the DNS proxy; returns 0 or a verdict. The proxy receives
+ * the pod's segments of the pod's connection, and the server's segments of the upstream connection.
+ * The proxy's own upstream segments go to the server. Segments from any other sender are
+ * dropped. */
 static __always_inline int steer_segment(struct __sk_buff *ctx, struct pipeline *state)
 {
 	bool is_marked = state->packet.hook == HOOK_FROM_POD && ctx->mark == MARK_UPSTREAM;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Envoy and reset stages: the segments that Envoy sends, and those that cannot reach it
- * (maps/http_proxy.h). */
+/* The Envoy stage forwards the TCP segments that Envoy sends. The reset stage resets connections
+ * that cannot continue under their HTTP or TLS rules (maps/http_proxy.h). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -26,8 +26,8 @@
 #include "lib/policy/entry.h"
 #include "maps/http_proxy.h"
 
-/* Deliver a segment of an upstream connection under an ingress rule; returns a verdict. Envoy can
- * open such connections only to pods that have ingress rules for it. */
+/* Deliver a segment that Envoy sends to a local server pod under an ingress rule; returns a
+ * verdict. Envoy can open such connections only to pods that have HTTP or TLS ingress rules. */
 __noinline int deliver_upstream(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct policy_version version;
@@ -45,8 +45,9 @@ __noinline int deliver_upstream(struct __sk_buff *ctx, const struct packet *pack
 	return deliver_to_pod(ctx, &hop, HOOK_FROM_POD);
 }
 
-/* Return true if a segment is a reply to a local client that needs no second pass as the server's.
- * If the server is remote, only the client's segments and the upstream connection are validated. */
+/* Return true if Envoy's reply can go directly to a local client, instead of passing from_pod again
+ * as a packet of the server pod. That requires a valid stamp, unless the server is remote. In that
+ * case, policy is checked only on the client's segments and on the upstream connection. */
 static __always_inline bool is_direct_reply(const struct pipeline *state, struct ct_entry *entry)
 {
 	const struct packet *packet = &state->packet;
@@ -78,7 +79,8 @@ __noinline enum stage stage_envoy(struct __sk_buff *ctx, struct pipeline *state)
 	entry = !is_to_pod || is_syn(packet) ? lookup_flow(packet, &state->ct.key) : NULL;
 	if (is_to_pod) {
 		verdict = deliver_upstream(ctx, packet);
-		/* A direct flow from before the rule would get the pod's replies. */
+		/* Delete an entry with the same tuple from before the rule existed. It would send
+		 * the pod's replies to the client instead of Envoy. */
 		if (verdict >= 0 && entry && !is_proxy_side(responder_of(entry)))
 			delete_flow(packet, &state->ct.key, entry);
 	} else if (entry && is_direct_reply(state, entry)) {

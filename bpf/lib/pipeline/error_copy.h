@@ -178,8 +178,9 @@ __noinline bool restore_error(struct __sk_buff *ctx, const struct packet *packet
 	       is_public_address(&quoted.from) && !readdress_error(ctx, icmp, false, &quoted.from);
 }
 
-/* Parse a refused packet again if it is a copy of an error. The parser refuses a copy because its
- * destination is not the quoted source. This is no stage, because the parser needs all frames. */
+/* Parse a refused packet again if it is another node's copy of an ICMP error. The parser refuses a
+ * copy because its destination is not the quoted source. This function is not a stage, because the
+ * parser already uses the maximum call depth. */
 static __always_inline void accept_error_copy(struct __sk_buff *ctx, struct pipeline *state)
 {
 	if (state->parse_verdict != -DROP_CT_INVALID || !restore_error(ctx, &state->packet))

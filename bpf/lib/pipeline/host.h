@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Stages at the border of the host's stack: what may enter the node from an uplink, what is left to
- * the stack, and what the stack sends into the tunnel. */
+/* Stages next to the host's stack. They check the source of packets from an uplink, pass packets
+ * for the node to the stack, and set the tunnel key of packets that the stack sends to remote
+ * pods. */
 #pragma once
 
 #include <linux/bpf.h>

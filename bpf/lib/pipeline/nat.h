@@ -56,7 +56,7 @@ __noinline enum stage stage_reverse_nat(struct __sk_buff *ctx, struct pipeline *
 	return verdict ? conclude(ctx, state, verdict) : STAGE_CONNTRACK;
 }
 
-/* Let a pod's packet leave, after the programs that others have attached to the uplink. */
+/* Count a pod's packet as forwarded, and pass it on to any third-party programs on the uplink. */
 static __always_inline enum stage leave_node(struct __sk_buff *ctx, struct pipeline *state)
 {
 	if (!state->parse_verdict)
@@ -139,8 +139,9 @@ __noinline bool remove_rerouted(struct __sk_buff *ctx, struct pipeline *state)
 	return true;
 }
 
-/* Leave a packet alone that no local pod sent. The node's own packets claim their ports. A packet
- * that is still addressed to a ClusterIP found no frontend, and must not leave the cluster. */
+/* Handle a packet that no local pod sent, without translating it. If the node sent it, any NAT
+ * mapping with the same tuple is removed. A packet that is still addressed to a ClusterIP matched
+ * no frontend, and is dropped so that it does not leave the cluster. */
 static __always_inline enum stage leave_alone(struct __sk_buff *ctx, struct pipeline *state)
 {
 	const struct address *source = &state->packet.source;

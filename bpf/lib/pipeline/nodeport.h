@@ -241,7 +241,8 @@ __noinline enum stage stage_nodeport_tunnel(struct __sk_buff *ctx, struct pipeli
 }
 
 /* Give a local backend's reply the frontend's address, or tunnel it to the node that relayed the
- * flow. The node takes a relay's port by sending from it, as in yield_to_node(). */
+ * flow. If the node itself sends with the tuple of a flow that it relays with SNAT, that flow is
+ * removed, as in yield_to_node(). */
 __noinline enum stage stage_nodeport_reply(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct nodeport_context *np;

@@ -99,7 +99,8 @@ static __always_inline void account_allowed(struct __sk_buff *ctx, struct pipeli
 	state->info.next_hop = state->next_hop.kind;
 }
 
-/* Take over the state of a known flow. A TCP connection cannot leave the DNS proxy. */
+/* Copy the state of a flow's previous entry into `decision`. A TCP connection keeps CT_DNS, because
+ * it cannot leave the DNS proxy. */
 static __always_inline void recall_state(struct decision *decision, const struct packet *packet,
 					 const struct ct_entry *old)
 {
@@ -198,7 +199,8 @@ static __always_inline enum stage reset_midway(struct __sk_buff *ctx, struct pip
 	return STAGE_FORWARD;
 }
 
-/* An ICMP error never opens a flow, and never causes an evaluation. */
+/* Locate both ends of a packet, evaluate policy, and build the flow's conntrack entry. An ICMP
+ * error that reaches this stage is dropped, because it must not open or re-evaluate a flow. */
 __noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct decision *decision;

@@ -21,8 +21,9 @@
 #include "lib/pipeline/conntrack.h"
 #include "lib/pipeline/stage.h"
 
-/* Have a segment arrive on the device of the pod whose address it has; returns a verdict. Policy,
- * routing, masquerading and the host's reverse path filter then treat it as the pod's. */
+/* Reinject a proxy's segment on the device of the pod that has its source address; returns a
+ * verdict. Policy, routing, masquerading and the host's reverse path filter then treat it as a
+ * packet of that pod. */
 __noinline int send_as_pod(struct __sk_buff *ctx, const struct packet *packet, __u32 mark)
 {
 	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
@@ -36,7 +37,7 @@ __noinline int send_as_pod(struct __sk_buff *ctx, const struct packet *packet, _
 	return bpf_redirect(pod.ifindex, BPF_F_INGRESS);
 }
 
-/* Forward a proxy's reply by the entry of the client's connection. */
+/* Forward a proxy's reply to the client, using the conntrack entry of the client's connection. */
 static __always_inline enum stage reply_to_pod(struct __sk_buff *ctx, struct pipeline *state,
 					       struct ct_entry *entry)
 {
@@ -53,8 +54,8 @@ static __always_inline enum stage reply_to_pod(struct __sk_buff *ctx, struct pip
 	return pass_known(ctx, state, entry, generation) == STAGE_DONE ? STAGE_DONE : STAGE_FORWARD;
 }
 
-/* Segments to the pod are not validated against policy. The pod's own segments are, and so is each
- * query. */
+/* Forward a segment that the DNS proxy sends to a server or to a pod. Segments to the pod need no
+ * policy check, because policy is checked on the pod's own segments and on each query. */
 __noinline enum stage stage_proxy(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct ct_entry *entry;

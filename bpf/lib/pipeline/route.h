@@ -48,9 +48,10 @@ static __always_inline bool is_link_local_ipv4(const struct address *address)
 	return is_ipv4(address) && address->byte[12] == 169 && address->byte[13] == 254;
 }
 
-/* Return the kind of next hop towards the routed end of an evaluated flow. A known flow keeps the
- * kind of its entry `old`. Otherwise packets go back the way that the other end's packets came. A
- * pod's first packet uses the stack only if the host is in charge of its destination. */
+/* Choose between NEXT_HOP_ROUTE and NEXT_HOP_HOST for packets to the routed end of a flow. A known
+ * flow keeps the choice in its entry `old`. If the routed end opened the flow, replies use the
+ * host's stack only if its packet did. If a pod opened the flow, it uses the stack only for
+ * destinations that Cilia leaves to the host and its firewall. */
 __noinline int choose_routed_hop(struct __sk_buff *ctx, struct pipeline *state,
 				 const struct ct_entry *old)
 {

@@ -76,7 +76,7 @@ struct pipeline {
 	__u8 is_for_proxy : 1;      /* the DNS proxy replaces the next hop */
 	__u8 event;                 /* enum event_kind that the forward stage emits; 0: none */
 
-	/* Each of these is written by one stage, and is valid after it. */
+	/* Each of these members is valid after the stage in its comment has written it. */
 	__s32 action;               /* the last stage */
 	struct ct_lookup ct;        /* conntrack; the service stage translates it */
 	struct next_hop next_hop;   /* conntrack or policy */
@@ -170,8 +170,9 @@ static __always_inline enum stage drop_and_reset(struct __sk_buff *ctx, struct p
 	return STAGE_RESET;
 }
 
-/* Drop a packet of a denied flow. A local client of Envoy gets a RST: it was not told when its idle
- * server closed, and policy denies the address of a deleted pod. */
+/* Drop a packet of a denied flow. A local client of Envoy also gets a RST, because it would
+ * otherwise hang after its server pod is deleted: Envoy does not pass on the close of an idle
+ * upstream connection, and policy denies the deleted pod's address. */
 static __always_inline enum stage drop_denied(struct __sk_buff *ctx, struct pipeline *state,
 					      const struct ct_entry *entry)
 {

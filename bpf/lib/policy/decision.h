@@ -26,9 +26,9 @@ struct flow_name {
 
 _Static_assert(sizeof(struct flow_name) == sizeof(struct address), "it is stored as an address");
 
-/* Envoy's part in a connection. */
+/* Whether and how a connection passes through Envoy. */
 struct proxy_decision {
-	__u32 listener;   /* that policy selects; 0: the connection does not end at Envoy */
+	__u32 listener;   /* ID of the listener that policy selects; 0: not sent to Envoy */
 	__u8 is_upstream; /* Envoy opened the connection, under an egress rule */
 	/* These three describe the previous entry. */
 	__u8 was_accepted; /* Envoy is the responder */
@@ -43,7 +43,7 @@ struct proxy_decision {
 struct decision {
 	struct location source;
 	struct location destination;
-	__u32 generation; /* of the flow, without the tag of its key; see generation_of() */
+	__u32 generation; /* the flow's generation, without the key's tag; see generation_of() */
 	__u8 initiator;   /* side that opened the flow */
 	__u8 state;       /* enum ct_state that the entry gets */
 	__u8 store;       /* enum entry_store */

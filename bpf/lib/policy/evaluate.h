@@ -32,10 +32,12 @@ static __always_inline bool is_health_endpoint(const struct location *end)
 	return end->identity == IDENTITY_HEALTH && end->ifindex && !end->endpoint;
 }
 
-/* Look up a policy about this node, whose address has `identity`.
+/* Look up a pod's policy for a flow whose peer is this node. `identity` is the identity of the
+ * node's address, which may have more labels than reserved:host.
  *
- * The default that a node reaches its pods is stored only under IDENTITY_HOST. For ingress, that
- * identity therefore decides, unless a deny rule selects the node by its further labels. */
+ * By default a node may reach its own pods, and that entry is stored only under IDENTITY_HOST. For
+ * ingress, IDENTITY_HOST therefore decides, unless a deny rule selects the node by its other
+ * labels. */
 static __always_inline void lookup_host_policy(struct policy_query *query, __u32 identity,
 					       struct policy_result *result)
 {
@@ -52,7 +54,7 @@ static __always_inline void lookup_host_policy(struct policy_query *query, __u32
 		*result = labelled;
 }
 
-/* Look up the policy of one local end about the peer at `address`; returns 0 or a verdict. */
+/* Evaluate the policy of one local end for the peer at `address`; returns 0 or a verdict. */
 static __always_inline int evaluate_end(struct policy_query *query, const struct location *local,
 					const struct location *peer, const struct address *address,
 					struct event_info *info, struct decision *decision,

@@ -42,7 +42,9 @@ __noinline bool probe_proxy_rule(const struct policy_query *query, struct decisi
 	return true;
 }
 
-/* Find the longest match of `peer`. Linux 6.1 rejects the compiler's layout of this as a loop. */
+/* Find the HTTP or TLS entry for `peer` with the longest matching port prefix; returns false if
+ * there is none. The loop is unrolled, because the verifier of Linux 6.1 rejects the code that the
+ * compiler generates otherwise. */
 __noinline bool find_proxy_rule(const struct policy_query *query, struct decision *decision,
 				__u32 peer)
 {
@@ -71,10 +73,12 @@ static __always_inline __u32 listener_by_names(struct dns_context *dns, struct d
 	return cookie_of_pattern(dns, decision->proxy.names);
 }
 
-/* Replace a rule's automaton by a listener and its cookie; returns false if no rule applies.
+/* Resolve a rule whose listener depends on toFQDNs: replace the automaton ID in
+ * `decision->proxy.rule` with a listener ID and its cookie. Returns false if no rule applies.
  *
- * A known connection keeps its listener while the rule has it, and needs no live address. Neither
- * does Envoy, which may connect again long after the client did. */
+ * An existing connection keeps its listener as long as the rule refers to that listener, even if
+ * the address has expired from the DNS cache. Envoy's upstream connections need no cached address
+ * either, because Envoy may reconnect long after the client's lookup. */
 static __always_inline bool resolve_names(const struct policy_query *query,
 					  struct decision *decision, const struct packet *packet)
 {
@@ -111,8 +115,9 @@ static __always_inline bool resolve_names(const struct policy_query *query,
 	return rule->precedence;
 }
 
-/* Amend the `result` of one end's lookup by its HTTP and TLS rules. The client's end comes first.
- * If both ends have such rules, those of the server apply to Envoy's upstream connection. */
+/* Apply the HTTP and TLS rules of one end to the `result` of its policy lookup. The client is
+ * evaluated first. If both ends have such rules, the server's rules apply to Envoy's upstream
+ * connection. */
 __noinline int evaluate_proxy(const struct policy_query *query, struct decision *decision,
 			      struct policy_result *result, const struct packet *packet,
 			      __u32 is_peer_source)
@@ -142,8 +147,9 @@ __noinline int evaluate_proxy(const struct policy_query *query, struct decision 
 	return 0;
 }
 
-/* Return true if HTTP and TLS rules apply after a `result`: no rule matches, or the direction is
- * open by default. The default that a node reaches its own pods stays. */
+/* Return true if HTTP and TLS rules must be checked after a lookup with this `result`: either no
+ * rule matched, or the flow is allowed only by default. A node's default access to its own pods is
+ * never redirected to Envoy. */
 static __always_inline bool may_be_proxied(const struct policy_query *query,
 					   const struct policy_result *result, bool is_from_host)
 {

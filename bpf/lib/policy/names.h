@@ -18,8 +18,9 @@
 #include "maps/address.h"
 #include "maps/conntrack.h"
 
-/* Return true if the messages of a flow under a DNS rule can be inspected. A TCP connection must
- * have gone to the proxy from its start. One that passes anyway does not wait for a proxy. */
+/* Return true if the messages of a flow under a DNS rule can be inspected. A TCP connection can be
+ * inspected only if it has gone through the proxy from its start. If the proxy is not running, a
+ * connection that is allowed even without the DNS rule passes uninspected. */
 static __always_inline bool can_inspect(const struct policy_query *query,
 					const struct decision *decision,
 					const struct policy_result *result)
@@ -32,8 +33,8 @@ static __always_inline bool can_inspect(const struct policy_query *query,
 
 /* Return the cookie of a policy that allows a flow to `dns->address` by name, or 0.
  *
- * A known flow needs no live address. It continues while its pattern exists, or another one matches
- * its name. */
+ * An existing flow stays allowed after its address has expired from the DNS cache, as long as the
+ * pattern that allowed it exists, or another pattern matches its name. */
 static __always_inline __u32 allow_by_name(struct dns_context *dns, struct flow_name *name)
 {
 	if (name->pattern && cookie_of_pattern(dns, name->pattern))
@@ -54,8 +55,8 @@ static __always_inline __u32 allow_by_name(struct dns_context *dns, struct flow_
 	return 0;
 }
 
-/* Amend the `result` of an egress lookup for the pod behind `ifindex`. `address` is the peer's, or
- * NULL if the peer is a backend of a service. */
+/* Apply DNS and toFQDNs rules to the `result` of an egress lookup for the pod behind `ifindex`.
+ * `address` is the peer's address, or NULL if the peer is a backend of a service. */
 __noinline int evaluate_names(const struct policy_query *query, struct decision *decision,
 			      struct policy_result *result, const struct address *address,
 			      __u32 ifindex)
@@ -72,7 +73,8 @@ __noinline int evaluate_names(const struct policy_query *query, struct decision 
 		cookie = cookie_of_pattern(dns, 0);
 	} else if (!result->is_final && address && is_external_identity(dns->query.identity) &&
 		   find_fqdn_rules(dns)) {
-		/* A flow that another rule allows gets its name too, and outlives that rule. */
+		/* Record the name even if another rule allows the flow, so that the flow continues
+		 * if that rule is removed. */
 		dns->address = *address;
 		decision->depends_on_names = true;
 		cookie = allow_by_name(dns, &decision->name);

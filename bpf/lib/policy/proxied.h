@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Envoy's part in the conntrack entry of an evaluated connection (lib/ct/proxied.h). */
+/* Reads and writes the members of a conntrack entry that send a connection through Envoy
+ * (lib/ct/proxied.h). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -14,7 +15,7 @@
 #include "maps/conntrack.h"
 #include "maps/next_hop.h"
 
-/* Take over Envoy's part in a known connection. */
+/* Copy the listener and Envoy's roles from a connection's previous entry into `proxy`. */
 __noinline int recall_proxy(struct proxy_decision *proxy, const struct ct_entry *old)
 {
 	struct next_hop hop;
@@ -35,7 +36,8 @@ static __always_inline bool involves_proxy(const struct proxy_decision *proxy)
 			proxy->is_broken);
 }
 
-/* Put Envoy into a filled entry; returns false if the packet's sender may not use that entry.
+/* Change a new conntrack entry so that its connection passes through Envoy, or is reset if its
+ * listener has changed. Returns false if the packet's sender may not use the entry.
  *
  * The responder of a broken connection can still send. Its client then acknowledges and gets a RST,
  * so a client that only waits for data does not hang. */
