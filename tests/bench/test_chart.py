@@ -1,4 +1,4 @@
-"""Chart of the data plane: every figure is there, and bars are as long as their values."""
+"""Tests that the data plane's benchmark chart shows every result, with bars drawn to scale."""
 
 import re
 from xml.etree import ElementTree

@@ -1,4 +1,4 @@
-"""Comparison with a former tree: quotients, and what either side runs."""
+"""Tests the comparison of benchmarks between two source trees: the ratios, and which code runs."""
 
 import os
 import signal

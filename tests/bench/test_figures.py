@@ -1,4 +1,4 @@
-"""Figures of the data plane's benchmark, from samples; rule sets and policies that it compares."""
+"""Tests how the data plane benchmark computes rates, and the rule sets and policies it compares."""
 
 import re
 

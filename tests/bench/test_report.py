@@ -1,4 +1,4 @@
-"""Figures: summed up over samples, and printed for people and for programs."""
+"""Tests how benchmark samples are summarised and printed, as text and in machine-readable form."""
 
 import json
 

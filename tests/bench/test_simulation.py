@@ -1,4 +1,4 @@
-"""The command that simulates many seeds: its figures, and what it tells of one that fails."""
+"""Tests the command that runs the simulation with many seeds, and its report of a failing seed."""
 
 import pytest
 

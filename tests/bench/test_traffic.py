@@ -1,4 +1,4 @@
-"""The benchmark's traffic generator, and what it is put to work on."""
+"""Tests the benchmarks' traffic generator and the network setups that it measures."""
 
 import os
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Fixtures that the tests of the programs share."""
+"""Shared fixtures for the tests of the BPF programs."""
 
 import os
 import secrets

@@ -1,13 +1,13 @@
-"""Chaos: faults and changes on a running cluster, and what must hold all the while.
+"""Injects faults and changes into a running cluster, and checks its invariants throughout.
 
 ::
 
     python -m tests.chaos [--minutes 30] [--seed N] [--faults kill,slow-disk] [--first ROUND]
                           [--encrypt]
 
-The seed decides which faults and changes come when, round by round, so a run is played again by its
-seed, and one round of it by ``--first``; the processes keep their own timing. Exit code 1 if
-something didn't hold: what was done before it is above it, and the logs are kept.
+The seed determines each round's faults and changes, so ``--seed`` replays a run, and ``--first``
+starts at a given round. The timing of the processes is not reproduced. If an invariant is violated,
+the exit code is 1, the output shows the preceding actions, and the logs are kept.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Changes of policies and pods, each tried again until it is done."""
+"""Changes policies and pods during a chaos run, and retries each change until it succeeds."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,4 @@
-"""Driver: a cluster with traffic, and rounds of faults and changes on it."""
+"""Drives a chaos run: starts a cluster with traffic, then runs rounds of faults and changes."""
 
 import asyncio
 import signal

@@ -1,4 +1,4 @@
-"""Faults, made on a running cluster and undone."""
+"""Injects faults into a running cluster and reverts them."""
 
 import asyncio
 import shutil

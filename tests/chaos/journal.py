@@ -1,4 +1,4 @@
-"""Journal of a run: what was done and what was found, with times; and why the run failed."""
+"""Records a chaos run's actions and observations with timestamps, and the reason for a failure."""
 
 import time
 

@@ -1,6 +1,4 @@
-"""Keeper of a cluster's processes, as a node's supervisor is: what ends is started again, unless a
-fault holds it down.
-"""
+"""Restarts cluster processes that exit during a chaos run, unless a fault must keep them down."""
 
 import asyncio
 from collections import Counter

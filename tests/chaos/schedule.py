@@ -1,7 +1,7 @@
-"""Schedule of a run: which faults and changes come when. Pure: the seed decides, and nothing else.
+"""Computes a chaos run's schedule of faults and changes from its seed alone.
 
-A run consists of rounds. In each, faults overlap with changes; then everything heals, and what must
-hold is compared. A round doesn't depend on those before it, so that it can be played alone.
+In each round, faults overlap with changes. Then all faults are reverted and the invariants are
+checked. Rounds are independent, so each can be replayed alone.
 """
 
 from collections.abc import Callable, Collection, Sequence

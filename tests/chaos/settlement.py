@@ -1,4 +1,4 @@
-"""Comparison at the end of a round: all has healed, and is as it was asked for."""
+"""Checks after each chaos round that the cluster has recovered and has the requested state."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Schedules: the seed decides, and nothing else."""
+"""Tests that a chaos schedule depends only on its seed and contains the requested faults."""
 
 from tests.chaos.driver import SHAPE
 from tests.chaos.schedule import STEADY_GROUP, Act, Fault, Kind, plan_round

@@ -1,4 +1,4 @@
-"""Outlooks of flows: what is certain, and what isn't while a change or a fault is under way."""
+"""Tests which flow outcomes the chaos model accepts while a change or a fault is in progress."""
 
 from typing import cast
 

@@ -1,5 +1,5 @@
-"""Traffic between pods all the while, each attempt judged by what is certain of its flow: new
-connections, and datagrams of one flow that lasts as long as its pod.
+"""Sends traffic between pods throughout a chaos run, and checks each attempt against the model. It
+uses new connections, and UDP flows that last as long as their pod.
 """
 
 import asyncio

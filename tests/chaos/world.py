@@ -1,8 +1,8 @@
-"""World as the driver knows it: of everything that it changes, the values that may be in force; and
-so of each flow, whether it may pass and whether it may fail. Pure.
+"""Models the states that a cluster may be in during a chaos run, and thus whether each flow may
+pass or fail.
 
-A request that nobody has answered may have been carried out, or may be later; one that was accepted
-is in force somewhere, or not yet. Only what is certain convicts.
+A request without a response may have taken effect, or may do so later. An accepted change may not
+have reached every node. An outcome is a violation only if no possible state explains it.
 """
 
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Convergence: the kernels' maps hold what follows from etcd alone, and nothing else."""
+"""Checks that the nodes' BPF maps converge to exactly the state computed from etcd."""
 
 import asyncio
 import time

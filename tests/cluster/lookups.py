@@ -1,4 +1,4 @@
-"""Lookups from a pod at its node's resolver."""
+"""Sends DNS queries from a pod to its node's resolver."""
 
 import json
 import subprocess

@@ -1,4 +1,6 @@
-"""Scrapes of a cluster's processes, by a test itself and by a real Prometheus in its hub."""
+"""Scrapes a cluster's metrics, directly or with a real Prometheus in the control plane's
+namespace.
+"""
 
 import json
 import shutil

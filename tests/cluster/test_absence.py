@@ -1,6 +1,6 @@
-"""Absences longer than every timer: what exists stays while whoever keeps it hangs or is dead.
+"""Tests that cluster state survives when a process hangs or is down for longer than every timeout.
 
-The timers are shortened by configuration, not the faults.
+The tests configure short timeouts, so that the outages really exceed them.
 """
 
 import asyncio

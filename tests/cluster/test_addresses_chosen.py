@@ -1,5 +1,5 @@
-"""Addresses that users choose, on a cluster with permissions: pools, reserved and fixed ones; and
-drained nodes.
+"""Tests address pools, reserved and fixed addresses, and drained nodes, with permissions
+enabled.
 """
 
 import json

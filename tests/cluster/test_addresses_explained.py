@@ -1,4 +1,6 @@
-"""Explanations of flows to and from addresses, against the packets: own node, other nodes, pods."""
+"""Compares policy explanations for IP addresses of nodes and pods with the verdicts of real
+packets.
+"""
 
 import asyncio
 import json

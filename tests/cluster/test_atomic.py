@@ -1,6 +1,4 @@
-"""A revision of policies that concerns several subjects of a node comes into force there by one
-switch.
-"""
+"""Tests that a policy revision takes effect atomically for all affected pods of a node."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""``cilia backup`` and ``restore``: whole, verified, and refused where they would harm.
+"""Tests that ``cilia backup`` and ``restore`` are complete, verified, and refused when unsafe.
 
 What a restore does to a cluster is in ``test_restore.py``.
 """

@@ -1,6 +1,4 @@
-"""Bad input at the user's border: a clear message that names field and value, a non-zero exit, and
-nothing changed.
-"""
+"""Tests that invalid user input changes nothing, exits non-zero, and names the field and value."""
 
 import os
 import subprocess

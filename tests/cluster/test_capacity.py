@@ -1,4 +1,6 @@
-"""A policy that a node has no room for is refused with the numbers, and what is in force stays."""
+"""Tests that a policy too large for a node's map is rejected with the entry counts, and that the
+current policy stays enforced.
+"""
 
 import json
 import os

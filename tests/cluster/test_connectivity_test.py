@@ -1,5 +1,5 @@
-"""``cilia connectivity test`` passes on a cluster that is well, fails where something isn't, and
-leaves nothing.
+"""Tests that ``cilia connectivity test`` passes on a healthy cluster, detects faults and
+cleans up.
 """
 
 import argparse

@@ -1,6 +1,6 @@
-"""Examples of the documentation work as they are pasted, to the letter.
+"""Tests that the documentation's examples work exactly as printed.
 
-They use names that a developer may have in use, so they get mounts and processes of their own.
+They run in private mount and PID namespaces, because their names may be in use on the machine.
 """
 
 import re

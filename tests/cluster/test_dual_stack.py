@@ -1,6 +1,4 @@
-"""Both families in one cluster: every pair of pods, every protocol, allowed and denied, and the
-hosts.
-"""
+"""Tests allowed and denied IPv4 and IPv6 traffic between all pods and hosts, for each protocol."""
 
 import asyncio
 import os

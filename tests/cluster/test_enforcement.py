@@ -1,4 +1,4 @@
-"""Enforcement mode and audit on real packets, changed while they flow."""
+"""Tests changing the policy enforcement mode and audit mode under real traffic."""
 
 import asyncio
 import json

@@ -1,5 +1,5 @@
-"""Everything is killed while traffic runs and policies change: nothing is lost, nothing leaks, all
-converge.
+"""Kills each kind of process under traffic and policy changes. No allowed packet may be lost, no
+denied packet may pass, and all nodes must converge.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""First packets of new identities: a pod that is ready is known where policy names it."""
+"""Tests that policy on every node allows the first packet of a ready pod with a new identity."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""A policy by name that is generated from traffic without any policy allows just that traffic."""
+"""Tests that a DNS-based policy generated from recorded traffic allows exactly that traffic."""
 
 from contextlib import closing
 

@@ -1,5 +1,5 @@
-"""A cluster on this machine: comes up healthy, keeps to itself, and goes without a trace, whatever
-became of its starter.
+"""Tests that a local cluster starts healthy, is isolated, and can be removed completely, even if
+the process that started it has died.
 """
 
 import json

@@ -1,5 +1,5 @@
-"""A directory of several hundred policies is one revision: planned, applied, watched, rolled back;
-or refused whole.
+"""Tests planning, applying, watching and rolling back hundreds of policies as one atomic
+revision.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Nodes boot, leave, and join under another name, while the others' pods talk."""
+"""Tests that nodes reboot, leave and rejoin under a new name while other nodes carry traffic."""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""Explanations against real packets, and the way back from a change that was a mistake."""
+"""Compares policy explanations with real packets, and tests rolling back a wrong change."""
 
 import asyncio
 import json

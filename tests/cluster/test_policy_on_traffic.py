@@ -1,5 +1,5 @@
-"""Policies decide over real packets, between all pairs of pods, on one node and across nodes,
-through live changes.
+"""Tests policy verdicts on real traffic between all pods, within and across nodes, as policies
+change.
 """
 
 import pytest

@@ -1,4 +1,4 @@
-"""A node's addresses grow with its pods, over the edge of a block."""
+"""Tests that a node gets another address block when needed, and delays reuse of freed addresses."""
 
 import pytest
 

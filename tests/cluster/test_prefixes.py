@@ -1,6 +1,4 @@
-"""Peers by address, on real traffic to a world beyond the nodes: by prefix, with exceptions, by
-group, as they change.
-"""
+"""Tests CIDR rules, their exceptions and changing CIDR groups on real traffic to external hosts."""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,5 +1,5 @@
-"""Peers by address, as policies and processes come and go: what was always allowed passes, what
-never was never does.
+"""Tests that CIDR rules give no transient wrong verdict while policies change and processes
+restart.
 """
 
 import asyncio

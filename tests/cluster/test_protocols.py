@@ -1,4 +1,4 @@
-"""Protocols beside TCP and UDP between nodes: what policy allows arrives; explanations say so."""
+"""Tests policy verdicts and explanations for protocols other than TCP and UDP, between nodes."""
 
 import asyncio
 import json

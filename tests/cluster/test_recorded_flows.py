@@ -1,4 +1,4 @@
-"""Real packets are recorded, and what is concluded from the record is what packets then meet."""
+"""Tests that what-if results and policies derived from recorded flows match real verdicts."""
 
 import json
 import subprocess

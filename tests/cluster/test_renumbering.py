@@ -1,4 +1,6 @@
-"""A running cluster gets its id for a mesh, and its pods get identities of that range."""
+"""Tests assigning a mesh cluster ID to a running cluster, which moves pods to a new
+identity range.
+"""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Two replicas of each service: one hangs, or is killed and stays dead; the other goes on."""
+"""Tests that a component's second replica takes over when the first hangs or is killed."""
 
 import asyncio
 

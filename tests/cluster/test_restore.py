@@ -1,5 +1,5 @@
-"""etcd is restored from a backup while everything runs: what people had decided is again as it was,
-what lives stays, and no packet is lost or let through that shouldn't be.
+"""Tests restoring etcd under traffic: user configuration returns to the backup's state, running
+pods stay, and no packet is wrongly dropped or allowed.
 """
 
 import asyncio

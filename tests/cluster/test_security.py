@@ -1,4 +1,4 @@
-"""A cluster with mutual TLS: nothing that it does is refused, and credentials change under
+"""Tests that a cluster with mutual TLS has sufficient permissions and rotates credentials under
 traffic.
 """
 

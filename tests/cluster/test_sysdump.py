@@ -1,4 +1,6 @@
-"""``cilia sysdump`` has what support needs, says what it lacks, and keeps every secret."""
+"""Tests that ``cilia sysdump`` collects diagnostics, lists missing parts and includes no
+secrets.
+"""
 
 import io
 import json

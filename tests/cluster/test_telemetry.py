@@ -1,4 +1,4 @@
-"""A cluster as Prometheus and a collector see it: metrics, flows, and a trace for each change."""
+"""Tests a cluster's metrics, flows and traces, as Prometheus and an OTLP collector receive them."""
 
 import os
 import socket

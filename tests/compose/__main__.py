@@ -1,8 +1,8 @@
-"""compose.yaml from end to end on a real engine: ``python -m tests.compose``, or ``make compose``.
+"""End-to-end test of compose.yaml on real Docker: ``python -m tests.compose``, or ``make compose``.
 
-Each step stands on those before it; the exit code is 1 if one fails. Before the first it shows
-whether an engine can run here, and its containers reach the registries: where not, that is a
-failure, too, unless ``--allow-skip`` is given.
+Each step builds on the previous ones, and the exit code is 1 if any fails. The test first checks
+that Docker can run and that its containers reach the registries. If not, it fails unless
+``--allow-skip`` is given.
 """
 
 import argparse

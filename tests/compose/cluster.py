@@ -1,4 +1,4 @@
-"""Cluster of compose.yaml, as a user of `docker compose` has it."""
+"""Controls the cluster of compose.yaml through ``docker compose``, as a user would."""
 
 import json
 from collections.abc import Iterator

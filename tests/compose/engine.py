@@ -1,4 +1,4 @@
-"""Docker engine in namespaces of its own: processes, mounts, network and cgroup end with it.
+"""Runs a Docker engine in private namespaces, so that it leaves nothing behind on the machine.
 
 It reaches the package registries by user-mode networking (slirp4netns), so nothing of this
 machine's network is changed.

@@ -1,4 +1,4 @@
-"""A step that uses the image's Envoy."""
+"""The Compose test step that enforces an HTTP rule with the image's Envoy."""
 
 from laboratory.wait import block_until
 from tests.compose.application import shell

@@ -1,7 +1,6 @@
-"""Programs of a Docker engine, out of Debian's packages: unpacked, not installed.
+"""Unpacks Docker's programs from Debian's packages, without installing them.
 
-They lie in build/compose, so that only the first run fetches them. apt checks each against the
-archive's signature.
+They are cached in build/compose. apt verifies each package against the archive's signature.
 """
 
 import json

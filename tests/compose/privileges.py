@@ -1,5 +1,5 @@
-"""Privileges of compose.yaml's containers: as docs/security.md lists them, and as the kernel has
-them.
+"""Reads the Compose containers' privileges from docs/security.md and from the kernel, for
+comparison.
 """
 
 import re

@@ -1,7 +1,7 @@
-"""Attempts to talk to servers by TLS, as a script: ``stranger.py DIRECTORY HOST:PORT...``.
+"""Script that attempts TLS connections: ``stranger.py DIRECTORY HOST:PORT...``.
 
-Each server is tried without a certificate, and with that of the directory. Prints a word for each
-try: ``answered`` or ``refused``. Who can't reach a server fails.
+It tries each server without a certificate and with the one in DIRECTORY, and prints ``answered`` or
+``refused`` for each attempt. It fails if a server is unreachable.
 """
 
 import socket

@@ -1,4 +1,4 @@
-"""Viewer at the machine's ports: ``viewer.py CREDENTIALS TOKEN`` fails unless hubble shows all."""
+"""Script that checks hubble through the host's published ports: ``viewer.py CREDENTIALS TOKEN``."""
 
 import asyncio
 import sys

@@ -1,4 +1,6 @@
-"""A fake bus: a broker in memory that delivers at once, and loses what a test wants lost."""
+"""An in-memory fake of NATS that delivers immediately and drops the messages that a test
+selects.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping

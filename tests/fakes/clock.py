@@ -1,4 +1,4 @@
-"""Fake time: an event loop whose clock jumps to the next timer when nobody has anything to do."""
+"""An event loop with a fake clock, which jumps to the next timer when all tasks are idle."""
 
 import asyncio
 import functools

@@ -1,4 +1,4 @@
-"""A fake candidate, whose leadership a test sets."""
+"""A fake leader-election candidate, whose leadership the test controls."""
 
 from dataclasses import dataclass, field
 

@@ -1,4 +1,4 @@
-"""A fake etcd: keys, revisions, transactions, leases and watches in memory, and failures to order.
+"""An in-memory fake of etcd: keys, revisions, transactions, leases, watches and fault injection.
 
 It is compared with the real one in tests/unit/kvstore/test_fake.py.
 """

@@ -1,8 +1,8 @@
-"""Cilia with real Kubernetes: ``python -m tests.kubernetes``, or ``make kubernetes``.
+"""Tests Cilia with real Kubernetes: ``python -m tests.kubernetes``, or ``make kubernetes``.
 
-First the tests that need only an API server; then Cilia is installed on a cluster of two nodes, for
-the scenarios and upstream's specs. The exit code is 1 if anything fails. Where Kubernetes can't be
-had or run, that is a failure, too, unless ``--allow-skip`` is given.
+The tests that need only an API server run first. Cilia is then installed on a two-node cluster for
+the scenarios and the upstream specs. The exit code is 1 if anything fails. It is also 1 if
+Kubernetes cannot be obtained or run, unless ``--allow-skip`` is given.
 """
 
 import argparse

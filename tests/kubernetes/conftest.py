@@ -1,4 +1,4 @@
-"""Real Kubernetes for tests, which are skipped with the reason where it isn't to be had."""
+"""Fixtures for real Kubernetes. They skip the test, with a reason, if Kubernetes is unavailable."""
 
 from collections.abc import Iterator
 from pathlib import Path

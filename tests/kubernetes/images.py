@@ -1,7 +1,7 @@
-"""Images for the nodes: ``python -m tests.kubernetes.images`` gives a cluster those of this tree.
+"""Builds this tree's images and loads them into a cluster: ``python -m tests.kubernetes.images``.
 
-The Dockerfile's are built by a real engine, and kept until what they depend on changes. That takes
-minutes, so the tree's own packages lie on top as one more layer, which takes seconds.
+Building the Dockerfile takes minutes, so its images are cached until their inputs change. The
+tree's own packages are added as one more layer, which takes seconds.
 """
 
 import argparse

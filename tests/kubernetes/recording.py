@@ -1,8 +1,11 @@
-"""Recording of what a real API server says, for ``make test`` to replay.
+"""Records a real API server's responses, for ``make test`` to replay.
 
-``python -m tests.kubernetes.recording``: a list of pods in two pages; a watch in which ``web`` is
-relabelled and gets a state, ``late`` is bound and ``goes`` is deleted, among bookmarks; and a watch
-from a version that is forgotten.
+``python -m tests.kubernetes.recording`` records:
+
+- a list of pods in two pages;
+- a watch with bookmarks, in which ``web`` gets new labels and a status, ``late`` is bound to a
+  node, and ``goes`` is deleted;
+- a watch from an expired resource version.
 """
 
 import json

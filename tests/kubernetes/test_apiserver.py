@@ -1,4 +1,4 @@
-"""The laboratory's API server is one that other tests can rely on."""
+"""Tests the API server fixture itself: authorisation, auditing and persistence."""
 
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.kubernetes.clients import Clients

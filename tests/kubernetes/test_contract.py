@@ -1,4 +1,4 @@
-"""One contract for the double and the real API server, through our client."""
+"""Tests that the fake and the real Kubernetes API server behave alike towards Cilia's client."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Our definitions in the real API server: what they refuse, and how they replace others."""
+"""Tests Cilia's CRDs in a real API server: validation, and the replacement of existing CRDs."""
 
 import copy
 import re

@@ -1,4 +1,4 @@
-"""The definitions of pod pools and local redirect policies in the real API server."""
+"""Tests the CRDs of pod pools and local redirect policies in a real API server."""
 
 import json
 

@@ -1,4 +1,6 @@
-"""One cluster with the shop's traffic, one browser, and a fresh page that must log no error."""
+"""Fixtures for browser tests: a cluster with sample traffic, and a fresh page that must log no
+error.
+"""
 
 from collections.abc import Iterator
 

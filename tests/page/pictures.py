@@ -1,4 +1,4 @@
-"""Pictures of the page for docs/web, from a cluster with traffic: ``make pictures``."""
+"""Takes the screenshots for docs/web from a cluster with traffic: ``make pictures``."""
 
 from base64 import b64decode
 from collections.abc import Iterator

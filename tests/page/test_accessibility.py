@@ -1,4 +1,4 @@
-"""The page for everybody: by axe-core in both themes and three widths, and without a pointer."""
+"""Tests the web page's accessibility: axe-core in both themes at three widths, and keyboard use."""
 
 import pytest
 from playwright.sync_api import Page, expect

@@ -1,4 +1,4 @@
-"""The page in a hostile world: no token, a foreign site, markup in names."""
+"""Tests the web page's security: a missing token, cross-origin requests, and markup in names."""
 
 import msgspec
 import pytest

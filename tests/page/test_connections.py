@@ -1,4 +1,4 @@
-"""Rows, details, filters by click and fading arrows, against the connections that caused them."""
+"""Tests the web page's rows, details, click filters and fading arrows against real connections."""
 
 import re
 import socket

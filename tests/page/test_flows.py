@@ -1,4 +1,4 @@
-"""Map, table, explanation, what-if and history, against the traffic that the shop has."""
+"""Tests the web page's map, table, explanation, what-if and history against sample traffic."""
 
 import re
 

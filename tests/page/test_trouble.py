@@ -1,4 +1,4 @@
-"""The page while parts of the cluster hang or die."""
+"""Tests the web page while parts of the cluster hang or crash."""
 
 import re
 

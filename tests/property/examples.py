@@ -1,4 +1,4 @@
-"""Number of examples that the property tests of policy draw: more if that is asked for.
+"""Sets how many examples the property tests of policy generate.
 
 ``CILIA_EXAMPLES=10 .venv/bin/python -m pytest tests/property`` draws ten times as many.
 """

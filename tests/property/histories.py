@@ -1,8 +1,7 @@
-"""Long random histories of policies, identities, endpoints and modes: incremental against full, and
-against brute force.
+"""Applies long random sequences of changes to policies, identities, endpoints and modes, and
+compares the incremental policy engine with a full recomputation and a brute-force model.
 
-``python -m tests.property.histories --steps 100000 [--seed N]`` prints what it did and how long it
-took.
+``python -m tests.property.histories --steps 100000 [--seed N]`` prints a summary and the run time.
 """
 
 import argparse

@@ -1,7 +1,7 @@
-"""A policy evaluator that knows nothing of selectors' indexes, prefixes, map states or precedence.
+"""A brute-force policy evaluator, used as the reference for the policy engine.
 
-It asks each rule of each policy whether it speaks about a flow; that is all. The engine is measured
-against it.
+It matches every rule against the flow, without selector indexes, prefix tables, map states or
+precedence values.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
-"""Addresses of pods, with real agents' pools and registrations against real ipam over a fake etcd:
-no two pods of the cluster ever have one, whatever is lost, late, killed, removed or behind.
+"""Tests that no two pods ever share an address, despite lost or late messages, crashes and
+removals.
 
-The model is a set: the addresses of all published pods, which must be as many as these pods have.
+The agents' real allocation and registration code runs against the real ipam over a fake etcd.
 """
 
 import asyncio

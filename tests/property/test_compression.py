@@ -1,4 +1,6 @@
-"""Compression of maps changes no verdict: against a list of rule entries, searched whole."""
+"""Tests that compressing a policy map changes no verdict, compared with a linear search of its
+rules.
+"""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,5 @@
-"""The clusters of a mesh reach their target, and no node sends what another node would drop.
+"""Tests that a mesh reaches its target encryption state, and no node sends packets that another
+drops.
 
 Nodes may be in either step of their cluster's plan, and clusters see each other's progress late.
 """

@@ -1,6 +1,4 @@
-"""Explanations, which read rules, against map states, which the kernel reads: they agree on every
-flow.
-"""
+"""Tests that policy explanations agree with the computed policy map entries on every flow."""
 
 from functools import cache
 from itertools import product

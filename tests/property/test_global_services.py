@@ -1,5 +1,5 @@
-"""Random histories of global services and of what remote clusters share: the merged backends equal
-a brute-force model's, however events are batched, and ours are those of a cluster without a mesh.
+"""Tests global Services under random changes. The merged backends equal a brute-force model's,
+however events are batched, and the local backends are the same as without a mesh.
 """
 
 from collections import Counter

@@ -1,5 +1,5 @@
-"""Some long random histories in the usual run; ``python -m tests.property.histories`` plays as many
-as you like.
+"""Tests the policy engine with a few long sequences of random changes. ``python -m
+tests.property.histories`` runs more.
 """
 
 import random

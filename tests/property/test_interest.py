@@ -1,4 +1,6 @@
-"""Nodes that know only the addresses that their policy tells apart decide as if they knew all."""
+"""Tests that a node reaches the same verdicts when it knows only the addresses that its policy
+selects.
+"""
 
 from hypothesis import HealthCheck, given, settings
 

@@ -1,5 +1,5 @@
-"""Random histories of objects, pods, nodes, marks and damage: the loadbalancer's tables equal a
-full recomputation, however events are batched, and no frontend is two services'.
+"""Tests the loadbalancer under random changes and corruption. Its tables equal a full
+recomputation, however events are batched, and no two Services share a frontend.
 """
 
 from collections import Counter

@@ -1,5 +1,5 @@
-"""Connections over random histories, against sets of addresses: no two clusters ever have the same
-id, name or address, and nobody is refused who takes nothing from another.
+"""Tests random sequences of mesh connections: no two clusters ever share an ID, name or address,
+and no cluster is rejected without a conflict.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""The engine against the model, and against itself: whatever happened before, the state decides."""
+"""Tests that the policy engine matches a brute-force model, whatever the order of earlier
+changes.
+"""
 
 import pytest
 from hypothesis import HealthCheck, given, settings

@@ -1,4 +1,6 @@
-"""Every step of a plan leaves each packet its old verdict or its new one."""
+"""Tests that each step of a policy map update gives every packet either its old or its
+new verdict.
+"""
 
 from collections.abc import Mapping
 

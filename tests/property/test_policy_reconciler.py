@@ -1,4 +1,6 @@
-"""Policy of a node after any order of changes, releases and grace periods is the resolved one."""
+"""Tests that a node's policy maps converge after any order of changes, releases and grace
+periods.
+"""
 
 import asyncio
 from functools import partial

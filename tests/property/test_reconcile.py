@@ -1,4 +1,6 @@
-"""Reconciler's plan against a brute-force model: the table ends as desired, whatever fails."""
+"""Tests against a brute-force model that the reconciler reaches the desired state despite
+failures.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,6 @@
-"""Any history of objects, disconnections and replays ends in the state of a fresh list."""
+"""Tests that the Kubernetes reflector matches a fresh list after any changes, disconnections and
+replays.
+"""
 
 import asyncio
 import tempfile

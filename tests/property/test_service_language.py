@@ -1,4 +1,6 @@
-"""Damaged objects: each is refused by its field, or can be stored and fits the maps."""
+"""Tests that each randomly corrupted load-balancing object is either rejected, naming the field, or
+can be stored and fits the BPF maps.
+"""
 
 import json
 from collections.abc import Iterator

@@ -1,5 +1,5 @@
-"""Whatever the network loses, doubles or reorders: once a beacon and a snapshot get through, a
-subscriber and the owner agree.
+"""Tests that a table's subscriber converges despite lost, duplicated and reordered messages, once a
+beacon (the publisher's heartbeat) and a snapshot arrive.
 """
 
 from random import Random

@@ -1,5 +1,5 @@
-"""Trials in any history, several at once, also of prefixes without an identity: who hears the
-differences holds what a new resolver computes from etcd.
+"""Tests that policy dry runs, also concurrent ones and those with new CIDRs, have no side effects:
+subscribers always have the state that a new resolver computes from etcd.
 """
 
 from itertools import product

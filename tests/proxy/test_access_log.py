@@ -1,4 +1,4 @@
-"""What a real Envoy logs, as the flows that the agent makes of it."""
+"""Tests the flows that the agent derives from a real Envoy's access log."""
 
 import ssl
 from contextlib import suppress

@@ -1,4 +1,6 @@
-"""The scan of what the images carry: it names what is known, and never takes silence for health."""
+"""Tests that the images' vulnerability scan reports known issues and never treats missing data as
+clean.
+"""
 
 import json
 import zipfile

@@ -1,5 +1,5 @@
-"""The services' calls, as a test asks them; ``unavailable`` and ``busy`` are asked again for a
-while, as agents do.
+"""Sends requests to control-plane components, retrying ``unavailable`` and ``busy`` as
+agents do.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A real etcd and a real broker for all tests here, and a cluster of its own for each."""
+"""Fixtures that share a real etcd and NATS, and give each test a separate cluster on them."""
 
 import os
 import secrets

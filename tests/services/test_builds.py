@@ -1,4 +1,6 @@
-"""Builds travel from heartbeats and replicas to ``cilia version``, over a real bus."""
+"""Tests that ``cilia version`` receives the build versions of agents and replicas over
+real NATS.
+"""
 
 from cilia.client.session import Session
 from cilia.commands.admin.running_builds import request_builds

@@ -1,4 +1,4 @@
-"""Services refuse an etcd that a newer release has written to."""
+"""Tests that components refuse an etcd that a newer release has written to."""
 
 import pytest
 

@@ -1,5 +1,5 @@
-"""An etcd whose database is full: services go on with what there is, say why they change nothing,
-and need no restart once there is room.
+"""Tests that components keep running when etcd is full, explain why changes fail, and recover
+without a restart.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""An etcd of three members as ``cilia status`` tells of it: whole, full, and falling apart."""
+"""Tests how ``cilia status`` reports a three-member etcd that is healthy, full or losing quorum."""
 
 import asyncio
 from collections.abc import Iterator

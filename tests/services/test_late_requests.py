@@ -1,5 +1,5 @@
-"""Requests whose callers have given up while a replica hung: however far they had come, nothing of
-them is written any more.
+"""Tests that a request that timed out while a replica hung writes nothing when the
+replica resumes.
 """
 
 import asyncio

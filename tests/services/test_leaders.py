@@ -1,5 +1,5 @@
-"""Leaders that can't do their work, whatever cuts them off: they step down, say why, and another
-replica leads.
+"""Tests that a leader that is cut off steps down with a reason, and that another replica takes
+over.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""The operator over real etcd and NATS: it tells of what other services have, and takes it back."""
+"""Tests that the operator reports cluster problems and clears them again, with real etcd
+and NATS.
+"""
 
 import asyncio
 

@@ -1,6 +1,5 @@
-"""Permissions on a real bus and in a real etcd, by certificate: a cluster works with exactly these,
-and a compromised agent can't pass for another node, for a service or for a person, nor hear what is
-not its own.
+"""Tests certificate-based permissions in real NATS and etcd. They suffice for a working cluster,
+and a compromised agent cannot impersonate a node, component or user, or read their messages.
 """
 
 import asyncio

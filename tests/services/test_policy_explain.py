@@ -1,4 +1,4 @@
-"""``policy.explain`` asked over the bus, of the service with its real engine and a real kvstore."""
+"""Tests the ``policy.explain`` request over NATS, with the real policy engine and etcd."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,5 +1,5 @@
-"""Revisions of policy: written with their change, told with author and diff, and the way back in
-one transaction.
+"""Tests policy revisions: they are stored with each change, show author and diff, and roll back
+atomically.
 """
 
 import asyncio

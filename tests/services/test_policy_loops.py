@@ -1,5 +1,5 @@
-"""The policy service's loops around an engine of one rule: a policy's document is the label that it
-lets in.
+"""Tests the policy component's loops with a fake engine, whose policies each allow a
+single label.
 """
 
 import asyncio

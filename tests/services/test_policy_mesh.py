@@ -1,4 +1,4 @@
-"""The policy service over what the mesh has stored in a real kvstore."""
+"""Tests the policy component with remote clusters' state in a real etcd."""
 
 import msgspec
 

@@ -1,5 +1,5 @@
-"""Changes that name new prefixes, by the services of policy and identity together: the engine runs
-once for each, and what is refused leaves nothing that is in use.
+"""Tests policy changes with new CIDRs, across the policy and identity components. Each change is
+resolved once, and the CIDRs of a rejected change are garbage-collected.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""``toServices`` by the services of policy and identity together, over objects in etcd."""
+"""Tests ``toServices`` rules across the policy and identity components, with objects in etcd."""
 
 import asyncio
 import json

@@ -1,5 +1,5 @@
-"""A watched directory: its files are the policies, whatever happens to files, watcher and the
-policies of others.
+"""Tests that policies follow a watched directory, despite file changes, watcher failures and
+conflicts.
 """
 
 import asyncio

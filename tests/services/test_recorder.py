@@ -1,5 +1,5 @@
-"""The recorder as processes: nothing that was answered is lost, one of many records, shadows are
-judged.
+"""Tests recorder processes: acknowledged flows survive a crash, only one replica records, and
+shadow policies are evaluated.
 """
 
 import asyncio

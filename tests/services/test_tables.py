@@ -1,4 +1,4 @@
-"""The tables of identity and ipam as an agent hears them."""
+"""Tests that subscribers receive the tables that identity and ipam publish."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

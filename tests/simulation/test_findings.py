@@ -1,7 +1,6 @@
-"""Faults that Cilia had, each as the shortest history that showed it.
+"""Regression tests, each with the shortest sequence of simulated events that reproduced a bug.
 
-A history says what people and machines do; what must hold is the same for all
-(laboratory.simulation.world.invariants and .recomputation).
+All tests check the same invariants (laboratory.simulation.world.invariants and .recomputation).
 """
 
 import pytest

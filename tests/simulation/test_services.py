@@ -1,4 +1,6 @@
-"""Services through faults of the whole control plane, and that the simulation would notice."""
+"""Tests Services under simulated control-plane faults, and that the simulation detects wrong
+results.
+"""
 
 import pytest
 

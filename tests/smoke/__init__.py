@@ -1,1 +1,1 @@
-"""One small cluster for each routing mode: the main job from end to end, in seconds."""
+"""End-to-end smoke tests that take seconds, on one small cluster per routing mode."""

@@ -1,4 +1,4 @@
-"""Contradictions between the tables of pools, nodes and endpoints, each named once."""
+"""Tests that each inconsistency between the pool, node and endpoint tables is reported once."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Times of changes, their figures, and a run that is cut short."""
+"""Tests how the mesh benchmark times changes, and that an interrupted run keeps its results."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Simulated clusters can be of one mesh, and export what a real one would."""
+"""Tests that the mesh benchmark's simulated clusters do not conflict and export realistic data."""
 
 from itertools import islice
 

@@ -1,4 +1,4 @@
-"""State that a simulated agent starts with is what a former agent would have left."""
+"""Tests that the mesh benchmark prepares the same agent state that a real agent leaves behind."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A failed phase is reported, and loses no figures."""
+"""Tests that the scale benchmark reports a failed phase and keeps its measurements."""
 
 from bench.report import Figure
 from bench.scale.phases import Figures, Phases, figure

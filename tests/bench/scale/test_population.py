@@ -1,4 +1,4 @@
-"""Population of the simulated cluster: equally full nodes, and policies that the language takes."""
+"""Tests that the scale benchmark spreads pods evenly over nodes and generates valid policies."""
 
 from collections import Counter
 

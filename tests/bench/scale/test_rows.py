@@ -1,4 +1,4 @@
-"""Rows that are written in bulk are those that the services write."""
+"""Tests that the scale benchmark's bulk writes equal the records that real components write."""
 
 import re
 from random import Random

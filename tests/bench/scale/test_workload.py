@@ -1,4 +1,4 @@
-"""The measured cluster has the proportions that its figures claim."""
+"""Tests that the scale benchmark's cluster has the proportions that its results state."""
 
 from collections import Counter
 

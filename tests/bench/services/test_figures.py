@@ -1,4 +1,4 @@
-"""The parts of bench.services measure what they say."""
+"""Tests that each part of the Service benchmark (bench.services) measures the path it names."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The rivals of bench.services do what kube-proxy's rules do."""
+"""Tests that the baseline rule sets of the Service benchmark behave like kube-proxy's rules."""
 
 import os
 from collections import Counter

@@ -1,1 +1,1 @@
-"""Explanations and what-if of random flows, compared with what the programs decide."""
+"""Compares policy explanations and what-if results with the BPF verdicts for random flows."""

@@ -1,4 +1,7 @@
-"""``python -m tests.bpf.agreement [--flows N] [--seed N]``: a campaign as long as one likes."""
+"""Compares policy explanations with the BPF programs' verdicts for any number of random flows.
+
+Usage: ``python -m tests.bpf.agreement [--flows N] [--seed N]``
+"""
 
 from argparse import ArgumentParser
 from time import monotonic

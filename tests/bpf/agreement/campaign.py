@@ -1,5 +1,5 @@
-"""Flow by flow: the programs against explanation, what-if and map state; the first difference ends
-it.
+"""Compares each flow's BPF verdict with its explanation, what-if result and computed policy map.
+The run stops at the first difference.
 """
 
 from collections import Counter

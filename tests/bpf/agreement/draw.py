@@ -1,6 +1,4 @@
-"""Random clusters: policies as users write them, pods with labels and named ports, addresses
-outside.
-"""
+"""Generates random clusters: policies, pods with labels and named ports, and external addresses."""
 
 import json
 from collections.abc import Callable

@@ -1,6 +1,4 @@
-"""A node whose maps hold a described cluster: entries written by the agent's own code, as its plans
-say.
-"""
+"""Writes a generated cluster into a node's BPF maps, using the agent's own code."""
 
 import struct
 from dataclasses import dataclass, field

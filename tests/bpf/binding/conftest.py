@@ -1,4 +1,4 @@
-"""Objects compiled once for all tests of the binding."""
+"""Fixtures that compile BPF objects once for all tests of the libbpf binding."""
 
 from collections.abc import Iterator
 from pathlib import Path

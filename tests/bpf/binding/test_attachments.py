@@ -1,5 +1,5 @@
-"""The agent's programs on devices that others use too: in front of theirs, replaced in place, and
-the only thing to go.
+"""Tests attaching the agent's BPF programs to devices that also have third-party programs. Cilia's
+programs run first and are replaced in place, and no other program is detached.
 """
 
 import ctypes

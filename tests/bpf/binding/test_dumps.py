@@ -1,4 +1,4 @@
-"""Dumps of a real kernel whose devices come and go meanwhile: whole, or repeated."""
+"""Tests that netlink dumps are complete or retried when devices change during the dump."""
 
 import subprocess
 from collections.abc import Iterator

@@ -1,5 +1,5 @@
-"""Links in a network namespace: replaced under traffic without loss, adopted after a death, never
-doubled.
+"""Tests that BPF links are replaced without packet loss, adopted after a crash and not
+duplicated.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Maps: elements and batches, what happens when one is full, and memory shared with programs."""
+"""Tests access to BPF maps: single elements, batches, full maps and memory-mapped values."""
 
 from typing import Any
 

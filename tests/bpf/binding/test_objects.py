@@ -1,6 +1,4 @@
-"""Loading of objects: configuration by name, pins that are adopted, and errors that name what is
-wrong.
-"""
+"""Tests loading BPF objects: setting constants, reusing pinned maps, and error messages."""
 
 import os
 import signal

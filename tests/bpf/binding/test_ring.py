@@ -1,4 +1,6 @@
-"""The ring buffer: every record once and in order, within a budget, and from an event loop."""
+"""Tests that the BPF ring buffer reader delivers each record once and in order, respects its read
+budget, and works with an event loop.
+"""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,4 +1,6 @@
-"""bpf/proxy.c with a socket of this process, so that the kernel matrix needs no Envoy."""
+"""Tests how bpf/proxy.c steers connections to a listener. A plain socket replaces Envoy, so that
+the tests on other kernel versions do not need Envoy.
+"""
 
 import os
 import socket

@@ -1,4 +1,6 @@
-"""XDP at real uplinks: attached natively where it loses nothing, and else the status says why."""
+"""Tests that XDP attaches natively to uplinks that can run it without packet loss, and that the
+status gives the reason for other uplinks.
+"""
 
 import json
 import socket

@@ -1,1 +1,1 @@
-"""The programs of the data plane, packet by packet and with real traffic."""
+"""Tests of the data plane's BPF programs, with single packets and with real traffic."""

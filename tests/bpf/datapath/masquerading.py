@@ -1,4 +1,4 @@
-"""A node that masquerades by a few ports, for tests that fill them; what pods send, and time."""
+"""Helpers for NAT port exhaustion tests: a node with few SNAT ports, pod traffic and idle time."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,5 +1,5 @@
-"""Network namespaces without a name: the kernel removes one, and what is in it, with the last
-descriptor and socket.
+"""Anonymous network namespaces, which the kernel removes when their last file descriptor and socket
+are closed.
 """
 
 import ctypes

@@ -1,6 +1,4 @@
-"""Packets as scapy builds them, with every checksum right; the family is that of the pods'
-addresses.
-"""
+"""Builds IPv4 and IPv6 test packets with valid checksums, using scapy."""
 
 from ipaddress import IPv6Address
 

@@ -1,6 +1,6 @@
-"""A node's data plane with maps written by hand, for tests and for bench.datapath.
+"""Loads a node's data plane and fills its maps without an agent, for tests and bench.datapath.
 
-Two pods live here (A and B), a third one (R) on another node, W somewhere in the world.
+A and B are local pods, R is a pod on another node, and W is an address outside the cluster.
 """
 
 import struct

@@ -1,4 +1,6 @@
-"""The backend of a new flow, as the kernel chooses it and as `cilia service trace` foretells."""
+"""Tests backend selection for new flows, in the kernel and as ``cilia service trace``
+predicts it.
+"""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The coarse clock: its rate is what the agent takes it for, and flows are stamped by it."""
+"""Tests that the agent and the BPF programs agree on the coarse clock that timestamps flows."""
 
 import time
 

@@ -1,6 +1,6 @@
-"""Packets between clusters: whose numbers a tunnel may carry, and pods whose node isn't known.
+"""Tests packets between clusters: which identities a tunnel may carry, and pods on unknown nodes.
 
-The entries are those that the agent makes of the clusters' rows.
+The map entries are those that the agent computes from the clusters' records.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Denials: a packet is dropped again without asking policy, until something changes."""
+"""Tests the cache of deny verdicts: repeated packets skip the policy lookup until state changes."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Packets between pods and all that isn't a pod of this node: other nodes, this host, the world."""
+"""Tests packets between local pods and other nodes, the local host or external addresses."""
 
 import pytest
 

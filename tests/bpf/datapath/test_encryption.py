@@ -1,4 +1,4 @@
-"""Clear text at the uplinks of a strict node."""
+"""Tests that uplinks drop cleartext packets that strict encryption forbids, and no others."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""A connection ends by what both ends show, not by what anybody may forge."""
+"""Tests that conntrack closes a TCP connection only on an in-window RST or acknowledged FINs, so
+that blindly forged segments cannot close it.
+"""
 
 import pytest
 

@@ -1,5 +1,5 @@
-"""The fast path gives the same results as the general path, and it trusts a stamp only until the
-change counter moves.
+"""Tests that the fast path gives the same results as the general path, and that it revalidates a
+conntrack entry after the global change counter has changed.
 """
 
 from collections.abc import Iterator

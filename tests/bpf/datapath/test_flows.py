@@ -1,4 +1,4 @@
-"""Packets between two pods of one node: verdicts, and what they leave in the maps."""
+"""Tests packets between two pods of one node: their verdicts and the resulting map entries."""
 
 import pytest
 from scapy.layers.inet import ICMP, TCP

@@ -1,4 +1,4 @@
-"""Fragments: the first has the whole header, and no other reaches over it."""
+"""Tests IP fragments: the first must contain all headers, and no later one may overlap them."""
 
 import pytest
 from scapy.layers.inet import ICMP, TCP, UDP

@@ -1,4 +1,4 @@
-"""New flows that find no room."""
+"""Tests how new and established flows are handled when the conntrack table is full."""
 
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""The ipcache without room, as the agent writes it."""
+"""Tests the agent's writes to a full ipcache map."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""The health endpoint has no policy and no events, and lifts neither for a pod."""
+"""Tests that the health endpoint is exempt from policy and flow events, and that pods are not."""
 
 from collections.abc import Iterator
 

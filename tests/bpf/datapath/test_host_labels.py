@@ -1,4 +1,4 @@
-"""Policy about an address of the pod's own node that has an identity with further labels."""
+"""Tests policy for an address of the pod's own node whose identity has additional labels."""
 
 import pytest
 

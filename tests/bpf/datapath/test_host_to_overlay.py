@@ -1,4 +1,4 @@
-"""Packets of the host itself to pods of other nodes, by the tunnel's device."""
+"""Tests packets from the host to pods on other nodes, through the tunnel device."""
 
 import pytest
 from scapy.packet import Raw

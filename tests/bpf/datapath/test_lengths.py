@@ -1,4 +1,4 @@
-"""Ends of packets: what the frame has behind the IP packet is never read."""
+"""Tests IP length checks, and that bytes after the end of the IP packet are never parsed."""
 
 from socket import IPPROTO_GRE
 

@@ -1,4 +1,4 @@
-"""The agent's sweep of mappings, over what the programs themselves have made of flows."""
+"""Tests the agent's garbage collection of NAT entries that the BPF programs created."""
 
 from collections.abc import Iterator
 from typing import Any

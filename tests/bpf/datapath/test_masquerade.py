@@ -1,4 +1,6 @@
-"""Masquerading: the world sees the node's address and a port of ours; what comes back arrives."""
+"""Tests masquerading: outbound packets get the node's address and a SNAT port, and replies reach
+the pod.
+"""
 
 import struct
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Every way in and out of a pod, in both families, by every protocol, under every verdict."""
+"""Tests every path into and out of a pod, for each address family, protocol and verdict."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,6 @@
-"""TCP that is first seen without SYN: either end may have begun it, so both must be allowed to."""
+"""Tests TCP connections first seen without a SYN. The initiator is unknown, so policy must allow
+both directions.
+"""
 
 import pytest
 

@@ -1,5 +1,5 @@
-"""Maps that get another layout or size while packets pass: what was known stays known, and nothing
-is let through.
+"""Tests migrating BPF maps to a new layout or size under traffic: established flows survive, and no
+denied packet passes.
 """
 
 from collections.abc import Iterator

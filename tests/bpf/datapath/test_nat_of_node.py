@@ -1,4 +1,4 @@
-"""Ports and identifiers of the node itself: no pod's mapping takes one, or keeps one."""
+"""Tests that masquerading never takes or keeps a port or ICMP identifier that the node uses."""
 
 import socket
 from collections.abc import Iterator

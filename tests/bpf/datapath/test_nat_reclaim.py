@@ -1,4 +1,4 @@
-"""Ports that are taken back where none is free, and how many of them one pod gets."""
+"""Tests reclaiming idle SNAT ports when none is free, and the limit on ports per pod."""
 
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,4 +1,6 @@
-"""Neighbours: a pod speaks for its own address, to this host, and to nobody else."""
+"""Tests that a pod's ARP and neighbour discovery announce only its own address, only to
+its host.
+"""
 
 import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, IPv6, IPv6ExtHdrDestOpt

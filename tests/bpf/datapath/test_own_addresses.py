@@ -1,5 +1,5 @@
-"""Addresses of the node itself: all are the host's, none comes from outside; and those that no
-single host has.
+"""Tests that all node addresses have the host identity and cannot be spoofed from outside, and that
+pods cannot send to addresses that are not unicast.
 """
 
 import pytest

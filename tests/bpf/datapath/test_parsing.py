@@ -1,4 +1,6 @@
-"""Parsing as tables: what is changed in a good packet, and why it is dropped then."""
+"""Table-driven tests of the packet parser: each case alters a valid packet and checks the
+result.
+"""
 
 from collections.abc import Callable
 from typing import NamedTuple

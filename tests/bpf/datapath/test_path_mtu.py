@@ -1,4 +1,4 @@
-"""Packets that don't fit into the tunnel: the sender is told, with the size that does."""
+"""Tests that a packet too big for the tunnel causes an ICMP error with the correct MTU."""
 
 from collections.abc import Iterator
 

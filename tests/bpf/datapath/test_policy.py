@@ -1,4 +1,6 @@
-"""Policy: the entry that decides, flows that are decided anew, and denial until it is realised."""
+"""Tests policy lookup in BPF: precedence, re-evaluation of established flows, and denial until a
+pod's policy is programmed.
+"""
 
 from typing import NamedTuple
 

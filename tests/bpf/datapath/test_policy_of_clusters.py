@@ -1,4 +1,6 @@
-"""Policy on pods of remote clusters: they fare as their cluster's unknown pod, never as ours."""
+"""Tests that policy treats an unlisted remote identity as an unknown pod of its own cluster, never
+as a local pod.
+"""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Protocols beside TCP and UDP: policy decides about each by its number, its ports or its type."""
+"""Tests policy for protocols other than TCP and UDP, matched by protocol number, port or type."""
 
 import struct
 

@@ -1,5 +1,5 @@
-"""Pods whose rate is limited get their packets by the queue of their link, which decides nothing
-again; nobody gets past the decision by a mark of his own.
+"""Tests delivery to rate-limited pods through their link's queue. Policy is evaluated only before
+the queue, and a forged packet mark cannot bypass it.
 """
 
 import struct

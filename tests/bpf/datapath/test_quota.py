@@ -1,4 +1,4 @@
-"""Flows are charged to the endpoint that has them, which may hold a part of what is free."""
+"""Tests per-endpoint conntrack quotas, which limit an endpoint to a share of the free entries."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,4 +1,4 @@
-"""Packets that ICMP errors quote: read as packets are, but for what is missing at their end."""
+"""Tests parsing of the original packet inside an ICMP error, which may be truncated."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Reports: their way to the reader, limits, and counts of those that are lost."""
+"""Tests flow events from the BPF programs: delivery, rate limits and counters of lost events."""
 
 import select
 import time

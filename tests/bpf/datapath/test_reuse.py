@@ -1,4 +1,4 @@
-"""An entry that becomes another flow's while a program still reads it leads no packet astray."""
+"""Tests that no packet is misrouted when its conntrack entry is reused while a program reads it."""
 
 from pathlib import Path
 

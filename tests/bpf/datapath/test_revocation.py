@@ -1,5 +1,5 @@
-"""A flow that is denied keeps its initiator: nothing that its responder sends frees it, and it goes
-on once it is allowed again.
+"""Tests that a revoked flow stays denied whatever the server sends, and resumes when policy allows
+it again.
 """
 
 from collections.abc import Callable

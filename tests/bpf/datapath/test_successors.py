@@ -1,4 +1,4 @@
-"""An address's next owner inherits no flow of the former one, on its node and on all others."""
+"""Tests that a pod that reuses an IP address inherits no flow of the previous pod, on any node."""
 
 from collections.abc import Iterator
 

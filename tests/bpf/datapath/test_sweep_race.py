@@ -1,4 +1,4 @@
-"""The agent's sweep against a connection that reuses the ports of a closed one."""
+"""Tests the race between conntrack garbage collection and a connection that reuses closed ports."""
 
 from cilia.abi import maps
 from cilia.abi.structs import Ct4Key

@@ -1,4 +1,4 @@
-"""The filter in C changes nothing about the result of a conntrack sweep."""
+"""Tests that conntrack garbage collection has the same result with and without its C prefilter."""
 
 from contextlib import closing
 from random import Random

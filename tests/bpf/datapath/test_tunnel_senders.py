@@ -1,6 +1,4 @@
-"""Packets by the tunnel, from whoever reaches its port: they count as far as the agent's tables
-bear them out.
-"""
+"""Tests that a tunnelled packet is accepted only if the agent's maps confirm its sender."""
 
 import socket
 import time

@@ -1,4 +1,4 @@
-"""The data plane with other layouts of its maps, as a later version might have them."""
+"""Compiles the data plane with different map layouts, to simulate a later release."""
 
 import re
 import shutil

@@ -1,4 +1,4 @@
-"""One loaded data plane, and a fresh scene on it for each test."""
+"""Fixtures that load the data plane once and give each DNS test a fresh setup."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""The caches under concurrent writers, when they are full, and when a pod is deleted."""
+"""Tests the BPF DNS caches with concurrent writers, when they are full, and after a pod's
+deletion.
+"""
 
 import asyncio
 import os

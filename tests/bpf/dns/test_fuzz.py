@@ -1,4 +1,4 @@
-"""The kernel's parser against dnspython, and its automata against ``re``."""
+"""Fuzzes the BPF DNS parser against dnspython, and its name-matching automata against ``re``."""
 
 import os
 import random

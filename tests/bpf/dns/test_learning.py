@@ -1,4 +1,4 @@
-"""Which addresses an answer teaches, and which connections they allow."""
+"""Tests which addresses are learnt from a DNS response, and which connections they then allow."""
 
 from itertools import pairwise, permutations
 

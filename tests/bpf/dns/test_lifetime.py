@@ -1,4 +1,4 @@
-"""Expiry and quotas of learnt addresses, and the flows that outlive them."""
+"""Tests expiry and quotas of addresses learnt from DNS, and flows that outlive those addresses."""
 
 import dns.rcode
 import pytest

@@ -1,4 +1,4 @@
-"""The programs' side of HTTP and TLS rules: the choice of a listener, steering and resets."""
+"""Tests the BPF part of HTTP and TLS rules: selecting an Envoy listener, redirection and resets."""
 
 from contextlib import closing
 from zlib import crc32

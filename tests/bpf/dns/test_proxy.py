@@ -1,4 +1,6 @@
-"""The programs' side of DNS over TCP: steering, and the proxy's requests."""
+"""Tests the BPF part of DNS over TCP: redirection to the DNS proxy, and the proxy's own
+requests.
+"""
 
 import time
 

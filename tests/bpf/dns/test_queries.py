@@ -1,4 +1,4 @@
-"""DNS rules decide which questions reach a server."""
+"""Tests that DNS rules decide which queries reach a DNS server."""
 
 import re
 

@@ -1,1 +1,1 @@
-"""Services for what comes by an uplink."""
+"""Tests of Service load balancing for packets that arrive from outside the node, on an uplink."""

@@ -1,4 +1,4 @@
-"""A node of each routing mode for all tests here, and one without flows for each."""
+"""Fixtures that share one node per routing mode and clear its flows for each test."""
 
 from collections.abc import Iterator
 

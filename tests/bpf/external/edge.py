@@ -1,4 +1,6 @@
-"""A node with its programs attached, and sockets at the far ends of its uplink and of A's link."""
+"""A test node with BPF programs attached, and sockets on the peers of its uplink and pod
+A's link.
+"""
 
 import os
 import secrets

@@ -1,4 +1,6 @@
-"""Packets of one family and protocol between a client, a frontend, two nodes and their backends."""
+"""Builds the packets between an external client, a Service frontend, two nodes and their
+backends.
+"""
 
 import struct
 from ipaddress import ip_address

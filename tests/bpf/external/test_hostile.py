@@ -1,4 +1,4 @@
-"""Broken frames of known flows, at the uplink and at its driver."""
+"""Tests malformed frames of established Service flows at the uplink's TC and XDP hooks."""
 
 import socket
 import struct

@@ -1,4 +1,4 @@
-"""Clients outside and a backend on the node where they arrive, byte by byte."""
+"""Tests, byte by byte, external Service traffic whose backend is on the node that receives it."""
 
 import socket
 

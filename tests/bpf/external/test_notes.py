@@ -1,4 +1,6 @@
-"""Notes at the backend's node: what they make of a flow, and who is believed."""
+"""Tests how a backend's node handles the IP option that carries the client and frontend addresses,
+and which senders it trusts.
+"""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""Clients outside and a backend elsewhere, at the node where they arrive, byte by byte."""
+"""Tests, byte by byte, how a node forwards external Service traffic to a backend on
+another node.
+"""
 
 import struct
 

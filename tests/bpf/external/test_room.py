@@ -1,4 +1,4 @@
-"""Room in the table of external flows, and their ports: who gets them and who keeps them."""
+"""Tests eviction from the table of external Service flows, and allocation of their SNAT ports."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""Sweeps of the agent over flows that the programs made."""
+"""Tests the agent's garbage collection of external Service flows that the BPF programs created."""
 
 from contextlib import closing
 from typing import Any

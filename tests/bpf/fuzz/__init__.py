@@ -1,3 +1,3 @@
-"""The programs against a model of what they should do, on random maps and random, broken and
+"""Fuzzes the BPF programs against a Python model, with random maps and with random, malformed and
 hostile packets.
 """

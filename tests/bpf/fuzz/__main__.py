@@ -1,5 +1,7 @@
-"""``python -m tests.bpf.fuzz [--packets N] [--nearly SHARE] [--broken SHARE] [--seed N]
-[--services]``: a campaign as long as one likes.
+"""Fuzzes the BPF programs against a Python model, with any number of packets.
+
+Usage: ``python -m tests.bpf.fuzz [--packets N] [--nearly SHARE] [--broken SHARE] [--seed N]
+[--services]``
 """
 
 from argparse import ArgumentParser

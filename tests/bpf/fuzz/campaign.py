@@ -1,4 +1,6 @@
-"""Frame by frame through the programs and through the model; the first difference ends it."""
+"""Runs each frame through the BPF programs and the Python model, and stops at the first
+difference.
+"""
 
 from collections import Counter
 from collections.abc import Iterator

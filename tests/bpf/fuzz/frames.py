@@ -1,6 +1,4 @@
-"""Random frames: conversations between known addresses, and what broken and hostile senders make of
-them.
-"""
+"""Generates random frames between known addresses, and malformed or hostile variants of them."""
 
 import struct
 from collections.abc import Callable, Mapping

@@ -1,6 +1,7 @@
-"""Model of the data plane: flows as a dictionary, policy as a search through all entries.
+"""Python model of the data plane: conntrack is a dictionary, and policy lookup is a linear search.
 
-A flow remembers *what* it was decided under, revision by revision, where the programs keep one sum.
+The model stores each revision that a flow's verdict depends on. The BPF programs store only their
+sum.
 """
 
 from collections import defaultdict, deque

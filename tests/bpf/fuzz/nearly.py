@@ -1,5 +1,5 @@
-"""Frames that are nearly valid: scapy's, of every shape that the data plane reads, with one or two
-changes where a header says how the rest is to be read.
+"""Generates nearly valid frames: scapy builds each packet format that the data plane parses, and
+one or two header fields that control parsing are then changed.
 """
 
 import struct

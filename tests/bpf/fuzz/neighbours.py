@@ -1,4 +1,4 @@
-"""ARP and neighbour discovery as the model has them: the gateway is every pod's only neighbour.
+"""Python model of ARP and neighbour discovery, in which the gateway is a pod's only neighbour.
 
 The frames never announce a new MAC address, so the model learns none.
 """

@@ -1,4 +1,4 @@
-"""Ends of packets, and outcomes of packets, as the model has them."""
+"""Types for a packet's source, destination and outcome in the Python model of the data plane."""
 
 from dataclasses import dataclass
 

@@ -1,7 +1,7 @@
-"""The model's reading of a frame: what bpf/lib's parser should make of any bytes.
+"""Reference packet parser: the result that the parser in bpf/lib must give for any input.
 
-Written from the RFCs and the remarks in the headers, on bytes with an end, without sight of the C's
-steps. Addresses are numbers of 128 bits, IPv4 as ::ffff:a.b.c.d.
+It follows the RFCs and the comments in the C headers, independently of the C implementation.
+Addresses are 128-bit integers, with IPv4 as ::ffff:a.b.c.d.
 """
 
 from dataclasses import dataclass, replace

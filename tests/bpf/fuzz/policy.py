@@ -1,4 +1,4 @@
-"""Policy as the model has it: a search through all entries."""
+"""Reference policy lookup for the fuzzer: a linear search through all policy map entries."""
 
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,7 @@
-"""The model's writing of frames: translations and refusals.
+"""Reference packet rewriting for the fuzzer: address translation and rejection replies.
 
-A checksum is a number modulo 65535, as is whatever it covers (RFC 1071): so a wrong one stays as
-wrong as it was.
+Checksums are updated incrementally, modulo 65535 (RFC 1071), so a wrong checksum stays wrong by the
+same amount.
 """
 
 import struct

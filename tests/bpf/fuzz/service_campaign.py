@@ -1,4 +1,4 @@
-"""The campaign with services in the maps, which change; half of the frames are of their flows."""
+"""Fuzzes the data plane while Services change. Half of the frames belong to Service flows."""
 
 import struct
 from collections import Counter

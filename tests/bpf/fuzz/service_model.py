@@ -1,7 +1,8 @@
-"""Model of services in the pods' programs; a frontend has at most one backend for new flows.
+"""Python model of Service translation for pods. A frontend has at most one backend for new flows.
 
-A flow to a service is a flow of the plain model with a *link*: who its ends believe each other to
-be. A hairpin is one with a second pod behind the client's link, which has the gateway's address.
+A Service flow is a flow of the base model plus a ``Link``, which records the peer address that each
+end sees. A hairpin flow is modelled as a second pod, with the gateway's address, behind the
+client's device.
 """
 
 import struct

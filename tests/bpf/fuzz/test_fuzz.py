@@ -1,4 +1,6 @@
-"""The programs do what the model says; ``python -m tests.bpf.fuzz`` goes on for longer."""
+"""A short fuzzing run of the BPF programs against their Python model. ``python -m tests.bpf.fuzz``
+runs a longer one.
+"""
 
 from collections.abc import Iterator
 

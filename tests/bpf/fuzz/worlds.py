@@ -1,6 +1,4 @@
-"""Random contents of the maps, written into a node and into the model alike, and changes as the
-agent makes them.
-"""
+"""Generates random map contents and updates, and applies them to both the kernel and the model."""
 
 from ipaddress import IPv4Address, ip_address, ip_network
 from itertools import product

@@ -1,1 +1,1 @@
-"""Services in the programs of pods: internal frontends."""
+"""Tests of Service load balancing in the BPF programs on pods' links."""

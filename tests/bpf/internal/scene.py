@@ -1,4 +1,4 @@
-"""A client, a service and its possible backends, in one family and protocol."""
+"""Test setup with a client, a Service and its backends, for one address family and protocol."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

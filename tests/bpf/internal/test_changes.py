@@ -1,4 +1,4 @@
-"""Flows while their service changes."""
+"""Tests what happens to flows when their Service or its backends change."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Packets that reach no backend: there is none, policy says no, or they aren't their sender's."""
+"""Tests Service packets that are rejected: without a backend, denied by policy, or spoofed."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""The agent's sweeps, quotas and records, over entries that the programs have made."""
+"""Tests the agent's garbage collection, quotas and connection records on real conntrack entries of
+Service flows.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing

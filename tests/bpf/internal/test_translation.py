@@ -1,4 +1,4 @@
-"""Every translation, byte by byte against frames that scapy has made with the other addresses."""
+"""Compares each Service address translation, byte by byte, with a frame that scapy built."""
 
 import pytest
 from scapy.layers.inet import UDP, IPOption_NOP, fragment

@@ -1,4 +1,6 @@
-"""The two entries of a flow: keys that others want, one without the other, what each knows."""
+"""Tests a Service flow's pre-DNAT and post-DNAT conntrack entries: their contents, key collisions,
+and the loss of one entry.
+"""
 
 from itertools import permutations
 

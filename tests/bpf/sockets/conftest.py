@@ -1,4 +1,4 @@
-"""Nodes with hooks at the machine's root cgroup, which leave nothing behind."""
+"""Fixtures that attach the socket load balancer to the root cgroup and clean up afterwards."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,4 +1,4 @@
-"""Node for the hooks of sockets: network namespaces whose backends listen on their loopback."""
+"""A test node for socket load balancing: network namespaces with backends listening on loopback."""
 
 import os
 import select

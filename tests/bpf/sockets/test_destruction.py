@@ -1,4 +1,4 @@
-"""Destruction by sock_diag of the sockets that a service connected to a backend, and no others."""
+"""Tests that sock_diag destroys only the sockets that a Service connected to a removed backend."""
 
 import errno
 import socket

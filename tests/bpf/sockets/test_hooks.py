@@ -1,4 +1,4 @@
-"""Hooks of sockets in their places: through restarts, drift, and cgroups that aren't the root."""
+"""Tests attachment of the socket load balancer's hooks: restarts, drift and non-root cgroups."""
 
 import os
 import subprocess

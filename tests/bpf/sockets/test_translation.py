@@ -1,4 +1,6 @@
-"""Translation of real sockets by the hooks: whose, to which backend, and what they see of it."""
+"""Tests socket load balancing: which sockets are translated, to which backend, and which peer
+address they see.
+"""
 
 import errno
 from contextlib import ExitStack

@@ -1,5 +1,6 @@
-"""``python -m tests.bpf.swaps [--swaps N] [--writer agent|one-by-one|in-place]``: swaps of policy
-under traffic.
+"""Swaps two policy sets under traffic, to check that policy updates are atomic.
+
+Usage: ``python -m tests.bpf.swaps [--swaps N] [--writer agent|one-by-one|in-place]``
 """
 
 import sys

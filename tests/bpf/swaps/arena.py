@@ -1,9 +1,8 @@
-"""Two sets of policies that replace each other while packets pass, and what must never be seen
-then.
+"""Two policy sets whose verdicts reveal a non-atomic swap under traffic.
 
-The client's egress and the server's ingress change together. The sets are such that any mixture
-shows: a port that both sets deny, the one at the client, the other at the server, is open to who
-sees one end's old policy and the other end's new one.
+The client's egress policy and the server's ingress policy change together. Both sets deny one port,
+one at the client and the other at the server. A packet reaches that port only if it sees the old
+policy at one end and the new policy at the other.
 """
 
 from collections import Counter

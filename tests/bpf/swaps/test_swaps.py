@@ -1,5 +1,5 @@
-"""Policies swapped under traffic: every verdict is the old set's or the new one's; and the test
-sees it if not.
+"""Tests that every verdict during a policy swap comes from either the old or the new set, and that
+the check detects non-atomic swaps.
 """
 
 import os

@@ -1,6 +1,4 @@
-"""Ways to replace a set of policies in the kernel: the agent's, and two that people take who don't
-know better.
-"""
+"""Three methods to replace policies in the kernel: the agent's, and two non-atomic ones."""
 
 from collections.abc import Callable, Sequence
 

@@ -1,1 +1,1 @@
-"""The tables of flows by themselves (bpf/lib/table), from the programs and from the agent."""
+"""Tests of the conntrack hash table (bpf/lib/table), accessed from BPF and from the agent."""

@@ -1,4 +1,4 @@
-"""The programs, compiled once."""
+"""Compiles the BPF test programs for the conntrack table once."""
 
 from pathlib import Path
 

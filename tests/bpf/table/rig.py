@@ -1,4 +1,4 @@
-"""A table of flows between the programs of bpf/tests/table.c and the agent's side."""
+"""Gives tests access to one conntrack table, through bpf/tests/table.c and the agent's code."""
 
 import struct
 from collections.abc import Iterator

@@ -1,4 +1,6 @@
-"""Processors and the agent fight about a few keys of a small table."""
+"""Tests concurrent access by several CPUs and the agent to a few keys of a small
+conntrack table.
+"""
 
 import os
 import sys

@@ -1,4 +1,6 @@
-"""A table is a dictionary that programs and agent share, and loses no slot."""
+"""Tests that the conntrack table acts as a dictionary shared by BPF and the agent,
+without leaks.
+"""
 
 from errno import EEXIST, ENOENT, ENOSPC
 from itertools import islice

@@ -1,4 +1,4 @@
-"""Both drivers against real devices."""
+"""Tests the kernel and userspace WireGuard drivers against real devices."""
 
 import os
 import shutil

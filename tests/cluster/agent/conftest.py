@@ -1,4 +1,4 @@
-"""One node for each test."""
+"""Fixture that gives each test its own node with a real agent."""
 
 import os
 from collections.abc import AsyncIterator

@@ -1,6 +1,4 @@
-"""A node of its own for a test: a namespace with a real bus, stand-ins of the owners, and a real
-agent process.
-"""
+"""A test node: a network namespace with real NATS, a real agent and a fake control plane."""
 
 import asyncio
 import json

@@ -1,6 +1,4 @@
-"""Stand-ins for ipam, identity and policy: real calls and real tables on a real bus, their truth in
-memory.
-"""
+"""Fake ipam, identity and policy components that serve in-memory state over real NATS."""
 
 import asyncio
 from collections.abc import Mapping

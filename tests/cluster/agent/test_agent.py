@@ -1,4 +1,4 @@
-"""A real agent on a real kernel and a real bus; only the owners of the tables are stand-ins."""
+"""Tests a real agent with a real kernel and NATS, and a fake control plane."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Changes that others make in the kernel of a node are repaired within seconds, and said."""
+"""Tests that the agent reports and repairs outside changes to its kernel state within seconds."""
 
 import asyncio
 import json

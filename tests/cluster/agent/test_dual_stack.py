@@ -1,4 +1,4 @@
-"""Pods with an address of each family: one identity, one policy, one life for both."""
+"""Tests that a dual-stack pod's two addresses share one identity, policy and lifecycle."""
 
 import asyncio
 import json

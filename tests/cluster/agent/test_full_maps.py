@@ -1,6 +1,4 @@
-"""Maps of the agent that are full: nothing is half done, nothing passes that would not pass with
-room.
-"""
+"""Tests that full BPF maps cause no partial update and let no denied packet pass."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A node's name and its boots: what an agent makes of the state that it finds."""
+"""Tests how an agent treats its saved state after a reboot, or when the node's name has changed."""
 
 import json
 import shutil

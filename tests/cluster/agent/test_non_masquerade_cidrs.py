@@ -1,4 +1,4 @@
-"""cilia_non_masquerade follows the settings and the nodes, through restarts."""
+"""Tests that the map of non-masquerade CIDRs follows settings and nodes, also across restarts."""
 
 import subprocess
 import sys

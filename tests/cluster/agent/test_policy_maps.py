@@ -1,5 +1,5 @@
-"""Plans on real maps: an agent that dies after any instruction is followed by one that finishes the
-work.
+"""Tests on real BPF maps that a restarted agent completes a policy update interrupted at
+any step.
 """
 
 import os

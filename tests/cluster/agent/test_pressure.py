@@ -1,4 +1,4 @@
-"""Sizes of the maps in the kernel, and how full they are, as an agent's metrics tell it."""
+"""Tests the sizes of the BPF maps, and the agent's metrics of map pressure."""
 
 import asyncio
 import re

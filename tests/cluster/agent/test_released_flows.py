@@ -1,4 +1,6 @@
-"""A real agent offers its flows in both ways of release 12a859c."""
+"""Tests that an agent still serves flows as release 12a859c did: on NATS and through
+``monitor``.
+"""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""An agent's routes follow the table of nodes, through restarts and others' interference."""
+"""Tests that an agent keeps routes to other nodes correct across restarts and outside changes."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""Settings that an agent's programs take while packets pass."""
+"""Tests changing the data plane's settings under traffic."""
 
 import asyncio
 

@@ -1,5 +1,5 @@
-"""A node that leaves the cluster is free of everything its agent made; an agent that merely ends
-leaves all in place.
+"""Tests that teardown removes all of an agent's state from a node, and that a normal exit
+keeps it.
 """
 
 import subprocess

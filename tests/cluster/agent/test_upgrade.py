@@ -1,4 +1,4 @@
-"""An agent whose data plane has other maps takes over from another, while pods talk."""
+"""Tests an upgrade, under traffic, to an agent whose BPF maps differ from the previous agent's."""
 
 import asyncio
 from pathlib import Path

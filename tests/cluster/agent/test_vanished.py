@@ -1,4 +1,4 @@
-"""Pods that vanish without a word: with their network namespace, or their link alone."""
+"""Tests how the agent reacts when a pod's network namespace or veth disappears unannounced."""
 
 import subprocess
 

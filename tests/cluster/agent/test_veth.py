@@ -1,4 +1,6 @@
-"""A pod that is connected sends and receives: neither end of its link drops what comes first."""
+"""Tests that a new veth pair drops no first packet, and that batch deletion spares other
+devices.
+"""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""Datagrams of attackers beside honest ones."""
+"""Helpers that send forged and legitimate datagrams, and check which of them arrive."""
 
 import asyncio
 import socket

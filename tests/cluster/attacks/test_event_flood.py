@@ -1,5 +1,5 @@
-"""Flood of denied packets of one pod: what the others' packets fare is reported all the same, and
-policy comes into force as before.
+"""Tests that one pod's flood of denied packets neither hides other pods' flow events nor delays
+policy.
 """
 
 import asyncio

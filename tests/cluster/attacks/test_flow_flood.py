@@ -1,7 +1,7 @@
-"""Flood of new flows by one pod, or towards one, leaves the connections of all others alone.
+"""Tests that a flood of new flows from or to one pod does not break other pods' connections.
 
-The server's policy allows nobody but the client to begin, so that a connection whose entry was
-evicted would not be taken up again.
+Policy lets only the client initiate, so a connection cannot recover if its conntrack entry is
+evicted.
 """
 
 import asyncio

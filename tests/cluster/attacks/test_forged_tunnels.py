@@ -1,4 +1,4 @@
-"""A stranger that speaks VXLAN to a node: it is no pod and no host, and redirects no packets."""
+"""Tests that forged VXLAN packets cannot impersonate a pod or a node, or redirect a flow."""
 
 import asyncio
 import socket

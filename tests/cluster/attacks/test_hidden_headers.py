@@ -1,5 +1,5 @@
-"""Headers that a pod hides from the data plane and the receiver's kernel finds: none reaches a port
-that policy denies.
+"""Tests that a pod cannot reach a denied port by hiding its transport header from the
+data plane.
 """
 
 import asyncio

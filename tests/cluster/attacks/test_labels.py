@@ -1,4 +1,4 @@
-"""Labels of a pod's own choice give it nothing that its platform didn't say of it."""
+"""Tests that a pod cannot gain access by choosing labels that only its platform may set."""
 
 from collections.abc import Iterator
 

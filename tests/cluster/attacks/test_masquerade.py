@@ -1,5 +1,5 @@
-"""Masquerading under attack: pods that aim at the node's own ports and identifiers, and pods that
-take as many ports as they can.
+"""Tests masquerading against pods that try to take the node's own ports or exhaust the
+SNAT ports.
 """
 
 import asyncio

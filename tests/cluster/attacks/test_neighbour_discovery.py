@@ -1,4 +1,4 @@
-"""Neighbour discovery as a way around policy: what a pod advertises ends at its node."""
+"""Tests that a pod cannot bypass policy by sending neighbour advertisements to another pod."""
 
 import socket
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""Offloads as a way around policy: what a pod asks to have done to its packets later."""
+"""Tests that a pod cannot bypass policy through checksum or segmentation offload."""
 
 import asyncio
 import socket

@@ -1,5 +1,5 @@
-"""Addresses of a node beside the one it is configured with: all are the host's, from the moment
-when it has them until it has them no more.
+"""Tests that a node's additional addresses have the host identity exactly while they are
+assigned.
 """
 
 import socket

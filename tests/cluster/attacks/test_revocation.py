@@ -1,7 +1,7 @@
-"""Revocation of a flow while its server goes on sending: what its client sends arrives no more, in
-whichever way it was revoked, and the flow goes on when it is allowed again.
+"""Tests that a revoked flow stays denied while its server keeps sending, and resumes when allowed.
 
-Policy lets the server begin whatever it likes towards the client, which so would be its answer.
+Policy lets the server initiate any flow to the client, so the client's packets could be mistaken
+for replies.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A stranger on the nodes' network: it is not the host, whatever its packets say."""
+"""Tests that an untrusted machine on the underlay cannot get the host identity by spoofing."""
 
 import socket
 

@@ -1,7 +1,7 @@
-"""Churn of backends, with the checks of what each change promises.
+"""Replaces a Service's backends continuously, and checks the traffic after each change.
 
-Each step is one change in which a backend comes, the one before it terminates, and the one before
-that goes. A fourth stays.
+Each step adds a backend, marks the previous one as terminating, and removes the one before that. A
+fourth backend never changes.
 """
 
 from collections import deque

@@ -1,6 +1,6 @@
-"""A site that modules share; every test begins without services and policies.
+"""A cluster that the Service tests share. Each test starts without Services and policies.
 
-Its pods outlive a test, so the fixture ``cluster``, which removes all, doesn't go with it.
+Its pods outlive a test, so do not combine it with the ``cluster`` fixture, which removes all pods.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Flows by many ways at once, and what is seen of them."""
+"""Helpers that open Service flows over many paths concurrently and check the results."""
 
 import socket
 from collections.abc import Iterable, Iterator

@@ -1,4 +1,4 @@
-"""``cilia service`` on a real cluster: what it says is what packets do."""
+"""Tests that the output of ``cilia service`` matches real traffic on a cluster."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Clients outside whose backend is on another node than the one where they arrive."""
+"""Tests external Service traffic that arrives at one node and has its backend on another."""
 
 import errno
 import socket

@@ -1,4 +1,6 @@
-"""The loadbalancer with real agents: what a wait says is in their kernels."""
+"""Tests the loadbalancer with real agents: an acknowledged change is programmed in their
+kernels.
+"""
 
 from pathlib import Path
 

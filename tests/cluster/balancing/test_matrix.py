@@ -1,4 +1,6 @@
-"""Each kind of client to each kind of frontend, in every mode, and whom the backend sees."""
+"""Tests each kind of client, Service frontend and mode, and the source address that the backend
+sees.
+"""
 
 import errno
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Services by their names, under real traffic: in policies, explanations and flows."""
+"""Tests Service names in policies, explanations and flow events, with real traffic."""
 
 import asyncio
 import json

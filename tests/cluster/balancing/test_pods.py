@@ -1,4 +1,4 @@
-"""Flows of pods to services, as real stacks make and take them."""
+"""Tests connections from pods to Services with real sockets."""
 
 from contextlib import ExitStack, closing
 from ipaddress import ip_address

@@ -1,4 +1,6 @@
-"""Sockets of a node and its pods on a cluster; tests/bpf/sockets has the hooks by themselves."""
+"""Tests socket load balancing for nodes and pods on a cluster. tests/bpf/sockets tests the hooks
+alone.
+"""
 
 import errno
 import socket

@@ -1,4 +1,6 @@
-"""A site whose router knows the public addresses only by BGP. Each test starts without objects."""
+"""Fixtures for a cluster whose router learns public addresses only by BGP. Each test starts without
+objects.
+"""
 
 from contextlib import closing
 

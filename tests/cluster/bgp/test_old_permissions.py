@@ -1,4 +1,4 @@
-"""A bus with the permissions of a release that had no BGP."""
+"""Tests a cluster whose NATS permissions come from a release without BGP."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Which routes the router gets, and with which attributes."""
+"""Tests which BGP routes the router receives, and their attributes."""
 
 import subprocess
 from contextlib import ExitStack, closing

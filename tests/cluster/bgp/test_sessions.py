@@ -1,4 +1,4 @@
-"""Kinds of sessions, and how a session that is down is reported."""
+"""Tests the supported kinds of BGP session, and how a session that is down is reported."""
 
 import gzip
 import json

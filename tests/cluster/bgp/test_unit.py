@@ -1,4 +1,4 @@
-"""The speaker's unit under a real systemd."""
+"""Tests the BGP speaker's unit under a real systemd."""
 
 import os
 

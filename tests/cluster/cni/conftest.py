@@ -1,4 +1,4 @@
-"""Our plugin on a node of a cluster, and network namespaces for containers."""
+"""Fixtures for the CNI plugin on a cluster node, and for containers' network namespaces."""
 
 from collections.abc import Callable, Iterator
 

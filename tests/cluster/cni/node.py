@@ -1,4 +1,4 @@
-"""Holdings of a node: all that it has of its pods, to be compared with what it had."""
+"""Takes a snapshot of a node's per-pod state, so that tests can detect leaks."""
 
 from typing import Final
 

@@ -1,5 +1,5 @@
-"""Malformed input of the plugin: one document on stdout that says code and reason, a status that is
-not 0, and nothing on the node.
+"""Tests that malformed CNI input gives one error document on stdout, exits non-zero and changes
+nothing.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Containers connected by the plugin itself, as libcni calls it."""
+"""Tests the CNI plugin by calling it directly, as libcni does."""
 
 import asyncio
 import json

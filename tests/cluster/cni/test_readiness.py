@@ -1,4 +1,6 @@
-"""Readiness of the network: it starts when a pod can be connected, and no outage ends it."""
+"""Tests that the CNI network becomes ready once pods can be connected, and stays ready in
+outages.
+"""
 
 from pathlib import Path
 

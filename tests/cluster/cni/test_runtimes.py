@@ -1,6 +1,4 @@
-"""Real container runtimes that have their containers connected by the plugin, as the agent installs
-it.
-"""
+"""Tests the CNI plugin, as the agent installs it, with real container runtimes."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Fixtures of the tests in which commands meet a real cluster."""
+"""Fixtures for tests that run CLI commands against a real cluster."""
 
 from pathlib import Path
 

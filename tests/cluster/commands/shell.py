@@ -1,4 +1,4 @@
-"""Command lines against a real cluster, and what they print."""
+"""Runs CLI commands against a real cluster and captures their output."""
 
 import json
 import shlex

@@ -1,4 +1,4 @@
-"""Endpoints, their addresses and their entries in maps, as commands change and show them."""
+"""Tests the commands that change and show endpoints, their addresses and their BPF map entries."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Real packets as ``monitor`` and ``flows`` tell of them."""
+"""Tests how the ``monitor`` and ``flows`` commands report real packets."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Policies as commands tell of them: each state beside what packets do, and their history."""
+"""Tests that the policy commands show states that match real traffic, and the revision history."""
 
 import re
 import sys

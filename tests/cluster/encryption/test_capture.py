@@ -1,4 +1,4 @@
-"""The checks of this package fail when they should."""
+"""Tests that the encryption tests' helpers detect cleartext, fragments and lost packets."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The clusters of a mesh switch and rotate together."""
+"""Tests that the clusters of a mesh enable encryption, rotate keys and disable it together."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Private keys stay in their devices."""
+"""Tests that WireGuard private keys appear in no sysdump, backup, file or message."""
 
 import gzip
 import socket

@@ -1,4 +1,4 @@
-"""Cilia on hosts as people have them: firewalls, several devices, and devices that change."""
+"""Tests on realistic hosts, with firewalls, several network devices, and devices that change."""
 
 from laboratory.pool import Configuration, in_both_modes
 

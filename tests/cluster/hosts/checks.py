@@ -1,4 +1,4 @@
-"""What must work on every host."""
+"""Connectivity checks that must pass for every host configuration."""
 
 import errno
 import json

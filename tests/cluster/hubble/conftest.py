@@ -1,6 +1,7 @@
-"""Fixtures of the tests in which hubble meets a real cluster.
+"""Fixtures that run the hubble component on a real cluster.
 
-A module may set ``HUBBLE`` and ``AGENTS``: flag -> value, in which ``{room}`` is a directory.
+A module may set ``HUBBLE`` and ``AGENTS`` to dictionaries of flags and values. In a value,
+``{room}`` is replaced with a directory.
 """
 
 import os

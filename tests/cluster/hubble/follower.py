@@ -1,4 +1,4 @@
-"""Commands that go on, and the lines of JSON that they have printed so far."""
+"""Runs a streaming command in the background and collects its JSON lines."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Flows by Hubble's API, one by one against the traffic that caused them."""
+"""Compares each flow from Hubble's API with the traffic that caused it."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The relay while nodes hang, die and return, clocks step, readers stall and pods flood."""
+"""Tests the flow relay under node failures, clock steps, stalled readers and packet floods."""
 
 import asyncio
 import socket

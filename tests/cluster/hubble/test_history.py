@@ -1,4 +1,4 @@
-"""History on a real cluster: what it says of the past is what packets met then."""
+"""Tests that the flow history on a real cluster matches the verdicts of past traffic."""
 
 import asyncio
 import json

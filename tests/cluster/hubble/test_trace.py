@@ -1,4 +1,6 @@
-"""``cilia trace`` with the real bcc: each drop of a pod with its place, and none of another's."""
+"""Tests that ``cilia trace``, with real bcc, shows only the chosen pod's drops and their
+location.
+"""
 
 import os
 import select

@@ -1,4 +1,4 @@
-"""Records and ``cilia top`` against the traffic that caused them, as a capture saw it."""
+"""Compares connection records and ``cilia top`` with a packet capture of the same traffic."""
 
 import socket
 import time

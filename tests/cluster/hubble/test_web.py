@@ -1,4 +1,6 @@
-"""The page's calls on a real cluster, through ``cilia ui``; tests/page has the browser."""
+"""Tests the web page's API on a real cluster, through ``cilia ui``. Browser tests are in
+tests/page.
+"""
 
 import json
 from typing import Any

@@ -1,5 +1,4 @@
-"""All cases of the Kubernetes project's policy tests on real traffic, or some; exit code 1 if one
-comes out otherwise.
+"""Runs the Kubernetes project's policy test cases on real traffic; exits with 1 if any fails.
 
 ::
 

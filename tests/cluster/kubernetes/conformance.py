@@ -1,9 +1,8 @@
-"""The cases of the Kubernetes project's own policy tests, on real traffic between pods of a
-cluster.
+"""Runs the Kubernetes project's policy test cases on real traffic between pods.
 
-A step of a case gives the whole state: labels of namespaces and pods, policies, and who reaches
-whom by which protocol and port. SCTP is left out, which the data plane drops; so is a pod's way to
-itself, which its own loopback is.
+Each step gives the complete state: labels of namespaces and pods, policies, and the expected
+reachability by protocol and port. SCTP is not probed. Neither is a pod's traffic to itself, which
+uses its loopback device.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""A part of the cases in each run; ``python -m tests.cluster.kubernetes`` takes all."""
+"""Runs a sample of Kubernetes' policy test cases. ``python -m tests.cluster.kubernetes``
+runs all.
+"""
 
 import pytest
 

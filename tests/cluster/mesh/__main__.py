@@ -1,5 +1,5 @@
-"""A mesh of three clusters on real traffic at length: policies, services, connections, faults and
-attacks, in both routing modes; exit code 1 if a test fails.
+"""Runs the long tests of a three-cluster mesh in both routing modes; exits with 1 if any fails.
+They cover policies, Services, connections, faults and attacks, on real traffic.
 
 ::
 

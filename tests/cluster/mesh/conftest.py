@@ -1,4 +1,4 @@
-"""One mesh for each routing mode, which all tests share; after one that failed it starts anew."""
+"""Fixtures that share one mesh per routing mode, and recreate it after a failed test."""
 
 from collections.abc import Generator, Iterator
 from contextlib import closing

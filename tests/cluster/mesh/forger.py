@@ -1,4 +1,4 @@
-"""The root of a compromised cluster's etcd, which writes the export as it pleases."""
+"""Simulates a compromised cluster by forging its exported state as etcd's root user."""
 
 import asyncio
 import subprocess

@@ -1,4 +1,4 @@
-"""Global services of the tests, and who answers for them."""
+"""Helpers that create global Services and find out which backends serve them."""
 
 from contextlib import closing
 

@@ -1,4 +1,4 @@
-"""All pairs of pods of a mesh, by TCP, UDP and ICMP of both families, against an expectation."""
+"""Checks reachability between all pods of a mesh, by TCP, UDP and ICMP over IPv4 and IPv6."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Policies of the tests. Pure."""
+"""Builds the policies for the mesh tests."""
 
 from typing import Any, Final
 

@@ -1,7 +1,7 @@
-"""Three connected clusters of two nodes, with TLS, short timers, and the same three pods in each.
+"""Three connected two-node clusters with TLS, short timeouts, and the same three pods in each.
 
-``web`` and ``client`` are in the namespace ``shop``; ``hidden`` has the labels of a client, in a
-namespace that is not exported. So nothing but its cluster tells a pod from its likes.
+``web`` and ``client`` are in the namespace ``shop``. ``hidden`` has a client's labels, in a
+namespace that is not exported. Pods of the same name thus differ only in their cluster.
 """
 
 import os

@@ -1,5 +1,5 @@
-"""Faults under traffic, with changes meanwhile: nothing allowed is lost, nothing forbidden arrives,
-and in the end every cluster has the union of all etcds.
+"""Tests mesh faults under traffic and changes: no allowed packet is lost, no denied packet passes,
+and every cluster converges to the combined state of all etcds.
 """
 
 import time

@@ -1,4 +1,4 @@
-"""An agent for which the mesh is too large to hear whole."""
+"""Tests that an agent in a large mesh subscribes to a remote cluster only when traffic needs it."""
 
 import pytest
 

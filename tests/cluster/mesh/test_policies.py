@@ -1,4 +1,4 @@
-"""Policies that name clusters, and that don't, on all pairs of pods."""
+"""Tests policies with and without cluster selectors, on all pairs of pods in a mesh."""
 
 import json
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Global services: whose backends new flows get."""
+"""Tests which clusters' backends receive new flows to a global Service."""
 
 import pytest
 

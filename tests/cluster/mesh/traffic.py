@@ -1,6 +1,4 @@
-"""Steady traffic through a mesh while a test acts on it: nothing allowed is lost, and nothing
-forbidden arrives.
-"""
+"""Sends background traffic through a mesh, and checks that exactly the allowed packets arrive."""
 
 import socket
 import time

@@ -1,7 +1,8 @@
-"""Convergence of a mesh: each cluster's etcd, tables and kernels hold exactly its own rows and
-those of its remotes.
+"""Checks that each cluster's etcd, tables and BPF maps contain exactly its own and its remotes'
+state.
 
-What a remote has is read from its own root, so neither exporter nor importer has a say.
+The expected state is read from each cluster's primary etcd keys, so it does not depend on the
+exporter or the importer.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Cilia on hosts as people have them: firewalls, several devices, and devices that change."""
+"""Tests that run real applications on hosts with an ordinary configuration."""
 
 from laboratory.pool import Configuration, in_both_modes
 

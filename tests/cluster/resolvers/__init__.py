@@ -1,4 +1,4 @@
-"""Policy by name, with real resolvers and real DNS servers."""
+"""Tests of DNS-based policy with real resolvers and DNS servers."""
 
 from laboratory.pool import Configuration
 

@@ -1,4 +1,4 @@
-"""The resolvers, and a site for each test."""
+"""Fixtures for the DNS resolvers, and for each test's client pod and DNS server."""
 
 import os
 import subprocess

@@ -1,4 +1,6 @@
-"""No race between an answer and its connection, and no outage when processes die."""
+"""Tests that DNS-based policy allows a connection right after its lookup, and survives process
+crashes.
+"""
 
 import os
 import random

@@ -1,5 +1,5 @@
-"""A hundred thousand short connections from a pod to each place, in both routing modes and
-families, and what failed.
+"""Opens many short connections from a pod to each kind of destination, and reports failures.
+By default it opens 100,000 per destination, in both routing modes and address families.
 
 ::
 

@@ -1,4 +1,6 @@
-"""Pods, hosts and an external host of a two-node cluster, and what reaches what."""
+"""The pods, nodes and external host of a two-node cluster, with reachability checks
+between them.
+"""
 
 import asyncio
 import socket

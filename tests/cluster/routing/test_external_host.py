@@ -1,4 +1,4 @@
-"""The world beyond the nodes of a local cluster: nodes and it talk, and pods are unknown to it."""
+"""Tests that a local cluster's external host reaches the nodes, but not the pods."""
 
 import os
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Changes of nodes under traffic: other addresses, restarts, deaths; what flows goes on."""
+"""Tests that traffic continues while nodes change addresses and agents restart or crash."""
 
 import asyncio
 import re

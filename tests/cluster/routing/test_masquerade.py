@@ -1,4 +1,4 @@
-"""Masquerading on real traffic to the world, by a router without routes to pods."""
+"""Tests masquerading on real traffic, through a router that has no routes to pods."""
 
 import asyncio
 import errno

@@ -1,5 +1,5 @@
-"""Routes in a real kernel: written in batches, found again by their protocol number, and nobody
-else's touched.
+"""Tests that kernel routes are written in batches and recognised by their protocol number, and that
+third-party routes stay untouched.
 """
 
 import os

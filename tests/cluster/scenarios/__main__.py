@@ -1,5 +1,5 @@
-"""All scenarios on real traffic, or those whose names hold a text; exit code 1 if one comes out
-otherwise.
+"""Runs all policy scenarios on real traffic, or those with TEXT in their name.
+The exit code is 1 if any fails.
 
 ::
 

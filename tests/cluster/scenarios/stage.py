@@ -1,4 +1,4 @@
-"""The machines of the scenarios on one cluster, and every way between them tried at once."""
+"""Sets up the policy scenarios' pods and hosts, and probes all paths between them concurrently."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

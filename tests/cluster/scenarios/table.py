@@ -1,9 +1,9 @@
-"""Scenarios of the policy language: what is applied, and who then reaches whom.
+"""Policy scenarios: the policies to apply, and the expected reachability.
 
-Who talks: ``client`` and ``worker`` in namespace shop, ``other`` in namespace other, the ``host``
-of the web server's node, and the ``world``. All but the world try the server ``web`` in shop (its
-ports 80 and 81 are named http and admin); the client tries ``other`` and the ``world``. A scenario
-names what differs from "everything passes".
+The participants are ``client`` and ``worker`` in namespace shop, ``other`` in namespace other, the
+web server's node (``host``), and the ``world``. All but ``world`` connect to the server ``web`` in
+shop, whose ports 80 and 81 are named http and admin. ``client`` also connects to ``other`` and
+``world``. A scenario lists only the differences from "everything passes".
 """
 
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""A part of the scenarios in each run; ``python -m tests.cluster.scenarios`` plays all."""
+"""Runs a sample of the policy scenarios. ``python -m tests.cluster.scenarios`` runs all."""
 
 import pytest
 

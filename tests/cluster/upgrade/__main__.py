@@ -1,16 +1,18 @@
-"""Upgrade and downgrade of a running cluster, process by process, under traffic; exit code 1 if a
+"""Upgrades and downgrades a cluster under traffic, one process at a time. The exit code is 1 if a
 packet is lost.
 
 ::
 
     python -m tests.cluster.upgrade [--revision REVISION] [--rounds 5] [--seed 1]
 
-A round swaps every agent and service for the former revision's, and then for today's. Before it has
-its successor, each is ended in order or killed, and one that has just been started may be killed
-midway. In every other round the former agents want another size of the maps of flows. After each
-half, policy changes, a pod comes, and all kernels are compared with etcd. Before the rounds,
-whole.py upgrades a cluster of each release with all its stored data, mesh.py upgrades two
-connected clusters, and lossless.py checks the upgrade from the latest release packet by packet.
+A round replaces every component with the older revision's, and then with this tree's. Each process
+is stopped gracefully or killed, and its replacement may be killed during startup. In every other
+round, the older agents use a different conntrack size. After each half of a round, a policy
+changes, a pod is added, and all BPF maps are compared with etcd.
+
+Before the rounds, whole.py upgrades a cluster of each release with all its stored data, mesh.py
+upgrades two connected clusters, and lossless.py checks the upgrade from the latest release packet
+by packet.
 """
 
 import argparse

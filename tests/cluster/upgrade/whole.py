@@ -1,7 +1,8 @@
-"""Everything that a release stored opens whole after an upgrade under traffic.
+"""Checks that all data stored by an earlier release is intact after an upgrade under traffic.
 
-The release's own code starts the cluster and stores the data. This tree then replaces the services,
-and the agents node by node, without ``cilia pki init``. Last, the release's backup is restored.
+The release's own code starts the cluster and stores the data. This tree then replaces the control
+plane, and the agents node by node, without ``cilia pki init``. Last, the release's backup is
+restored.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""Kubernetes as agents meet it: a publisher of its tables, and runtimes that call the plugin."""
+"""Simulates Kubernetes for real agents: publishes its tables, and calls the CNI plugin as runtimes
+do.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping

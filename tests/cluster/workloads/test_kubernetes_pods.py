@@ -1,4 +1,6 @@
-"""Agents as nodes of Kubernetes: real calls of the plugin, real traffic, tables from the test."""
+"""Tests agents in Kubernetes mode, with real CNI calls and traffic, and simulated
+Kubernetes data.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,6 @@
-"""Checks of what the watcher and the issuer do, and the table of the verbs that each needs."""
+"""Checks of the Kubernetes watcher and the certificate issuer, with the RBAC verbs that
+each needs.
+"""
 
 import asyncio
 import base64

@@ -1,4 +1,4 @@
-"""Our namespace in the API server of each module."""
+"""Fixture that creates Cilia's namespace in each test module's API server."""
 
 import pytest
 

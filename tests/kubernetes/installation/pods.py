@@ -1,7 +1,6 @@
-"""Pods of the control plane as processes: the chart's own commands, on addresses of the loopback.
+"""Runs the chart's control-plane pods as local processes on loopback addresses.
 
-Each is the first process of a namespace, as in a container. Its volumes are directories, whose
-paths replace those that it knows them by.
+Each is PID 1 of a namespace, as in a container. Local directories replace its volumes' mount paths.
 """
 
 import base64

@@ -1,4 +1,6 @@
-"""Objects of the chart: valid for the API server, and for the programs that they start."""
+"""Tests that the Helm chart's objects are valid for the API server and for the programs
+they start.
+"""
 
 import json
 from importlib import import_module, metadata

@@ -1,4 +1,4 @@
-"""The chart's roles are enough, and least: without any one verb a named check fails."""
+"""Tests that the chart's RBAC roles are sufficient and minimal: removing any verb fails a check."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Tokens as a kubelet gets them for a pod."""
+"""Requests service account tokens for pods, as a kubelet does."""
 
 from cilia.commands.kubernetes.programs import NAMESPACE
 from laboratory.kubernetes.apiserver import ApiServer

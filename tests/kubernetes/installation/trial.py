@@ -1,4 +1,4 @@
-"""A trial of one of the chart's service accounts: what a check does, and what it sees."""
+"""The context in which an RBAC check exercises one of the chart's service accounts."""
 
 import secrets
 import time

@@ -1,4 +1,4 @@
-"""Cilia's installation in the cluster, as an operator sees and disturbs it."""
+"""Helpers that inspect and disrupt Cilia's installation in a Kubernetes cluster."""
 
 import base64
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Objects of Kubernetes for scenarios. Pure.
+"""Builds Kubernetes manifests for the scenarios.
 
 Every pod answers HTTP at :data:`PORT` with its name, and is known by its label ``app``.
 """

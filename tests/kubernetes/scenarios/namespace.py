@@ -1,4 +1,6 @@
-"""Namespace of one test: its objects, and its pods as machines that make requests."""
+"""A Kubernetes namespace for one test, with helpers to create objects and send requests
+from pods.
+"""
 
 from typing import Any, Final
 

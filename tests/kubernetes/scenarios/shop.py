@@ -1,4 +1,4 @@
-"""A service under a policy, with pods on both nodes: what has to go on through faults."""
+"""A sample application that must survive faults: a Service with a policy and pods on both nodes."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

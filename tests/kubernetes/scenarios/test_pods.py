@@ -1,4 +1,4 @@
-"""Kinds of pods, and what happens in their lives, with kubelet and containerd."""
+"""Tests different kinds of pods and their lifecycles, with a real kubelet and containerd."""
 
 import json
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Rates and delays, which are shown and not judged: what is judged is that all of it works."""
+"""Measures pod creation rates and policy delays. The tests assert success, not speed."""
 
 import statistics
 import time

@@ -1,4 +1,4 @@
-"""Upstream's e2e.test and the image that its specs run, built once and kept outside of the tree.
+"""Builds Kubernetes' e2e.test and its test image once, and caches them outside the source tree.
 
 Debian's source package is 1.20.2, the newest whole tree of Kubernetes that a distribution carries.
 """

@@ -1,4 +1,4 @@
-"""Upstream's specs on a cluster that has Cilia, and their counts."""
+"""Runs Kubernetes' end-to-end specs on a cluster with Cilia, and counts the results."""
 
 import re
 from collections import Counter

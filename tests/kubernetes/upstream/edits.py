@@ -1,4 +1,6 @@
-"""All that is changed in Kubernetes 1.20.2 before its specs are built. No spec's body is."""
+"""The patches applied to Kubernetes 1.20.2 before building its specs. None changes a
+spec's body.
+"""
 
 import re
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Runs of e2e.test: a process, a log and a verdict for each spec."""
+"""Runs each spec of e2e.test in its own process, and collects its log and result."""
 
 import re
 import subprocess

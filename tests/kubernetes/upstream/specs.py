@@ -1,4 +1,4 @@
-"""Choice among upstream's specs, by their names: the groups, and what can't apply here and why."""
+"""Groups Kubernetes' end-to-end specs by name, and lists the excluded specs with reasons."""
 
 import re
 from typing import Final

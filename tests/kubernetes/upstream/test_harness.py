@@ -1,4 +1,4 @@
-"""The harness can't pass what didn't pass, and excuses no more than it says."""
+"""Tests that the runner of Kubernetes' specs reports failures and skips only the listed specs."""
 
 from pathlib import Path
 

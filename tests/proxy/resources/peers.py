@@ -1,4 +1,4 @@
-"""A client and a server that show HTTP/1 as bytes."""
+"""An HTTP/1 client and server that expose the raw bytes to tests."""
 
 import socket
 import ssl

@@ -1,4 +1,4 @@
-"""serverNames, terminatingTLS and originatingTLS."""
+"""Tests the policy fields serverNames, terminatingTLS and originatingTLS with a real Envoy."""
 
 import socket
 import ssl

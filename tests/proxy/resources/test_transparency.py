@@ -1,4 +1,4 @@
-"""What a client and a server see of a rule that allows their traffic."""
+"""Tests that Envoy is transparent to a client and a server whose traffic is allowed."""
 
 import socket
 from contextlib import ExitStack

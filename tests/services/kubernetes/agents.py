@@ -1,4 +1,4 @@
-"""Agents as the control plane meets them: they register, beat, answer and publish pods."""
+"""Fake agents that register, send heartbeats, respond to requests and publish pods."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""A double of the API server for each test."""
+"""Fixture that gives each test a fake Kubernetes API server."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""Issuers in the test's process, each with the nats-server that it tells its users."""
+"""Runs certificate issuers in the test process, each with a nats-server whose users it
+configures.
+"""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Registration of the definitions with the double."""
+"""Tests the registration of CRDs with a fake API server."""
 
 from laboratory.kubernetes.double.server import Double
 from laboratory.programs.services import Stage

@@ -1,4 +1,6 @@
-"""Nodes' and services' credentials, from the issuer to a real nats-server."""
+"""Tests that nodes and components get credentials from the issuer that a real nats-server
+accepts.
+"""
 
 import asyncio
 import base64

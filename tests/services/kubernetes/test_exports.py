@@ -1,4 +1,4 @@
-"""Objects that stand for our rows, from a real ipam and identity to the double."""
+"""Tests exporting the records of a real ipam and identity as objects to a fake API server."""
 
 from contextlib import suppress
 

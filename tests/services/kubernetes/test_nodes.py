@@ -1,4 +1,4 @@
-"""Taint, condition and end of nodes, with a real ipam and agents that say what they are told to."""
+"""Tests the taint, condition and deletion of Kubernetes Nodes, with a real ipam and fake agents."""
 
 import pytest
 from aiohttp import web

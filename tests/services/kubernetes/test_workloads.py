@@ -1,4 +1,6 @@
-"""Workloads and machines from the API server to an agent's copy, through faults of all between."""
+"""Tests that Pod and Node data reaches agents from the API server, despite faults along
+the path.
+"""
 
 import asyncio
 import signal

@@ -1,4 +1,6 @@
-"""Imports between real etcds: ours, and a remote one that is cut off, replaced and restored."""
+"""Tests mesh imports between real etcds while the remote one is partitioned, replaced and
+restored.
+"""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""The mesh service over real etcd and NATS: its export, its calls and its tables."""
+"""Tests the mesh component's export, requests and tables, with real etcd and NATS."""
 
 import asyncio
 

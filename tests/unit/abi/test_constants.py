@@ -1,4 +1,4 @@
-"""Constants that the control plane has words of its own for are those that the programs know."""
+"""Tests that the control plane's constants equal their counterparts in the BPF programs."""
 
 from typing import Any
 

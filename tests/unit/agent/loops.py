@@ -1,4 +1,4 @@
-"""Supervision of a test's loops: they run beside it, and a failure of theirs is the test's."""
+"""Runs background loops during a test, and fails the test if a loop fails."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine

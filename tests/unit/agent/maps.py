@@ -1,4 +1,4 @@
-"""Maps of the data plane in memory: those of the simulation."""
+"""Re-exports the simulation's in-memory fakes of the BPF maps."""
 
 from laboratory.simulation.kernel.maps import MemoryMap as FakeMap
 from laboratory.simulation.kernel.maps import MemoryObjects as FakeObjects

@@ -1,4 +1,4 @@
-"""A bus for tests: it answers as it is told, fails as it is told, and keeps what was published."""
+"""A fake message bus with scripted responses and failures, which records published messages."""
 
 import asyncio
 from collections.abc import Callable

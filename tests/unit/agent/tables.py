@@ -1,4 +1,4 @@
-"""Mirror of a table whose rows a test commits, in place of a subscriber on the bus."""
+"""A table mirror that tests fill directly, instead of through a NATS subscription."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping

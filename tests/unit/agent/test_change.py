@@ -1,4 +1,4 @@
-"""Word of changes: writers overlap, and one that died leaves nothing under way."""
+"""Tests the data plane's change counter with overlapping writers, and after a writer crashes."""
 
 import pytest
 from hypothesis import given

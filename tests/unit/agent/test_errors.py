@@ -1,4 +1,6 @@
-"""Errors: each keeps its data and says what, where and how much."""
+"""Tests that the agent's exceptions keep their data, include it in their messages, and are
+documented.
+"""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The agent's pages of learnt names."""
+"""Tests the agent's paginated list of names learnt from DNS."""
 
 import time
 from typing import Any

@@ -1,4 +1,4 @@
-"""Packages that an agent's process never imports: each would cost every node of a cluster."""
+"""Tests that the agent imports no heavy package, because every node would pay for it."""
 
 import subprocess
 import sys

@@ -1,4 +1,6 @@
-"""The kernel, opened and given back; what it refuses is one clear error."""
+"""Tests how the agent acquires and releases kernel resources, and reports kernel errors
+at startup.
+"""
 
 from typing import Any, cast
 

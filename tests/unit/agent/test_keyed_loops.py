@@ -1,4 +1,4 @@
-"""Loops that come and go by key."""
+"""Tests starting and stopping one background loop per key."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The lock of a node: a second agent is told who the first is, whatever both would share."""
+"""Tests that a second agent on a node is refused, with an error that identifies the first."""
 
 import signal
 import subprocess

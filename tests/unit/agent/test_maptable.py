@@ -1,4 +1,4 @@
-"""A map as the table of a reconciler."""
+"""Tests the adapter through which a reconciler reads and writes a BPF map."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""State directories are of one node, and say of which."""
+"""Tests that a state directory records its node's name and cannot be used by another node."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Subsystems are combined without one hiding the loops of another."""
+"""Tests that combining agent subsystems runs all their loops and rejects duplicate loop names."""
 
 from collections.abc import Mapping
 

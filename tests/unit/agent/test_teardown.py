@@ -1,4 +1,4 @@
-"""Teardown of a node: all that the agent made goes, others' things stay; never under an agent."""
+"""Tests that node teardown removes only the agent's state, and is refused while an agent runs."""
 
 import asyncio
 import socket

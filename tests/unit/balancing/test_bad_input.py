@@ -1,4 +1,6 @@
-"""Objects that are refused: each by file, line, field and value."""
+"""Tests that invalid load-balancing objects are rejected, naming the file, line, field
+and value.
+"""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Objects that are accepted, and what they are read as."""
+"""Tests how valid Services and other load-balancing objects are parsed."""
 
 import json
 from itertools import product

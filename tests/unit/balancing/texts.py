@@ -1,4 +1,4 @@
-"""Objects as short texts, with the part that a test is about put in."""
+"""Builds short manifests of load-balancing objects around the fields under test."""
 
 import re
 from pathlib import Path

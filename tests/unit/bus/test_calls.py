@@ -1,4 +1,6 @@
-"""Serving calls over a fake bus: decoded, bounded, answered, and no bug of one ends the service."""
+"""Tests the request server on a fake bus: decoding, load limits, responses and handler
+exceptions.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

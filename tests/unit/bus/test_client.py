@@ -1,4 +1,4 @@
-"""A connection that closed a moment ago is no more than one that is away."""
+"""Tests that the NATS client treats a connection that has just closed as unavailable."""
 
 from typing import Any, cast
 from unittest.mock import AsyncMock

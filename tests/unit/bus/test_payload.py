@@ -1,4 +1,4 @@
-"""Messages of the bus as bytes: their size, and replies decoded."""
+"""Tests the size calculation of NATS messages and the decoding of replies."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Credentials on the bus, against a real nats-server and a false one."""
+"""Tests TLS credentials for NATS, against a real nats-server and an impostor."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""A cluster that commands talk to in this process: answers to order, tables, and virtual time."""
+"""An in-process fake cluster for CLI tests, with scripted responses, tables and a fake clock."""
 
 import asyncio
 import io

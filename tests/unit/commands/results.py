@@ -1,4 +1,4 @@
-"""Results for programs: whatever a test has a command print as JSON is held against the schema."""
+"""Validates the JSON that commands print in tests against the CLI's schema."""
 
 import json
 from collections.abc import Sequence

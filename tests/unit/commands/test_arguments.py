@@ -1,4 +1,4 @@
-"""Values on the command line: read exactly, or refused with the text and the wish."""
+"""Tests parsing of CLI argument values, and that errors show the input and the expected format."""
 
 from datetime import datetime
 

@@ -1,4 +1,4 @@
-"""``cilia at`` against answers that are given."""
+"""Tests ``cilia at``, which shows past cluster state, with scripted responses."""
 
 import pytest
 

@@ -1,6 +1,6 @@
-"""The command line as programs and people meet it: exit codes, messages, help.
+"""Tests the CLI's exit codes, messages and help.
 
-No test here needs a cluster, and one starts a process.
+No test here needs a cluster, and only one starts a process.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Completion, in the shells themselves: a line is begun, and a tab finishes it."""
+"""Tests tab completion in real shells."""
 
 import os
 import select

@@ -1,4 +1,4 @@
-"""Containers as endpoints: what the engine says of them, and how those with labels join."""
+"""Tests how the CLI inspects containers and connects labelled ones as endpoints."""
 
 import asyncio
 import json

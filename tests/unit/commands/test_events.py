@@ -1,4 +1,4 @@
-"""``cilia events``: the nodes' events in one order, and what is missing of them."""
+"""Tests that ``cilia events`` merges the nodes' events by time and reports missing ones."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Habits of hubble's users: the same filters choose the same of live, recent and recorded flows."""
+"""Tests that Hubble-style filters select the same flows from live, recent and recorded data."""
 
 import json
 import shlex

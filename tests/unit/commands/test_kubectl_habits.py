@@ -1,4 +1,4 @@
-"""Habits of kubectl's users: what their hands type, and what they expect to see."""
+"""Tests that kubectl-style commands and flags behave as kubectl users expect."""
 
 import shlex
 

@@ -1,4 +1,4 @@
-"""Every map that the data plane has, from an agent's view of it to the screen."""
+"""Tests that the CLI can decode and display entries of every BPF map."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Nouns that show what a cluster has: nodes, endpoints, identities, addresses, maps."""
+"""Tests the commands for nodes, endpoints, identities, addresses and maps."""
 
 import time
 from collections.abc import Mapping

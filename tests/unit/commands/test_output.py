@@ -1,4 +1,4 @@
-"""Results as commands print them: columns for people, JSON for programs, remarks beside."""
+"""Tests the CLI's output: tables, JSON and accompanying hints."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Commands in a mesh: a remote cluster's shop/web is named with its cluster, and is never ours."""
+"""Tests that commands show a remote pod with its cluster and never confuse it with a local pod."""
 
 import pytest
 from msgspec.structs import replace

@@ -1,4 +1,6 @@
-"""``cilia backup`` and ``restore``: files of others, interruptions, disks of their own."""
+"""Tests ``cilia backup`` and ``restore`` with planted files, interruptions and mounted data
+directories.
+"""
 
 import os
 import subprocess

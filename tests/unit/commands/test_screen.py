@@ -1,4 +1,6 @@
-"""Screens: tables fit and lose nothing, folded commands can be pasted, terminals get colour."""
+"""Tests terminal output: tables fit without losing data, wrapped commands can be pasted, and colour
+works.
+"""
 
 import io
 import shlex

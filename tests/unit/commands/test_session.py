@@ -1,4 +1,4 @@
-"""A command's session: the way to a cluster, its tables and endpoints, and what it waits for."""
+"""Tests how a CLI session connects to a cluster, reads tables and endpoints, and waits."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""``cilia status``: one verdict on the whole, whatever single parts do, and an exit code by it."""
+"""Tests the overall result and exit code of ``cilia status`` when individual components fail."""
 
 import time
 from typing import Any

@@ -1,4 +1,6 @@
-"""Connectivity in ``cilia status``: who can't reach whom, and a matrix while it fits."""
+"""Tests how ``cilia status`` shows unreachable nodes, and the connectivity matrix of small
+clusters.
+"""
 
 from collections import Counter
 

@@ -1,4 +1,6 @@
-"""``cilia top`` and ``observe --type record``: rates, their screens, and the words of records."""
+"""Tests how ``cilia top`` and ``observe --type record`` compute and display traffic rates and
+records.
+"""
 
 import asyncio
 import io

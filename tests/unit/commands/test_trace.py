@@ -1,4 +1,4 @@
-"""``cilia trace`` with a script in place of bcc: its lines, its errors, the end of its child."""
+"""Tests the output, errors and child process cleanup of ``cilia trace``, with a fake bcc."""
 
 import asyncio
 import json

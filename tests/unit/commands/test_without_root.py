@@ -1,6 +1,6 @@
-"""Commands of a user who isn't root: the first example of each, in a process of nobody's.
+"""Runs each command's first example as the unprivileged user ``nobody``.
 
-He may read all files, since Python may be installed in root's home.
+The process may read all files, because Python may be installed in root's home directory.
 """
 
 import os

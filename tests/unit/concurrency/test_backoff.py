@@ -1,4 +1,4 @@
-"""Pauses between attempts."""
+"""Tests the exponential backoff between retries."""
 
 from hypothesis import given
 from hypothesis import strategies as st

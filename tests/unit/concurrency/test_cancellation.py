@@ -1,4 +1,4 @@
-"""Cancellations that come together with a result, as nats-py and ``asyncio.wait_for`` meet them."""
+"""Tests task cancellation that coincides with a result, as in nats-py and ``asyncio.wait_for``."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

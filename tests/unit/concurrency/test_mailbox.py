@@ -1,4 +1,4 @@
-"""Bounded hand-overs."""
+"""Tests the bounded queues between asyncio tasks."""
 
 import asyncio
 

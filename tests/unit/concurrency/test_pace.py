@@ -1,4 +1,4 @@
-"""Pace: a loop with much to do gives way now and then, and not each time."""
+"""Tests that long-running work yields to the event loop periodically, not after every step."""
 
 import asyncio
 

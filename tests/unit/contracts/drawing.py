@@ -1,4 +1,4 @@
-"""Values of any type that contracts are made of: one sample of each, or drawn by hypothesis."""
+"""Generates values of every type in cilia.contracts, as fixed samples or with Hypothesis."""
 
 import pkgutil
 import types

@@ -1,4 +1,6 @@
-"""Ranges of identities and protocols: nothing is in two, and each number says what it is."""
+"""Tests that identity ranges do not overlap, and how identity and protocol numbers are
+classified.
+"""
 
 from itertools import pairwise
 

@@ -1,4 +1,4 @@
-"""Keys in etcd and subjects on the bus: one place each, and the way back from them."""
+"""Tests that etcd keys and NATS subjects are stable and can be parsed back into their parts."""
 
 import fnmatch
 import inspect

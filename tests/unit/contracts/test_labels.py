@@ -1,4 +1,4 @@
-"""Labels and label sets: what they are read from, and the one text that each set has."""
+"""Tests parsing of labels, and the canonical text form of label sets."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Every message of every service travels as JSON as the contracts promise."""
+"""Tests the JSON encoding and version compatibility of every component's messages."""
 
 from enum import StrEnum
 from typing import Any, get_origin, get_type_hints

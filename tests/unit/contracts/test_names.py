@@ -1,4 +1,4 @@
-"""Names that are parts of keys and subjects hold nothing that ends a part or stands for others."""
+"""Tests that names used in etcd keys and NATS subjects cannot contain separators or wildcards."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Rows and what distributes them travel as arrays: appended to, never reordered."""
+"""Tests the array encoding of rows, deltas and snapshots, whose fields may only be appended."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Types, and maps in memory, for tests of what needs no kernel."""
+"""Struct layouts and in-memory maps for datapath tests that need no kernel."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Memory of an array, over a file in memory in place of the kernel's."""
+"""Tests memory-mapped access to BPF arrays, with an in-memory file instead of a kernel map."""
 
 import os
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""BTF read from its raw form, written by hand as Documentation/bpf/btf.rst has it."""
+"""Tests the BTF parser with raw input built according to the kernel's Documentation/bpf/btf.rst."""
 
 import struct
 from collections.abc import Sequence

@@ -1,4 +1,6 @@
-"""Conversion of layouts: fields that keep their meaning, that are dropped, and that don't fit."""
+"""Tests converting map entries between layouts, with fields that move, are dropped or do
+not fit.
+"""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Maps of packed elements, over a kernel that does, or lacks, batches as a test orders."""
+"""Tests raw BPF map access against a fake kernel, with and without batch operations."""
 
 import errno
 from collections.abc import Callable

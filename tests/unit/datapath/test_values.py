@@ -1,4 +1,4 @@
-"""Small values: clocks, contexts of test runs, sums over CPUs, and the texts of errors."""
+"""Tests small datapath helpers: clocks, test-run contexts, per-CPU sums and error messages."""
 
 import errno
 import struct

@@ -1,6 +1,7 @@
-"""Dashboards and alerts use only documented metrics, and alerts fire when they should.
+"""Tests that dashboards and alerts use only documented metrics, and that alerts fire when they
+should.
 
-tests/cluster/test_telemetry.py holds that page, and every expression, against a real cluster.
+tests/cluster/test_telemetry.py checks the metrics reference and every query against a real cluster.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The smallest HTTP that Prometheus and a kubelet need."""
+"""Tests the minimal HTTP server for Prometheus scrapes and kubelet probes."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,4 +1,4 @@
-"""Metrics as a collector gets them."""
+"""Tests the export of metrics to an OTLP collector."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Redaction: secrets go in whatever form they got into a text, and the text stays."""
+"""Tests that redaction removes secrets in any format and keeps the surrounding text."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Tally of flows by the workloads at their ends."""
+"""Tests counting flows by source and destination workload."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""A flow's service, wherever flows are shown or chosen."""
+"""Tests that flows show their Service and can be filtered by it, in the CLI and Hubble's API."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""Allocation: one number per label set, whatever other replicas do meanwhile."""
+"""Tests that each label set gets exactly one identity, even when replicas allocate concurrently."""
 
 import asyncio
 import random

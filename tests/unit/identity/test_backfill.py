@@ -1,4 +1,6 @@
-"""Listed backends get their identities at once, or with the next round of a leader."""
+"""Tests that Service backends listed by address get identities immediately, or in a leader's next
+round.
+"""
 
 import asyncio
 from types import SimpleNamespace

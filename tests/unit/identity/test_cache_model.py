@@ -1,4 +1,4 @@
-"""The identity cache against a model that looks at all keys, whatever was put and deleted."""
+"""Tests the identity cache against a model that rescans all etcd keys after puts and deletes."""
 
 from collections import Counter
 from dataclasses import dataclass, field

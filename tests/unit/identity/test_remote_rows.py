@@ -1,4 +1,6 @@
-"""Rows of remote clusters in the identity service: in its tables and answers, and nowhere else."""
+"""Tests that the identity component uses remote clusters' records only in its tables and
+responses.
+"""
 
 from typing import Any
 

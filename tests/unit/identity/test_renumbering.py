@@ -1,4 +1,4 @@
-"""A cluster's numbering: who may change it, and how its pods get to the new range."""
+"""Tests when a cluster's identity range may change, and how its pods move to the new range."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Calls of the identity service: what they write, and which field they refuse."""
+"""Tests what requests to the identity component write, and how invalid fields are rejected."""
 
 from random import Random
 

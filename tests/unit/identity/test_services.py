@@ -1,4 +1,6 @@
-"""Listed backends need identities while a policy names their service, and only then."""
+"""Tests that backends listed by address have identities only while a policy selects their
+Service.
+"""
 
 from itertools import permutations
 

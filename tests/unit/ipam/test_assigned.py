@@ -1,4 +1,4 @@
-"""Blocks that Kubernetes gives to nodes."""
+"""Tests how ipam uses the pod CIDRs that Kubernetes assigns to nodes."""
 
 import pytest
 

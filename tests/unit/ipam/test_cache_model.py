@@ -1,4 +1,4 @@
-"""ipam's cache against a model that looks at all keys, whatever was put and deleted."""
+"""Tests ipam's cache against a model that rescans all etcd keys after puts and deletes."""
 
 import msgspec
 from hypothesis import given, settings

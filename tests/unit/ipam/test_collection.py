@@ -1,4 +1,4 @@
-"""Memories of nodes that are gone: dated, kept for a week, and removed unless the node is back."""
+"""Tests that ipam deletes its record of a removed node after a week, unless the node returns."""
 
 import msgspec
 

@@ -1,4 +1,4 @@
-"""Registrations and grants against a fake etcd: no block twice, whoever comes first."""
+"""Tests that concurrent node registrations and block requests never allocate a block twice."""
 
 import random
 from collections.abc import Callable, Coroutine, Mapping

@@ -1,4 +1,4 @@
-"""Heartbeats over a fake bus and a fake etcd, in simulated time: what is written, and what not."""
+"""Tests when node heartbeats cause etcd writes, with a fake bus, etcd and clock."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable

@@ -1,4 +1,6 @@
-"""Liveness in simulated time: who is stale, who is dead, and that our own absence kills nobody."""
+"""Tests when ipam considers a node stale or dead, and that an outage of ipam itself removes no
+node.
+"""
 
 from collections.abc import Callable
 

@@ -1,4 +1,6 @@
-"""Orphans: endpoints and blocks of names without a node are announced, and removed much later."""
+"""Tests that endpoints and address blocks without a node are reported, and removed after a long
+delay.
+"""
 
 from collections.abc import Sequence
 

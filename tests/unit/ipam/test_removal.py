@@ -1,4 +1,4 @@
-"""Removal of nodes: all that hangs on a node goes at once, and nothing of anybody else."""
+"""Tests that removing a node deletes all its records atomically, and no other node's."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Calls of ipam: validated by field, carried out by grants."""
+"""Tests the validation and execution of requests to ipam."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Use of pools: what is granted, and when the rest will be."""
+"""Tests the usage statistics of address pools and the forecast of their exhaustion."""
 
 import msgspec
 

@@ -1,4 +1,4 @@
-"""A double of the API server for each test."""
+"""Fixture that gives each test a fake Kubernetes API server."""
 
 from tests.services.kubernetes.conftest import api
 

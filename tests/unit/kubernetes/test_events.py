@@ -1,4 +1,4 @@
-"""Events: each once, whoever writes it, and few."""
+"""Tests that Kubernetes Events are rate-limited, and not repeated after a leader change."""
 
 import asyncio
 

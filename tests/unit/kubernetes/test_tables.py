@@ -1,4 +1,4 @@
-"""Tables as stores."""
+"""Tests the adapter that presents a Cilia table as a store with the latest row of each key."""
 
 from typing import cast
 

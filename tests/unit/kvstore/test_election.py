@@ -1,4 +1,4 @@
-"""Elections by fake time: one leads, whatever happens to leases, candidates and etcd."""
+"""Tests that leader election never yields two leaders when leases, candidates or etcd fail."""
 
 import asyncio
 import functools

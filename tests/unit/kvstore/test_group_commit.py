@@ -1,4 +1,6 @@
-"""Group commit without etcd: which transactions go together, and what becomes of each."""
+"""Tests which etcd transactions are batched into one commit, and the result that each
+caller gets.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,6 @@
-"""Histories of a real etcd that is restored: what it lost shows at once, and revisions go on."""
+"""Tests that the client detects an etcd restore immediately, and that its revisions keep
+increasing.
+"""
 
 import shutil
 from contextlib import aclosing

@@ -1,4 +1,6 @@
-"""Limits of one transaction: as configured, told with numbers before etcd refuses it."""
+"""Tests that a transaction over the configured limits fails with its size, before etcd
+rejects it.
+"""
 
 import asyncio
 from pathlib import Path

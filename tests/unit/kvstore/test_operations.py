@@ -1,4 +1,4 @@
-"""Parts of a transaction, and etcd's words as our errors."""
+"""Tests building etcd transactions, and mapping etcd's errors to Cilia's exceptions."""
 
 import grpc
 import pytest

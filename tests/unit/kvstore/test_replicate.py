@@ -1,4 +1,6 @@
-"""Replication of a fake etcd: everything first, then each change; everything again if it must."""
+"""Tests replicating a fake etcd: a full read, then a watch, and another full read when
+necessary.
+"""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""Program of the tests of forked processes."""
+"""The child program that the tests of forked processes run."""
 
 import random
 import sys

@@ -1,4 +1,4 @@
-"""Attempts against the small servers, over loopback."""
+"""Tests the connection probes and the small test servers, over loopback."""
 
 import socket
 

@@ -1,4 +1,4 @@
-"""Disks of a cluster's parts: full ones refuse, hanging ones wait, all go with their cluster."""
+"""Tests the helpers that simulate full and hanging disks, and their cleanup."""
 
 import threading
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Forked processes end, and are ended, as others."""
+"""Tests that forked test processes exit and can be terminated like ordinary subprocesses."""
 
 import signal
 import subprocess

@@ -1,4 +1,4 @@
-"""Partitions of a cluster: what is parted doesn't hear the other, and everybody else does."""
+"""Tests that a simulated network partition separates only the chosen parts of a cluster."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Pool of clusters: which is lent again, which is not, and which makes room."""
+"""Tests when the pool of test clusters reuses, discards or evicts a cluster."""
 
 import pytest
 

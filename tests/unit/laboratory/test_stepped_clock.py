@@ -1,4 +1,4 @@
-"""Clock of one process that steps, while all others keep theirs."""
+"""Tests the helper that steps one process's wall clock without affecting other processes."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""Steady streams and their tallies, over loopback: what is lost and what is only late."""
+"""Tests that the continuous traffic helpers distinguish lost packets from late ones."""
 
 import asyncio
 import socket

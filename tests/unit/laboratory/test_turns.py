@@ -1,4 +1,4 @@
-"""Measurements in turns."""
+"""Tests the helper that runs benchmark measurements in interleaved rounds."""
 
 import pytest
 from hypothesis import given

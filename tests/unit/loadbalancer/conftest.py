@@ -1,4 +1,4 @@
-"""A world for each test."""
+"""Fixture that gives each loadbalancer test a fresh in-memory cluster state."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""A cluster with remote ones, whose backends and standings are stored as the mesh does it."""
+"""Stores remote clusters' backends and status for loadbalancer tests, as the mesh
+component would.
+"""
 
 from dataclasses import replace
 from typing import Any

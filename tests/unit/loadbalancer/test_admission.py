@@ -1,4 +1,6 @@
-"""Forecasts against what an agent writes, and changes for which there is no room."""
+"""Tests the forecast of Service map usage against an agent's writes, and rejection of oversized
+changes.
+"""
 
 from dataclasses import replace
 from typing import Any

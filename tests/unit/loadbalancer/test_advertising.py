@@ -1,4 +1,6 @@
-"""The announcements of each node, and the conditions of the objects."""
+"""Tests the L2 and BGP announcements computed for each node, and their objects' status
+conditions.
+"""
 
 import pytest
 

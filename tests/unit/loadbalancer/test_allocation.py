@@ -1,4 +1,6 @@
-"""Numbers, ClusterIPs and ports: given once, kept, and not given again at once."""
+"""Tests that Service IDs, ClusterIPs and node ports are unique, stable and not reused
+immediately.
+"""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""Backends: by selector, by hand and by slices, with their nodes; and values that are damaged."""
+"""Tests computing backends from selectors, explicit lists and EndpointSlices, also with corrupt
+records.
+"""
 
 from unittest.mock import patch
 

@@ -1,4 +1,4 @@
-"""Marks of people and of checkers, and who checks whom."""
+"""Tests backend states set by users and by health checks, and which node checks which backend."""
 
 from collections import Counter
 

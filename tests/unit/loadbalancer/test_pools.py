@@ -1,4 +1,6 @@
-"""LB-IPAM: who gets which address, who waits, and who shares."""
+"""Tests LB-IPAM: which address each Service gets, when it stays pending, and when addresses are
+shared.
+"""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""Objects that are right by themselves and wrong in this cluster; and those that are only odd."""
+"""Tests errors and warnings for load-balancing objects that are valid but do not suit the cluster's
+state.
+"""
 
 import pytest
 

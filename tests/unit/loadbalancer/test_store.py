@@ -1,4 +1,4 @@
-"""Requests against etcd: races, deadlines, history, upkeep, and a restore."""
+"""Tests the loadbalancer's etcd store: races, deadlines, history, maintenance and restores."""
 
 import asyncio
 from itertools import count

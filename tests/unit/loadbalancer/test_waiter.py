@@ -1,4 +1,6 @@
-"""Waits: who is asked what and how often, and who is a straggler."""
+"""Tests waiting for nodes to program a Service revision: how they are polled, and which count as
+late.
+"""
 
 import asyncio
 from functools import partial

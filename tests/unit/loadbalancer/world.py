@@ -1,4 +1,4 @@
-"""A cluster as the loadbalancer's pure parts see it: keys of etcd in, tables out."""
+"""An in-memory cluster that feeds etcd keys to the loadbalancer's logic and collects its tables."""
 
 import json
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Rows of a cluster that exports, and of its remotes, as tests of the mesh service write them."""
+"""Builds the records of an exporting cluster and its remote clusters, for the mesh tests."""
 
 import msgspec
 

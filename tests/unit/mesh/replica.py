@@ -1,4 +1,6 @@
-"""A replica of the mesh service over a fake etcd: its cache, tables, calls and exporter."""
+"""Runs a replica of the mesh component over a fake etcd, with its cache, tables, API and
+exporter.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,6 @@
-"""The mesh's cache: our claims, why they are unfit, and the rows of its tables."""
+"""Tests the mesh component's cache: the local cluster's networks, its eligibility to join, and its
+tables.
+"""
 
 import asyncio
 from typing import Any

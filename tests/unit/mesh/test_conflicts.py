@@ -1,4 +1,4 @@
-"""Conflicts of memberships: each is refused by its field, and by the cluster that is in the way."""
+"""Tests that a conflicting mesh member is rejected, naming the field and the other cluster."""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""Connections: made, changed and ended in transactions; no answer or log has their secrets."""
+"""Tests that mesh connections change in transactions, and that no response or log has their
+secrets.
+"""
 
 import asyncio
 import logging

@@ -1,4 +1,6 @@
-"""Network namespaces: what is none is refused by path, and the thread comes home."""
+"""Tests that a thread enters and always leaves a network namespace, and that bad paths are
+rejected.
+"""
 
 import os
 import secrets

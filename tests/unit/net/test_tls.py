@@ -1,4 +1,4 @@
-"""Credentials that change while they are in use, in all the wrong ways."""
+"""Tests reloading TLS credentials whose files are partly updated, invalid or missing."""
 
 import os
 import ssl

@@ -1,4 +1,4 @@
-"""Questions of the operator for certificates, on a clock that the test sets."""
+"""Tests when the operator polls components for their certificates, with a fake clock."""
 
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Findings from facts: what is told, and what is written of it."""
+"""Tests which warnings the operator derives from cluster state, and how it stores them."""
 
 from datetime import UTC, datetime, timedelta
 

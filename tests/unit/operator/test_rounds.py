@@ -1,4 +1,4 @@
-"""Rounds of the operator against a fake etcd and an ipam that answers to order."""
+"""Tests the operator's periodic checks with a fake etcd and a scripted ipam."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Settings of the services: impossible ones are refused by name and value, at the start."""
+"""Tests that components reject invalid settings at startup, naming the setting and value."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Informer: steps of etcd become commits of every table, in order."""
+"""Tests that the informer turns etcd updates into ordered commits of every table."""
 
 import asyncio
 from collections.abc import Iterable

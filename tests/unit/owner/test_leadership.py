@@ -1,4 +1,4 @@
-"""Work of the elected replica: begins and ends with its leadership."""
+"""Tests that leader-only tasks start and stop with a replica's leadership."""
 
 import asyncio
 from contextlib import suppress

@@ -1,5 +1,5 @@
-"""Mirror of etcd through restores from a backup: nothing is kept that isn't there any more, and
-what lives is there again.
+"""Tests a replica's copy of etcd across restores: stale keys are dropped, and live state is written
+back.
 """
 
 import asyncio

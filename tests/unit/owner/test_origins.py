@@ -1,4 +1,6 @@
-"""Origins and the fence, at both owners alike."""
+"""Tests that policy and loadbalancer keep CLI and Kubernetes objects apart, and reject a deposed
+watcher.
+"""
 
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable

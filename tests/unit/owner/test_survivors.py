@@ -1,4 +1,6 @@
-"""Rows that survive a restore of etcd: only differences are written, nobody's newer ones undone."""
+"""Tests that republishing records after an etcd restore writes only differences and keeps newer
+data.
+"""
 
 from cilia.kvstore import Txn, put
 from cilia.owner.survivors import KEYS_AT_ONCE, Survivors, write_survivors

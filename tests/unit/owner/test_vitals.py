@@ -1,4 +1,6 @@
-"""Vital signs: a replica is well while both the bus and etcd answer, and says which one doesn't."""
+"""Tests that a replica is healthy only while NATS and etcd respond, and reports which one
+does not.
+"""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Certificates, as others judge them: who may use which for what, and until when."""
+"""Tests the names, permitted uses and lifetimes of the certificates that Cilia's CA issues."""
 
 import subprocess
 from datetime import UTC, datetime, timedelta

@@ -1,4 +1,4 @@
-"""Directory of credentials: who can read it, and how it passes from one authority to the next."""
+"""Tests the credentials directory: file permissions and CA rotation."""
 
 import json
 import shutil

@@ -1,4 +1,4 @@
-"""Commands of ``cilia pki`` that end midway, as by ^C: the same again completes them."""
+"""Tests that an interrupted ``cilia pki`` command completes when it is run again."""
 
 import os
 import shutil

@@ -1,5 +1,5 @@
-"""The corpora of verdicts, where they are at hand: ``$CILIA_CORPUS`` or ``../shared/corpus`` beside
-the repository.
+"""Loads the reference verdicts, if available, from ``$CILIA_CORPUS`` or from ``../shared/corpus``
+beside the repository.
 """
 
 import json

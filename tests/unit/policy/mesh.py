@@ -1,4 +1,6 @@
-"""The cluster a, in a mesh with b and c: each has a web, and ours a db."""
+"""A sample mesh for policy tests: clusters a (local), b and c each have a web pod, and a has a db
+pod.
+"""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Policies with rules by name."""
+"""Builds policies with DNS and ``toFQDNs`` rules."""
 
 import json
 

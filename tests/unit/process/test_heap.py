@@ -1,4 +1,4 @@
-"""The policy that freezes and unfreezes the heap."""
+"""Tests when a process freezes and unfreezes its heap for Python's garbage collector."""
 
 from unittest.mock import Mock, call
 

@@ -1,4 +1,4 @@
-"""Loops under one supervisor."""
+"""Tests how a process supervises its loops and shuts down after a failure or a signal."""
 
 import asyncio
 import os

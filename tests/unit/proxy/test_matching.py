@@ -1,4 +1,4 @@
-"""Examples of verdicts. tests/proxy compares the same code with a real Envoy."""
+"""Tests HTTP rule matching by example. tests/proxy compares the same code with a real Envoy."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Attempts say why nothing came back, and from where they were sent."""
+"""Tests that a failed connection probe reports its reason and its source port."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""Kernel table in memory, with failures to order."""
+"""An in-memory kernel table with fault injection, for the reconciler tests."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping

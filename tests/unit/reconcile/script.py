@@ -1,20 +1,20 @@
-"""Interpreter for the text scripts beside it: a command, and indented below what it prints.
+"""Interprets the reconciler's test scripts. Each command is followed by its indented output.
 
 ::
 
-    table KEY=VALUE ...   what a former process left; first of all
-    want KEY=VALUE ...    desired objects; KEY= removes one
-    complete              desired state is known whole
-    refuse KEY REASON     the kernel refuses an object, until ``accept KEY``
-    capacity N            the table holds so many objects
-    kernel KEY=VALUE ...  somebody else changes the table; KEY= removes
-    write [KEY ...]       one batch, of pending or of urgent objects: prints what was written
-    take, finish          a batch in two steps, during which other things may happen
-    look, compare         a look at the table in two steps: prints the differences
-    wait SECONDS          time passes
-    retry                 prints in how many seconds something is due again
-    status                prints each object that is desired, applied or pending
-    batch N               most objects of one batch
+    table KEY=VALUE ...   entries left by a previous process; must come first
+    want KEY=VALUE ...    set desired objects; KEY= removes one
+    complete              mark the desired state as complete
+    refuse KEY REASON     the kernel rejects this object until ``accept KEY``
+    capacity N            limit the table to N objects
+    kernel KEY=VALUE ...  another program changes the table; KEY= removes an entry
+    write [KEY ...]       write one batch of pending or urgent objects, and print it
+    take, finish          write a batch in two steps, with other commands in between
+    look, compare         check for drift in two steps, and print the differences
+    wait SECONDS          advance the clock
+    retry                 print the seconds until the next retry
+    status                print each object that is desired, applied or pending
+    batch N               limit a batch to N objects
 """
 
 from cilia.reconcile.plan import WriteResult

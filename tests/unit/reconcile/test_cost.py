@@ -1,4 +1,4 @@
-"""Cost of a plan's steps, counted in lookups of keys: that of a batch, whatever the table holds."""
+"""Tests that a reconciler step's key lookups scale with the batch size, not the table size."""
 
 from collections.abc import Callable
 

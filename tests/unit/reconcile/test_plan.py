@@ -1,4 +1,4 @@
-"""Plan of a reconciler by text scripts: commands in, batches and states out (see ``script``)."""
+"""Tests the reconciler's planning with text scripts, whose format script.py describes."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Reconciler's loop over a kernel table in memory; no time passes by itself."""
+"""Tests the reconciler's loop with an in-memory kernel table and a manually advanced clock."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Reports of an agent, and a policy in shadow, for the tests of the recorder."""
+"""Builds agents' flow reports and a shadow policy for the recorder tests."""
 
 from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict, RecordFlows
 

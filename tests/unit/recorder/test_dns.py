@@ -1,4 +1,4 @@
-"""Names and DNS queries in the record."""
+"""Tests how the recorder stores and limits DNS names and queries."""
 
 import msgspec
 from msgspec.structs import replace

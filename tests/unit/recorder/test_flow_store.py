@@ -1,4 +1,4 @@
-"""The record in etcd: written in pieces, joined when they are many, read back whole."""
+"""Tests that recorded flows are written to etcd in chunks, compacted, and read back completely."""
 
 from base64 import b64encode
 from contextlib import suppress

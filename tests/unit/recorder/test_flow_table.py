@@ -1,4 +1,4 @@
-"""The record: flows add up, are found by page, and make room."""
+"""Tests the recorder's flow table: aggregation, pagination and eviction."""
 
 from cilia.concurrency.pace import at_once
 from cilia.contracts.flow_events import LABEL_CHARACTERS

@@ -1,4 +1,4 @@
-"""The recorder over fakes: what is answered is stored, what comes twice counts once."""
+"""Tests that the recorder stores each acknowledged report, and counts duplicates once."""
 
 import asyncio
 from collections.abc import AsyncIterator

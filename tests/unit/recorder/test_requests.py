@@ -1,4 +1,4 @@
-"""Requests on their way from an agent's summaries into the record."""
+"""Tests how the recorder stores the HTTP requests that agents summarise."""
 
 import re
 

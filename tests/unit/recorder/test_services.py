@@ -1,4 +1,4 @@
-"""Policies in shadow follow the services that they name."""
+"""Tests that shadow policies follow changes to the Services that they select."""
 
 import asyncio
 

@@ -1,4 +1,6 @@
-"""Nodes for a relay: the agents' own rings, observers and logs, on a bus in memory."""
+"""Fake nodes for the flow relay, with the agent's real flow buffers, subscriptions and
+event logs.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable

@@ -1,4 +1,4 @@
-"""Buffers of the relay: bounded, whatever clocks say and nodes send."""
+"""Tests that the flow relay's buffers stay bounded despite wrong clocks and hostile messages."""
 
 import zlib
 

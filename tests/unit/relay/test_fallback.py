@@ -1,4 +1,6 @@
-"""Rings and the history fill each other's gaps, and only flows that both lack are reported."""
+"""Tests that agents' flow buffers and the history fill each other's gaps, and that only flows
+missing from both are reported as lost.
+"""
 
 import asyncio
 from contextlib import aclosing

@@ -1,4 +1,6 @@
-"""Live flows: the seam with the past, order under skew, losses, and nodes that come and go."""
+"""Tests following live flows: the switch from past flows, clock skew, losses, and nodes joining or
+leaving.
+"""
 
 import asyncio
 from contextlib import aclosing

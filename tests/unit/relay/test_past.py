@@ -1,4 +1,4 @@
-"""The past: all that is still there, in order, once, and what isn't is said."""
+"""Tests that queries for past flows return each available flow once, in order, and report gaps."""
 
 import asyncio
 from typing import Any

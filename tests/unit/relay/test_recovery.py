@@ -1,4 +1,6 @@
-"""A follower fetches missed flows from the rings, once and in order, and counts the rest."""
+"""Tests that a live stream recovers missed flows from agents' buffers, once and in order, or counts
+them.
+"""
 
 import asyncio
 from contextlib import aclosing

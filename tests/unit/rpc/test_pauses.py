@@ -1,4 +1,4 @@
-"""Pauses of a process, by a clock that a test sets: what may have waited for how long."""
+"""Tests estimating how long requests may have waited while a process was stalled."""
 
 import asyncio
 from collections.abc import AsyncIterator

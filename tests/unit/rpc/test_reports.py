@@ -1,4 +1,4 @@
-"""Reports of a process: its settings, without what is secret in them."""
+"""Tests that a process's diagnostic report has its settings and log, but no secrets."""
 
 import logging
 from pathlib import Path

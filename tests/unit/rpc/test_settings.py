@@ -1,4 +1,4 @@
-"""Settings of a running process: shown without secrets, changed where that works."""
+"""Tests viewing a running process's settings without secrets, and changing them at run time."""
 
 import logging
 from collections.abc import Iterator

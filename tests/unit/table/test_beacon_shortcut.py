@@ -1,4 +1,6 @@
-"""The shortcut for beacons gives the same result as the full rules."""
+"""Tests that the fast path for beacons (table heartbeats) gives the same result as full
+processing.
+"""
 
 from itertools import product
 

@@ -1,4 +1,4 @@
-"""Beacons: when the next is due, and how far back it reaches."""
+"""Tests when a table's publisher sends a beacon (heartbeat), and which sequence range it covers."""
 
 from cilia.table.beacons import (
     BEACON_SECONDS,

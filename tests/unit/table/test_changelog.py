@@ -1,4 +1,4 @@
-"""The owner's changelog: rows, recent changes, and what is still to be published."""
+"""Tests a table publisher's changelog: current rows, recent changes and unpublished changes."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,4 +1,6 @@
-"""Changes on their way to the reader: one per shard, and those of one transaction at once."""
+"""Tests that table changes reach the reader coalesced per shard, and together for each
+transaction.
+"""
 
 import asyncio
 

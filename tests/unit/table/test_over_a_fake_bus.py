@@ -1,4 +1,4 @@
-"""Publisher and subscribers over a bus that loses what a test wants lost, in fake time."""
+"""Tests a table's publisher and subscribers over a lossy fake bus, with a fake clock."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""Schedule of snapshot requests: when, how many at once, and when again."""
+"""Tests the scheduling of snapshot requests: timing, concurrency and retries."""
 
 from random import Random
 

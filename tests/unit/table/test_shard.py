@@ -1,12 +1,13 @@
-"""One shard by text scripts: messages in, its state and changes out.
+"""Tests the state machine of one table shard with text scripts.
 
-Left of the arrow a message, right of it the state: ``epoch@sequence rows``, ``behind`` if it needs
-a snapshot, ``suspect`` if it does unless a beacon comes first; then, in brackets, what changed.
+Each line has a message left of the arrow, and the expected state, ``epoch@sequence rows``, right of
+it. ``behind`` means that the shard needs a snapshot, and ``suspect`` that it needs one unless a
+beacon (heartbeat) arrives first. The changes follow in brackets.
 
-    snapshot 1@5 a=1      whole rows at epoch 1, sequence 5
+    snapshot 1@5 a=1      all rows at epoch 1, sequence 5
     since 3 1@5 a=1 -b    changes in (3, 5]
-    delta 1: 5>6 a=2 -b   changes in (5, 6] of epoch 1; ``2/3`` behind it: the second of three parts
-    beacon 1: 5>9 8       covers (5, 9], this shard changed last at 8; without a head: it did not
+    delta 1: 5>6 a=2 -b   changes in (5, 6] of epoch 1; a trailing ``2/3`` means part 2 of 3
+    beacon 1: 5>9 8       covers (5, 9]; the shard last changed at 8 (omitted if unchanged)
 """
 
 import re

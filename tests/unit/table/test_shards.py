@@ -1,4 +1,4 @@
-"""All shards of a table that a subscriber wants: what is stale, and by which request it comes."""
+"""Tests how a subscriber tracks stale shards of a table and requests their snapshots."""
 
 from cilia.contracts.distribution import Beacon, Delta, SnapshotRequest
 from cilia.contracts.subjects import EVERY_SHARD

@@ -1,4 +1,6 @@
-"""Snapshot requests in flight: chunks join to snapshots, or the request is repeated."""
+"""Tests that snapshot chunks are reassembled, and that an incomplete snapshot is
+requested again.
+"""
 
 from random import Random
 

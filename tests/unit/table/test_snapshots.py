@@ -1,4 +1,4 @@
-"""Snapshots: whole or what changed since, in chunks that the bus takes, encoded once."""
+"""Tests that full and incremental snapshots are encoded once, in chunks that fit NATS messages."""
 
 import zlib
 

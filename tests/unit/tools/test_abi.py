@@ -1,6 +1,4 @@
-"""The generator of cilia/abi: what C lays out is what Python packs, checked against the compiler's
-own bytes.
-"""
+"""Tests that the generated cilia/abi code packs structs into the same bytes as the C compiler."""
 
 import importlib.util
 import subprocess

@@ -1,4 +1,6 @@
-"""``python -m tools.abi``: writes what differs, and with ``--check`` only tells of it."""
+"""Tests that ``python -m tools.abi`` rewrites stale files, and with ``--check`` only
+reports them.
+"""
 
 import sys
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""Sources of cilia/abi out of types, and what they do once imported."""
+"""Tests generating the Python sources of cilia/abi from C types, and the generated code's
+behaviour.
+"""
 
 import struct
 from typing import Any

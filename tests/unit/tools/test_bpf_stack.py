@@ -1,4 +1,4 @@
-"""The lint of the stack, on programs whose frames are known."""
+"""Tests the BPF stack usage check on programs with known frame sizes."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Types of an object file: structs, enums, maps and configuration, as the compiler left them."""
+"""Tests reading structs, enums, maps and configuration from a compiled object's BTF."""
 
 from pathlib import Path
 

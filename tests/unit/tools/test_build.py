@@ -1,4 +1,4 @@
-"""Compilation: of stale objects only, without warnings."""
+"""Tests that the build compiles only stale objects and fails on warnings."""
 
 import os
 import subprocess

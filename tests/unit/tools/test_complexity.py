@@ -1,4 +1,4 @@
-"""Records of what the programs cost: read, written, compared."""
+"""Tests reading, writing and comparing the recorded verifier complexity of BPF programs."""
 
 import sys
 from pathlib import Path

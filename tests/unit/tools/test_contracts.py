@@ -1,4 +1,4 @@
-"""Import-linter's contracts, as pyproject.toml has them, refuse what they are about."""
+"""Tests that the import-linter contracts in pyproject.toml reject forbidden imports."""
 
 import re
 import subprocess

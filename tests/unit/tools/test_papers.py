@@ -1,4 +1,4 @@
-"""Names in the papers lead somewhere."""
+"""Tests that the files and links that the documentation mentions exist."""
 
 from pathlib import Path
 

@@ -1,4 +1,6 @@
-"""Comparison of screens: numbers and folds may differ; words, exit codes and widths may not."""
+"""Tests comparing CLI snapshots: numbers and line wrapping may differ, but not text, exit codes or
+widths.
+"""
 
 import pytest
 

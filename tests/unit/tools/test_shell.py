@@ -1,4 +1,4 @@
-"""Shell tools: a busy machine for a command, and what tests leave behind."""
+"""Tests the shell tools, such as those that add CPU load and detect leftovers of tests."""
 
 import os
 import signal

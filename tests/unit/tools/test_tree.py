@@ -1,4 +1,4 @@
-"""The files that count, of a checkout and of a revision."""
+"""Tests which files of a checkout or a git revision the code metrics include."""
 
 import subprocess
 from pathlib import Path

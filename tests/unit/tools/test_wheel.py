@@ -1,4 +1,4 @@
-"""Wheels as pip would make them: what they carry, and what they carry only if asked."""
+"""Tests which packages a built wheel contains, by default and on request."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""The real owners for each test, and a watcher that the test starts."""
+"""Fixture with real control-plane components, and a Kubernetes watcher that each test starts."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""A double of the API server, and what the real owners make of its objects."""
+"""Connects a fake API server to real control-plane components, and reads the imported objects."""
 
 import json
 import secrets

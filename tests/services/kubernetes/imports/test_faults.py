@@ -1,4 +1,6 @@
-"""Imports while the leader freezes, requests are held up, lists are short and etcd forgets."""
+"""Tests Kubernetes imports with a frozen leader, delayed requests, incomplete lists and etcd data
+loss.
+"""
 
 import asyncio
 import json

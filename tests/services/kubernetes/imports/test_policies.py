@@ -1,4 +1,4 @@
-"""Policies from the API server to the policy service, and their conditions back."""
+"""Tests importing policies from the API server, and writing their status conditions back."""
 
 import json
 from typing import Any

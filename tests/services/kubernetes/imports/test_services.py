@@ -1,4 +1,4 @@
-"""Services, slices and pools from the API server to the tables, and addresses back."""
+"""Tests importing Services, EndpointSlices and pools, and writing allocated addresses back."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""A link in memory, on which elections hear each other a step late, with a neighbour's cache."""
+"""Simulates a link for L2 announcement elections, with one step of delay and a neighbour cache."""
 
 from collections.abc import Iterable
 

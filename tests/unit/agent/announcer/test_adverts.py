@@ -1,4 +1,4 @@
-"""Advertisements on the wire, and what a node keeps of them."""
+"""Tests the wire format of L2 election advertisements, and how a node stores received ones."""
 
 import pytest
 

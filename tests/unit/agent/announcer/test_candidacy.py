@@ -1,4 +1,4 @@
-"""Addresses for which a node may answer."""
+"""Tests which Service addresses a node is eligible to announce on L2."""
 
 import pytest
 

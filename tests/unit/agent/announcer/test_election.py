@@ -1,4 +1,4 @@
-"""Elections on a link in memory."""
+"""Tests the election of the node that announces each address, on a simulated link."""
 
 from collections import Counter
 

@@ -1,4 +1,4 @@
-"""Sockets and carrier of an uplink, on a pair of veths."""
+"""Tests the L2 announcer's sockets and carrier detection on a veth pair."""
 
 import os
 import select

@@ -1,4 +1,4 @@
-"""Calls: what the agent answers about its endpoints, policies, prefixes and maps."""
+"""Tests the agent API's responses about endpoints, policies, prefixes and maps."""
 
 import asyncio
 from collections.abc import Iterable, Mapping

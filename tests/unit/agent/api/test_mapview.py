@@ -1,4 +1,6 @@
-"""Maps as people read them: fields by name, addresses as text, what is empty left out."""
+"""Tests the readable form of BPF maps: named fields, addresses as text, and empty fields
+omitted.
+"""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Problems of callers: every error of the agent has a code, and names the field at fault."""
+"""Tests that each agent error maps to an API error code and names the invalid field."""
 
 import inspect
 from pathlib import Path

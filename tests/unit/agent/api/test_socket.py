@@ -1,4 +1,4 @@
-"""The unix socket: a line in, a line out, whatever the line holds."""
+"""Tests that the agent's Unix socket responds to every request line, including malformed ones."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Status: collected from subsystems, with a state that follows from errors, age and tables."""
+"""Tests how the agent collects its subsystems' status and derives its overall state."""
 
 from collections.abc import Iterable
 from typing import cast

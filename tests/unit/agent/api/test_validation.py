@@ -1,4 +1,4 @@
-"""Requests to create an endpoint: what is impossible is refused by field and value."""
+"""Tests that invalid requests to create an endpoint are rejected, naming the field and value."""
 
 from typing import Any
 

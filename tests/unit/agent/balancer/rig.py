@@ -1,4 +1,4 @@
-"""Directory, reconciler and maps of services over a kernel in memory."""
+"""Runs the agent's Service directory and reconciler over in-memory BPF maps."""
 
 import asyncio
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Backends that get new flows."""
+"""Tests which backends of a Service are eligible for new flows."""
 
 import pytest
 

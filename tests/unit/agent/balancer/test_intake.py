@@ -1,4 +1,4 @@
-"""Snapshots and deltas on their way from the bus into the directory."""
+"""Tests how the agent applies snapshots and deltas from NATS to its view of Services."""
 
 import asyncio
 from collections.abc import AsyncIterator

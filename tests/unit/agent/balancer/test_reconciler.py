@@ -1,4 +1,4 @@
-"""Services on their way into the maps: late tables, full maps, restarts and meddling."""
+"""Tests programming Services into BPF maps, with delayed tables, full maps, restarts and drift."""
 
 import asyncio
 import errno

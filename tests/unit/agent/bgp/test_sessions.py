@@ -1,4 +1,4 @@
-"""From a peering to BIRD's configuration."""
+"""Tests how BGP peering settings are translated into BIRD's configuration."""
 
 from ipaddress import ip_interface
 

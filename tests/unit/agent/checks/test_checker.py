@@ -1,4 +1,4 @@
-"""The checker in fake time, with backends and a loadbalancer that do as they are told."""
+"""Tests the backend health checker with a fake clock, fake backends and a fake loadbalancer."""
 
 import asyncio
 import errno

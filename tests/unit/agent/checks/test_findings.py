@@ -1,4 +1,4 @@
-"""Counting of results, and the backends that a node checks."""
+"""Tests the rise and fall thresholds of health checks, and which backends a node checks."""
 
 from socket import IPPROTO_TCP, IPPROTO_UDP
 

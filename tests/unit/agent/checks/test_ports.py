@@ -1,4 +1,4 @@
-"""healthCheckNodePort: its answers, and its listeners in a namespace of their own."""
+"""Tests the responses and listeners of healthCheckNodePort, in a private network namespace."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Single checks of servers that are well, ill or hostile."""
+"""Tests single health probes against healthy, failing and hostile servers."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""The plugin's side of the agent over parts in memory, and calls of it."""
+"""Helpers that call the agent's CNI handler with in-memory dependencies."""
 
 import json
 from collections.abc import Mapping

@@ -1,4 +1,6 @@
-"""Deletions kept on disk: carried out once, and never against a container that came back."""
+"""Tests that CNI deletions queued on disk run once, and never affect a container that was
+re-added.
+"""
 
 import os
 from pathlib import Path

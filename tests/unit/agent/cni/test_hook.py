@@ -1,4 +1,6 @@
-"""Podman's hook: annotations are labels, also of a container that the plugin has connected."""
+"""Tests the Podman hook, which turns annotations into labels, also for containers that CNI
+connected.
+"""
 
 import json
 import os

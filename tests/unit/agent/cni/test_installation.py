@@ -1,4 +1,4 @@
-"""Installation of the plugin: whole at any moment, and nothing of others' touched."""
+"""Tests that the CNI plugin is installed atomically, without touching third-party files."""
 
 import json
 import os

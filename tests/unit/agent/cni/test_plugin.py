@@ -1,4 +1,4 @@
-"""Commands of runtimes over parts that fail to order."""
+"""Tests the agent's handling of CNI commands, with injected failures."""
 
 import asyncio
 from pathlib import Path

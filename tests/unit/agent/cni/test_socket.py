@@ -1,4 +1,6 @@
-"""Socket of the plugin: a caller that has gone has its call undone, but for deletions."""
+"""Tests the agent's CNI socket: a request is undone if its caller exits, unless it is a
+deletion.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping

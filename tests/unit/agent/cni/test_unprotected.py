@@ -1,4 +1,4 @@
-"""Containers on networks of others, found by their links in a namespace like a node's."""
+"""Tests how the agent detects containers on networks that Cilia does not manage."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""Flows are forgotten after their lifetime, and soon when their pod is gone."""
+"""Tests that conntrack entries are removed when they expire, or soon after their pod is deleted."""
 
 import asyncio
 from typing import cast

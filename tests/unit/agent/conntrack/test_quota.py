@@ -1,4 +1,4 @@
-"""Shares of flows: what is fair, and which answered flows may be taken back."""
+"""Tests fair conntrack quotas per endpoint, and which established flows may be evicted."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,6 @@
-"""Drift loop: looks in turn, rests after long ones, goes on after a refusal, reports."""
+"""Tests the drift loop: it runs checks in turn, pauses after slow ones, survives errors and reports
+drift.
+"""
 
 import asyncio
 import errno

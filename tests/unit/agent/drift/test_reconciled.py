@@ -1,4 +1,4 @@
-"""Drift of a table that a reconciler keeps: what others write is told, and written again."""
+"""Tests that outside changes to a reconciler's table are reported and repaired."""
 
 import asyncio
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""Which peers a node has, also when rows contradict each other."""
+"""Tests which WireGuard peers a node configures, also when node records conflict."""
 
 from itertools import permutations
 

@@ -1,4 +1,4 @@
-"""The schedule of handshakes."""
+"""Tests when the agent starts and retries WireGuard handshakes."""
 
 from services.agent.encryption.handshakes import BATCH, RETRY_SECONDS, YIELD_SECONDS, Handshakes
 

@@ -1,4 +1,4 @@
-"""The plan in the agent's state directory."""
+"""Tests saving and loading the encryption plan in the agent's state directory."""
 
 import pytest
 

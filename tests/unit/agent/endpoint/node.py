@@ -1,4 +1,4 @@
-"""A node in memory: parts of endpoints' lives that fail to order and keep a journal."""
+"""An in-memory node for endpoint lifecycle tests, whose fakes record calls and fail on demand."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""cilia_endpoints: pods as the programs see them, and what somebody else makes of them."""
+"""Tests the entries of the cilia_endpoints map, and the repair of outside changes to it."""
 
 from collections.abc import Callable
 from typing import Any, cast

@@ -1,4 +1,6 @@
-"""Lives of endpoints over parts that fail to order: whatever fails, nothing is left of the pod."""
+"""Tests the endpoint lifecycle with injected failures, which must leave no state of the
+pod behind.
+"""
 
 import asyncio
 

@@ -1,4 +1,6 @@
-"""Rows: published with what the pod has, withdrawn until the identity service has answered."""
+"""Tests publishing endpoints, and retrying their withdrawal until the identity component
+responds.
+"""
 
 import asyncio
 from itertools import pairwise

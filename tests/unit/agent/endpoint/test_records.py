@@ -1,4 +1,4 @@
-"""Records on a real disk: one that is damaged, full, or read-only."""
+"""Tests the agent's endpoint files with corrupt data, and on a full or read-only disk."""
 
 import asyncio
 import subprocess

@@ -1,5 +1,5 @@
-"""Rows of a node that has registered: only those that differ are written, and retried while they
-are refused; lost addresses and rows without a pod go.
+"""Tests republishing endpoints after a node registers. Only changed records are written, with
+retries; records without a pod, and pods that lost their address, are removed.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Restarts: what a former agent left is kept, made anew, or removed."""
+"""Tests which endpoint state a restarted agent keeps, recreates or removes."""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,4 @@
-"""Stages of an endpoint's life: states, repeated requests, restorations, records."""
+"""Tests endpoint states, repeated creation requests, restoration and saved records."""
 
 import pytest
 from msgspec.structs import replace

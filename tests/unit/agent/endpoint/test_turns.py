@@ -1,4 +1,6 @@
-"""Turns: calls for one pod follow each other, others don't wait, nothing is left behind."""
+"""Tests per-pod locks: calls for one pod run in order, other pods do not wait, and no
+lock leaks.
+"""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""Pods' links over a kernel in memory: the order of steps, and what a refusal undoes."""
+"""Tests the order of steps that set up a pod's veth, and rollback on errors, with a fake kernel."""
 
 import errno
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""The log of events keeps their order and its bounds, whatever is put into it."""
+"""Tests that the agent's event log stays ordered and within its size limits."""
 
 from itertools import count
 

@@ -1,4 +1,6 @@
-"""Events leave in batches, wait for a bus that is away, and are told to whoever asks."""
+"""Tests that agent events are published in batches, buffered while NATS is down, and can be
+queried.
+"""
 
 import asyncio
 

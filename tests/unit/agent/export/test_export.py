@@ -1,4 +1,4 @@
-"""The export's lines, settings and losses."""
+"""Tests the flow export's line format, settings and accounting of lost flows."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The export's file under rotation, other programs' changes and a full disk."""
+"""Tests the flow export's file under rotation, outside changes and a full disk."""
 
 import errno
 import gzip

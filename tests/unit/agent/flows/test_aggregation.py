@@ -1,6 +1,4 @@
-"""Distinct flows: what counts as one, what the recorder is told of it and when, and what makes
-room.
-"""
+"""Tests how the agent aggregates flows for the recorder: grouping, reporting and eviction."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,6 @@
-"""DNS events and names, from the rings to observers, distinct flows and metrics."""
+"""Tests that DNS events and names get from the ring buffers to observers, aggregated flows and
+metrics.
+"""
 
 from collections.abc import Iterator
 from contextlib import closing

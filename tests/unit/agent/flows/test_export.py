@@ -1,4 +1,6 @@
-"""Export of distinct flows: news within a second, counts now and then, each batch counted once."""
+"""Tests sending aggregated flows to the recorder: new flows within a second, counters periodically,
+and no batch counted twice.
+"""
 
 import asyncio
 from random import Random

@@ -1,4 +1,6 @@
-"""Flows are named as of their time, with identity's real history behind the agent's real caches."""
+"""Tests that a flow names the pod that had its address at the time of the event, using the identity
+component's real history and the agent's real caches.
+"""
 
 import asyncio
 import itertools

@@ -1,4 +1,4 @@
-"""Names behind numbers: of local pods, of other nodes' pods, of policies, of named ports."""
+"""Tests how a flow's addresses and IDs are resolved to names of pods, policies and ports."""
 
 import pytest
 from msgspec.structs import replace

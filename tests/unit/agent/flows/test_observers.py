@@ -1,4 +1,4 @@
-"""Observers: served while they say so, with what they want, within a rate, and told of losses."""
+"""Tests flow subscriptions: renewal, filters, rate limits and reports of lost flows."""
 
 import asyncio
 

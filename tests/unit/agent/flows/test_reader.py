@@ -1,4 +1,6 @@
-"""Reading of events: nothing is lost without being counted, nothing is decoded for nobody."""
+"""Tests that the flow event reader counts every loss, and decodes events only if they have a
+consumer.
+"""
 
 import asyncio
 import json

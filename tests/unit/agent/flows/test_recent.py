@@ -1,4 +1,6 @@
-"""Recent flows: bounded, the newest first, in answers that the bus takes."""
+"""Tests the bounded buffer of recent flows, which is read newest first in pages that fit NATS
+messages.
+"""
 
 import pytest
 from msgspec.structs import replace

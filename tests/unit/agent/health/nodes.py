@@ -1,4 +1,4 @@
-"""Rows of nodes that have both families."""
+"""Builds records of dual-stack nodes for the health probe tests."""
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node

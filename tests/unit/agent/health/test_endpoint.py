@@ -1,4 +1,6 @@
-"""The health endpoint and its beacon, with real sockets and the loopback device as its link."""
+"""Tests the health endpoint and the port that signals its availability, with real
+loopback sockets.
+"""
 
 import asyncio
 import socket

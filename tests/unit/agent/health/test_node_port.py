@@ -1,4 +1,4 @@
-"""The probes' port gives way to a pod's host port."""
+"""Tests that the agent releases its health probe port when a pod needs it as a host port."""
 
 from types import SimpleNamespace
 

@@ -1,4 +1,4 @@
-"""Turns of peers, and the size of a row."""
+"""Tests the order in which an agent probes other nodes, and the size of its health record."""
 
 from collections import Counter
 from random import Random

@@ -1,4 +1,4 @@
-"""Probes on real sockets and the agent's kind of loop, against a firewall in a namespace."""
+"""Tests health probes with real sockets and the agent's event loop, against a firewall."""
 
 import asyncio
 import socket

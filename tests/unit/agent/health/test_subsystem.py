@@ -1,4 +1,4 @@
-"""The loops that probe, in fake time, over a network that loses what a test wants lost."""
+"""Tests the health probe loops with a fake clock and a simulated lossy network."""
 
 import errno
 from asyncio import sleep

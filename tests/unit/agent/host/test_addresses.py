@@ -1,4 +1,4 @@
-"""Addresses at which the node's stack listens, by those that its devices have."""
+"""Tests how the node's local addresses are derived from the addresses of its devices."""
 
 from ipaddress import ip_address
 

@@ -1,4 +1,6 @@
-"""Other nodes are told the addresses of this one: once for each change, and until ipam has them."""
+"""Tests that the agent publishes its node's addresses on each change, and retries until ipam has
+them.
+"""
 
 import pytest
 

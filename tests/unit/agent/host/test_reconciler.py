@@ -1,4 +1,6 @@
-"""cilia_host_addresses follows the kernel's addresses, at once and through what others do to it."""
+"""Tests that the cilia_host_addresses map follows the node's addresses and is repaired
+after drift.
+"""
 
 import errno
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""cilia_ipcache in memory, with a capacity, a digest, and others who write to it."""
+"""An in-memory ipcache map with a capacity, a digest and simulated outside writes."""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,4 @@
-"""Entries of the ipcache that somebody else changed are found by digest, mended and described."""
+"""Tests that outside changes to the ipcache are detected by digest, repaired and reported."""
 
 from collections.abc import Callable
 from typing import Any

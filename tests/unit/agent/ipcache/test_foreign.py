@@ -1,4 +1,4 @@
-"""Entries of other clusters beside ours: whose pods count, and who wins."""
+"""Tests which ipcache entries of remote clusters are accepted, and which entry wins a conflict."""
 
 import pytest
 from hypothesis import given, settings

@@ -1,4 +1,6 @@
-"""Interest in an identity lasts from the first policy that names it to the last in force."""
+"""Tests that the agent tracks a peer identity as long as a desired or enforced policy
+selects it.
+"""
 
 from hypothesis import given
 from hypothesis import strategies as st

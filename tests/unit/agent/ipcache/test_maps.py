@@ -1,4 +1,4 @@
-"""cilia_ipcache as the agent writes it: room, digest, and the flows that are decided anew."""
+"""Tests the agent's ipcache writes: capacity, digest, and which flows are re-evaluated."""
 
 from collections.abc import Mapping
 from typing import cast

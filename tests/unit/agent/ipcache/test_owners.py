@@ -1,4 +1,6 @@
-"""The owners of addresses that flows are with are asked for, and kept until somebody else comes."""
+"""Tests that the agent looks up the pods behind its flows' addresses, and keeps each result until
+another pod gets the address.
+"""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,6 @@
-"""Addresses of peers are heard while somebody needs them, and known before policy names them."""
+"""Tests that the agent subscribes to peers' addresses while needed, and before it activates their
+policy.
+"""
 
 import asyncio
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,6 @@
-"""The ipcache follows nodes, pods and prefixes in the order that verdicts need."""
+"""Tests that the ipcache follows nodes, pods and prefixes, in an order that keeps
+verdicts correct.
+"""
 
 import asyncio
 from collections.abc import Mapping

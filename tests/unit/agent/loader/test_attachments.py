@@ -1,4 +1,4 @@
-"""Attach points of the node's devices, and what is detached."""
+"""Tests where BPF programs are attached on the node's devices, and which are detached."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Variables of the programs."""
+"""Tests the configuration variables that the agent passes to the BPF programs."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Devices of the node over a netlink in memory: what exists is kept, what isn't wanted goes."""
+"""Tests that the agent creates, keeps and removes the node's devices, with a fake netlink."""
 
 import errno
 import os

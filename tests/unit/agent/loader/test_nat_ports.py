@@ -1,4 +1,4 @@
-"""Ports that masqueraded flows take, and the word that tells the programs."""
+"""Tests the choice of the SNAT port range, and its encoding for the BPF programs."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Repair of the programs: what was changed is described and put right, nothing else is touched."""
+"""Tests that drift of the attached BPF programs is reported and repaired, without other changes."""
 
 import errno
 import shutil

@@ -1,4 +1,6 @@
-"""Sizes of maps: out of the node's memory, within limits, unless they are given."""
+"""Tests that BPF map sizes scale with the node's memory, within limits, unless they are
+configured.
+"""
 
 import msgspec
 import pytest

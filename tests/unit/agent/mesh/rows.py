@@ -1,4 +1,4 @@
-"""Rows of a mesh of three clusters, of which ours is a."""
+"""Table rows for a mesh of three clusters, in which ``a`` is the local cluster."""
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import Cluster

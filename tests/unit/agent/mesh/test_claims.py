@@ -1,4 +1,6 @@
-"""Claims of other clusters hold within their own networks, and never against ours."""
+"""Tests that a remote cluster's addresses are accepted only within its networks, and never override
+local ones.
+"""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""An agent hears all of a small mesh, and of a large one the clusters that it has a use for."""
+"""Tests that an agent subscribes to all clusters of a small mesh, but only to needed ones in a
+large mesh.
+"""
 
 from collections.abc import Callable
 

@@ -1,4 +1,6 @@
-"""Other clusters in the kernel: as they come and go, after a restart, and when there are none."""
+"""Tests the kernel state for remote clusters as they join and leave, after a restart, and without a
+mesh.
+"""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Pressure of maps: entries that a subsystem knows, or that are counted, by capacity."""
+"""Tests the map pressure metric: the number of entries in a BPF map, divided by its capacity."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Mappings of masqueraded flows go with their flow, at the second sweep that finds them unused."""
+"""Tests that a NAT entry is removed by the second garbage collection that finds it unused."""
 
 import pytest
 

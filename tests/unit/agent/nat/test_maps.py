@@ -1,4 +1,4 @@
-"""cilia_non_masquerade as the agent reads and writes it."""
+"""Tests how the agent reads and writes the BPF map of non-masquerade CIDRs."""
 
 from cilia.abi import maps
 from services.agent.address import prefix

@@ -1,4 +1,4 @@
-"""The range of masqueraded flows follows the node's own, in fake time."""
+"""Tests that the SNAT port range adapts when the node's ephemeral port range changes."""
 
 import asyncio
 

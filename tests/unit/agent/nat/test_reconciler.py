@@ -1,4 +1,6 @@
-"""cilia_non_masquerade follows settings and nodes; a full map, and what a former agent left."""
+"""Tests that the non-masquerade map follows settings and nodes, also when full or after a
+restart.
+"""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,4 @@
-"""Namespace with a pair of devices, which the test's thread is in."""
+"""Fixture that moves the test's thread into a network namespace with a pair of devices."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Commands of iproute2."""
+"""Runs iproute2's ``ip`` command for the netlink tests."""
 
 import subprocess
 

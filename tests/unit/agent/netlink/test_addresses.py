@@ -1,4 +1,4 @@
-"""Addresses as the kernel under the tests has them, in a namespace."""
+"""Tests reading IP addresses from the real kernel through netlink."""
 
 import socket
 from ipaddress import ip_address

@@ -1,4 +1,4 @@
-"""Notices of the kernel come, and lost ones are no end to them."""
+"""Tests that netlink notifications arrive, and keep arriving after a buffer overflow."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Queries of devices, put to the kernel under the tests."""
+"""Tests netlink queries for devices against the real kernel."""
 
 import socket
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Limits of rates, as the kernel reads them."""
+"""Tests the netlink requests that set a device's rate limit."""
 
 import json
 import subprocess

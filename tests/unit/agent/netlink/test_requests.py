@@ -1,4 +1,6 @@
-"""Requests about links, addresses, neighbours and routes: their bytes, as pyroute2 reads them."""
+"""Tests the encoding of netlink requests for links, addresses, neighbours and routes against
+pyroute2.
+"""
 
 from ipaddress import ip_address
 from typing import Any

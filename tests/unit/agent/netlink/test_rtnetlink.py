@@ -1,4 +1,4 @@
-"""Attributes and their padding, and a socket that answers each request of a batch for itself."""
+"""Tests netlink attribute padding, and that each request of a batch gets its own result."""
 
 import errno
 import socket

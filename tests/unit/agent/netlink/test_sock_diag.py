@@ -1,4 +1,4 @@
-"""Peers of the sockets of a network namespace."""
+"""Tests listing the peer addresses of connected sockets with sock_diag."""
 
 from socket import AF_INET, SOCK_DGRAM, create_connection, create_server, socket
 

@@ -1,4 +1,4 @@
-"""Traffic control over a socket that keeps what it is asked: the bytes as the kernel reads them."""
+"""Tests the encoding of traffic control (tc) requests, with a socket that records them."""
 
 import errno
 import socket

@@ -1,4 +1,6 @@
-"""A thread for calls that block: one at a time, in order; what has begun ends."""
+"""Tests the worker thread for blocking calls: they run in order, and a started call always
+finishes.
+"""
 
 import asyncio
 import threading

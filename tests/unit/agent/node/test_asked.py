@@ -1,4 +1,6 @@
-"""Services are asked once about a name, and flows go on without it while nobody answers."""
+"""Tests caching of names from the control plane, and that flows are still reported when lookups
+fail.
+"""
 
 from collections.abc import Mapping, Sequence
 

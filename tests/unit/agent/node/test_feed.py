@@ -1,4 +1,4 @@
-"""Delivery of the nodes table in slices."""
+"""Tests that the agent delivers the table of nodes to its subsystems in batches."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""cilia_gateways: the programs answer for the gateway of each family, whatever others write."""
+"""Tests that the cilia_gateways map has each family's gateway and is repaired after drift."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,4 +1,4 @@
-"""Membership as a function of what was answered: next action, pause, incarnation, error."""
+"""Tests the node membership state machine: next action, delay, registration ID and error."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Registration over a bus that answers to order, in fake time."""
+"""Tests node registration with scripted responses and a fake clock."""
 
 import asyncio
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""Freed addresses keep their place in the queue and their rest across restarts."""
+"""Tests that freed pod addresses keep their reuse order and cooldown across restarts."""
 
 from functools import partial
 from pathlib import Path

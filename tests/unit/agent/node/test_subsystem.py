@@ -1,4 +1,4 @@
-"""The node's subsystem: who hears of a registration, in which order, and of changes of nodes."""
+"""Tests the order in which agent subsystems are notified of registration and node changes."""
 
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path

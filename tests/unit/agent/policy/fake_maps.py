@@ -1,4 +1,4 @@
-"""Policy maps over the model of the kernel, with programs that lag and room that can run out."""
+"""Fake policy maps that simulate limited capacity and BPF programs that still read old state."""
 
 from collections.abc import Iterable, Mapping
 from typing import cast

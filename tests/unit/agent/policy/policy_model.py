@@ -1,4 +1,6 @@
-"""Model of the kernel's side of bpf/maps/policy.h: maps, words, lookup, programs that lag."""
+"""Python model of bpf/maps/policy.h: maps, versions, lookup, and programs that still read old
+state.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Acknowledgements name identities, sequences and how many endpoints they concern."""
+"""Tests that policy acknowledgements carry identities, sequence numbers and endpoint counts."""
 
 import msgspec
 import pytest

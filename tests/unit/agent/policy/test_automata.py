@@ -1,4 +1,6 @@
-"""A policy with names is activated after its automata, which stay for as long as it needs them."""
+"""Tests that DNS-matching automata are written before their policy is activated, and kept while
+needed.
+"""
 
 from cilia.abi import maps
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKey

@@ -1,4 +1,6 @@
-"""Cleanups share grace periods, free their slots at the end, and keep order."""
+"""Tests that policy map cleanups run in order, share RCU grace periods and free their
+slots last.
+"""
 
 import asyncio
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Delay of policy on a node."""
+"""Tests how the agent measures the delay between a policy change and its enforcement."""
 
 from cilia.contracts.ids import Identity
 from services.agent.policy.delays import Delays

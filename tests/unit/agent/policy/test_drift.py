@@ -1,4 +1,4 @@
-"""Drift of the policy maps: what somebody else wrote is described and mended."""
+"""Tests that outside changes to the policy maps are reported and repaired."""
 
 from collections.abc import Callable
 from typing import TypeVar

@@ -1,4 +1,4 @@
-"""Which changes keep a listener, and when an unused one goes."""
+"""Tests which policy changes keep an Envoy listener, and when an unused listener is removed."""
 
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, Unmatched
 from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey

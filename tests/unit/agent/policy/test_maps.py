@@ -1,4 +1,6 @@
-"""Policy maps as the agent writes them; a successor finishes what one that died began."""
+"""Tests the agent's writes to policy maps, and that a restarted agent completes an interrupted
+update.
+"""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,6 @@
-"""A node needs the addresses of those whom its policy tells from other pods, and of nobody else."""
+"""Tests that a node needs the addresses of only those identities that its policy treats
+specially.
+"""
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity

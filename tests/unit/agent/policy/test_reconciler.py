@@ -1,4 +1,6 @@
-"""Policy of local identities comes into force whole, in order, and within its room."""
+"""Tests that local identities' policies are applied atomically, in order and within the map's
+capacity.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Set

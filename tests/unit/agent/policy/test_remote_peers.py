@@ -1,4 +1,6 @@
-"""Entries of remote pods that change in place, as the engine gives them: no verdict between."""
+"""Tests that in-place updates of policy entries for remote pods cause no transient wrong
+verdict.
+"""
 
 from itertools import compress, permutations, product
 

@@ -1,4 +1,6 @@
-"""Probes: made in namespaces of their own, tried from, and gone when nobody needs them."""
+"""Tests the lifecycle of connectivity-test probes: creation in their own namespaces, use and
+cleanup.
+"""
 
 import asyncio
 import os

@@ -1,4 +1,6 @@
-"""Routes follow the nodes through refusals, restarts and links that take routes along."""
+"""Tests that routes follow the nodes despite kernel errors, restarts and routes lost with their
+link.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping

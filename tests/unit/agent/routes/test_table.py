@@ -1,4 +1,4 @@
-"""Routes on the wire: requests as a kernel parses them, dumps as it answers, errors by route."""
+"""Tests the netlink encoding of route requests and dumps, and the error reported for each route."""
 
 import errno
 import socket

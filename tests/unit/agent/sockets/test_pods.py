@@ -1,4 +1,6 @@
-"""Map of the pods whose sockets are balanced: as the pods are, whoever else writes it."""
+"""Tests that the map of pods with socket load balancing follows the pods and is repaired after
+drift.
+"""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,6 @@
-"""Subsystem of sockets: no hooks without a service, and no acknowledgement ahead of the sockets."""
+"""Tests that socket hooks attach only once a Service exists, and that acknowledgements wait for
+sockets.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,6 @@
-"""Termination of sockets: when it searches, what waits for it, and what it forgets."""
+"""Tests when the agent destroys sockets of removed backends, and how backend removal waits for
+that.
+"""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""A node of Kubernetes in memory: its runtime, its table of workloads and its reconciler."""
+"""An in-memory Kubernetes node, with a container runtime, a workload table and its reconciler."""
 
 from pathlib import Path
 from typing import Any, Final

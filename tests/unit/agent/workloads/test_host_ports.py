@@ -1,4 +1,4 @@
-"""Host ports of pods on their way into the maps of services."""
+"""Tests programming pods' host ports into the Service maps."""
 
 from pathlib import Path
 from typing import Any

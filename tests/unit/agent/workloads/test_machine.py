@@ -1,4 +1,4 @@
-"""The node as its row says: what it registers with, and what it waits for."""
+"""Tests which data of its Kubernetes Node an agent waits for and registers with."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""ADD of Kubernetes' pods: whose labels they get, and what they wait for."""
+"""Tests CNI ADD for Kubernetes pods: the source of their labels, and waiting for the Pod's data."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Labels of running pods, over parts that fail to order."""
+"""Tests label updates of running pods, with injected failures."""
 
 import asyncio
 from pathlib import Path

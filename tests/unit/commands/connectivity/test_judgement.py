@@ -1,4 +1,6 @@
-"""Judgement of attempts: neither a dead server nor a wrong address passes for a denial."""
+"""Tests that the connectivity test does not mistake a dead server or a wrong address for a policy
+drop.
+"""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,4 @@
-"""Ways that the connectivity test tries, and what each step of it expects of them."""
+"""Tests which paths the connectivity test probes, and the results that each step expects."""
 
 import argparse
 import re

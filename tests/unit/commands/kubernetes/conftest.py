@@ -1,4 +1,4 @@
-"""A cluster of Kubernetes as kubectl and helm show it."""
+"""Fixture that fakes kubectl's and helm's view of a Kubernetes cluster."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""Commands about an installation in Kubernetes."""
+"""Tests how commands get access to a Cilia installation in Kubernetes."""
 
 import base64
 from collections.abc import Callable

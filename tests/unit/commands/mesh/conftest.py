@@ -1,4 +1,4 @@
-"""Clusters east, west and north, which commands reach by name, each with a real authority."""
+"""Fixtures for the fake clusters east, west and north, each with a real certificate authority."""
 
 import argparse
 from collections.abc import AsyncIterator

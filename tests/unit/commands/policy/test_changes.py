@@ -1,4 +1,4 @@
-"""Verbs that change policies: their requests, what they print, and how they wait."""
+"""Tests the subcommands that change policies: their requests, output and waiting."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Files of policies: how they are found, and that all of their errors are told at once."""
+"""Tests how the CLI finds policy files, and that it reports all their errors together."""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""Verbs that judge recorded flows: diff, unused, generate and shadow, on a cluster and on files."""
+"""Tests the policy subcommands diff, unused, generate and shadow, on flows from a cluster or a
+file.
+"""
 
 import json
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""Verbs that show policies: lists, documents, map entries, explanations and histories."""
+"""Tests the subcommands that show policy lists, documents, map entries, explanations and
+history.
+"""
 
 from typing import Any
 

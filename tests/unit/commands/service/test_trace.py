@@ -1,4 +1,6 @@
-"""``cilia service trace``: whom it asks about which flow, and what it makes of the answers."""
+"""Tests which nodes and components ``cilia service trace`` queries, and how it shows the
+results.
+"""
 
 import pytest
 from msgspec.structs import replace

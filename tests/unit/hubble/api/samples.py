@@ -1,4 +1,4 @@
-"""Flows that differ in all that filters look at; each has a letter."""
+"""Sample flows, each named by a letter, that differ in every field that filters can match."""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,4 @@
-"""DNS flows and names in Hubble's API, the history, the export, the page and the CLI's words."""
+"""Tests DNS flows and names in Hubble's API, the history, the export, the web page and the CLI."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""HTTP and TLS flows in Hubble's API, the history, the exports, the page and the CLI's words."""
+"""Tests HTTP and TLS flows in Hubble's API, the history, the exports, the web page and the CLI."""
 
 import json
 

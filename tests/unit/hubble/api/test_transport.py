@@ -1,4 +1,6 @@
-"""Connections: who is let in, what he may send, and that nothing stays when he has gone."""
+"""Tests connections to Hubble's API: authentication, hostile requests and cleanup after
+disconnects.
+"""
 
 import asyncio
 import gc

@@ -1,4 +1,6 @@
-"""The wire, by the numbers of the published protocol alone: our .proto is not asked."""
+"""Tests Hubble's wire format against the published field numbers, without using Cilia's .proto
+files.
+"""
 
 from collections import defaultdict
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Archives for tests: in memory, and in files."""
+"""Builds in-memory and file-based flow archives for tests."""
 
 import sqlite3
 from collections.abc import AsyncIterator, Iterable, Iterator

@@ -1,4 +1,6 @@
-"""The archive records its losses, and stores a flow that the rings repeat only once."""
+"""Tests that the flow archive records gaps, and stores a flow once even if an agent sends
+it again.
+"""
 
 from pathlib import Path
 from typing import Any

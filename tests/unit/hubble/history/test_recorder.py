@@ -1,4 +1,4 @@
-"""Timeline from the tables' owners to the answers of its calls, over a bus in memory."""
+"""Tests recording and querying the history of cluster state, over a fake bus."""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""Replicas that have recorded different times."""
+"""Tests history queries when hubble replicas have recorded different time ranges."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Owners are stored with their peers, in a form that older releases can read."""
+"""Tests that archived flows store their pods' workloads in a form that older releases can read."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Search of the archive, against the selection of a plain list."""
+"""Tests that searching the flow archive gives the same result as filtering a plain list."""
 
 from itertools import count
 from random import Random

@@ -1,4 +1,4 @@
-"""The timeline's journal and database, against states that are simply remembered."""
+"""Tests the journal and database of past cluster state against a model that keeps every state."""
 
 import sqlite3
 from collections.abc import Iterator

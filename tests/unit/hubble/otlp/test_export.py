@@ -1,4 +1,4 @@
-"""Export of flows to a collector that works, refuses, hangs or is away."""
+"""Tests the OTLP flow export with a collector that works, rejects requests, hangs or is down."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

@@ -1,4 +1,4 @@
-"""The real server on a real socket, over a relay and services that say what a test tells them."""
+"""Fixtures that run the real web server with a scripted flow relay and control plane."""
 
 import asyncio
 import socket

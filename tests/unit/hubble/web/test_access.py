@@ -1,4 +1,4 @@
-"""Access: for nobody without the token, and no other site through a browser that has it."""
+"""Tests that the web server rejects requests without the token, and cross-site requests."""
 
 import asyncio
 import re

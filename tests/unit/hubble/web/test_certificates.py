@@ -1,4 +1,6 @@
-"""HTTPS: a person's certificate stands for the token, and new credentials need no restart."""
+"""Tests HTTPS: a user's client certificate replaces the token, and credentials reload without a
+restart.
+"""
 
 import asyncio
 import shutil

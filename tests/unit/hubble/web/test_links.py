@@ -1,4 +1,6 @@
-"""Links of the map: one verdict of what two nodes tell, in bounded room."""
+"""Tests that each edge of the service map merges two nodes' reports into one verdict, in bounded
+memory.
+"""
 
 from collections.abc import Iterable
 from itertools import permutations

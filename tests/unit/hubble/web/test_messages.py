@@ -1,4 +1,6 @@
-"""The page and the service are written in two languages, and must speak of the same."""
+"""Tests that the web page and its Python server agree on message fields, and that packages are
+pinned.
+"""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""Overview of a cluster: small at any size, with the trouble in it."""
+"""Tests that the web page's cluster overview stays small at any scale and shows unhealthy nodes."""
 
 import asyncio
 from types import SimpleNamespace

@@ -1,4 +1,6 @@
-"""Streams of flows: what they are made of, and that each ends with its viewer."""
+"""Tests the contents of the web page's flow streams, and that each ends when its viewer
+disconnects.
+"""
 
 from collections.abc import Callable
 

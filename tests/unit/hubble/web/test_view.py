@@ -1,4 +1,4 @@
-"""A viewer's updates: bounded however seldom they are taken, and frank about what is missing."""
+"""Tests that pending updates for a slow web viewer stay bounded and report missing data."""
 
 from typing import Any
 

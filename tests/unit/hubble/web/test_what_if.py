@@ -1,4 +1,6 @@
-"""Process of a what-if: its words become the answer, and it ends with whoever asked."""
+"""Tests the what-if subprocess: its output becomes the response, and it ends when the client
+leaves.
+"""
 
 import os
 import sys

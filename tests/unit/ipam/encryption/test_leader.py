@@ -1,4 +1,6 @@
-"""The leader takes acknowledged steps, and names the nodes and clusters that it waits for."""
+"""Tests that ipam's leader changes encryption in acknowledged steps, and names the nodes and
+clusters that it waits for.
+"""
 
 import asyncio
 from collections import Counter

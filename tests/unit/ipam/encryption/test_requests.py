@@ -1,4 +1,4 @@
-"""Validation of keys, changes and settings."""
+"""Tests ipam's validation of WireGuard keys, encryption changes and settings."""
 
 import msgspec
 import pytest

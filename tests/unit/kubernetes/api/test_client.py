@@ -1,4 +1,4 @@
-"""Requests: credentials that end, servers that are down, and a server that asks for patience."""
+"""Tests the Kubernetes client with expired credentials, unavailable servers and throttling."""
 
 import asyncio
 import json

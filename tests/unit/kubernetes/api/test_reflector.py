@@ -1,4 +1,6 @@
-"""The reflector against the double: what other clients of Kubernetes got wrong."""
+"""Tests the list-and-watch reflector against a fake API server, in cases that other clients got
+wrong.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -1,5 +1,5 @@
-"""Corpus on which schemas and parsers must agree: sound objects, each of them damaged at every
-place, the parser's own cases, and the policies from the wild where they are at hand.
+"""Objects on which the CRD schemas and the parsers must agree: valid samples, copies with each
+field corrupted, the parser's own test cases, and real-world policies if available.
 """
 
 import json

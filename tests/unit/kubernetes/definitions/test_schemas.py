@@ -1,5 +1,5 @@
-"""Schemas against the parsers, as far as JSON Schema goes; ``tests/kubernetes/test_definitions.py``
-asks the real API server, which knows CEL too.
+"""Tests that the CRDs' JSON Schemas agree with the parsers.
+``tests/kubernetes/test_definitions.py`` also covers the CEL rules, with a real API server.
 """
 
 import hashlib

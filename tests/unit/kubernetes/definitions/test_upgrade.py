@@ -1,4 +1,4 @@
-"""Upgrade of definitions that the API server has."""
+"""Tests upgrading CRDs that already exist in the API server."""
 
 import pytest
 

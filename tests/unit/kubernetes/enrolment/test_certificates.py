@@ -1,4 +1,4 @@
-"""Renewal of certificates, and whose name a node gets."""
+"""Tests certificate renewal, and which name a node's certificate gets."""
 
 from datetime import UTC, datetime, timedelta
 from itertools import permutations

@@ -1,4 +1,4 @@
-"""Words of Events about denied flows."""
+"""Tests the text of Kubernetes Events about denied flows."""
 
 import pytest
 from msgspec.structs import replace

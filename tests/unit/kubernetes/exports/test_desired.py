@@ -1,4 +1,4 @@
-"""Shapes of exported objects, and the rate at which they are written."""
+"""Tests the contents of objects exported to Kubernetes, and the rate at which they are written."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Objects of an API server become documents that their owners store as they are."""
+"""Tests converting Kubernetes objects into documents that Cilia's components store unchanged."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Rounds: which keys a loop gets together, and when."""
+"""Tests how the Kubernetes importer batches changed keys and schedules retries."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Pods as they make an identity."""
+"""Tests which data of a Kubernetes Pod is kept to determine its identity."""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""Rows of workloads: change by change, they are what all pods and namespaces would give anew."""
+"""Tests that incremental updates of the workload table equal a recomputation from all pods and
+namespaces.
+"""
 
 from hypothesis import given
 from hypothesis import strategies as st

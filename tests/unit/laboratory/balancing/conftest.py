@@ -1,4 +1,4 @@
-"""A machine that is its own backend."""
+"""Fixtures for a test machine that runs both the clients and the backends."""
 
 import os
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Load notices each kind of failure, so that tests under it can fail."""
+"""Tests that the load generator detects each kind of failure."""
 
 import subprocess
 from operator import truediv

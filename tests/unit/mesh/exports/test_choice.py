@@ -1,4 +1,6 @@
-"""Choice and backlog: over any history the export becomes what is chosen, in a readable order."""
+"""Tests which records a cluster exports, and that they are written in an order that importers can
+apply.
+"""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""The exporter: it writes at once, in batches under load, and pulses only for a whole export."""
+"""Tests that the mesh exporter writes promptly, batches under load, and sends its heartbeat only
+when the export is complete.
+"""
 
 import asyncio
 

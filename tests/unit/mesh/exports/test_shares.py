@@ -1,4 +1,6 @@
-"""Shares of global services: our own backends only, and no emptiness that isn't proven."""
+"""Tests that a global Service exports only local backends, and is exported as empty only when known
+to be.
+"""
 
 from typing import Any
 

@@ -1,4 +1,6 @@
-"""A gateway before a real etcd with its users, and the credentials of the cluster west."""
+"""Fixtures for a mesh gateway in front of a real etcd, and the remote cluster west's
+credentials.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

@@ -1,4 +1,4 @@
-"""A remote cluster with its own credentials, against the gateway, etcd and NATS."""
+"""Tests that a remote cluster cannot misuse its credentials at the mesh gateway, etcd or NATS."""
 
 import asyncio
 from collections.abc import AsyncIterator

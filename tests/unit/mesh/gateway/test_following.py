@@ -1,4 +1,4 @@
-"""A follower finds at the gateway what it would find at etcd."""
+"""Tests that listing and watching through the mesh gateway behaves like direct access to etcd."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""The imports of cluster a between its etcd and those of remote clusters, fake or real."""
+"""Runs cluster a's mesh importer between its own etcd and remote etcds, fake or real."""
 
 import asyncio
 import secrets

@@ -1,4 +1,6 @@
-"""Rows that depend on others: they are judged again when those change, and only then."""
+"""Tests that an imported record is validated again exactly when a record that it depends on
+changes.
+"""
 
 from typing import Any
 

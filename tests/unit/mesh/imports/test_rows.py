@@ -1,4 +1,6 @@
-"""Rows by themselves: what is within a cluster's bounds is rewritten, all else refused by name."""
+"""Tests that imported records within their cluster's ranges are converted, and all others
+rejected.
+"""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""The imports as a whole, between fake etcds and in fake time."""
+"""Tests the complete mesh importer with fake etcds and a fake clock."""
 
 import asyncio
 from datetime import UTC, datetime

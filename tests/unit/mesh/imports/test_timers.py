@@ -1,4 +1,6 @@
-"""Standings: by seconds that a leader has watched pass."""
+"""Tests the timeouts for a silent remote cluster, which count only time that a leader has
+observed.
+"""
 
 from cilia.contracts.mesh import Reach, Remote, Standing
 from services.mesh.imports.timers import Timers

@@ -1,4 +1,4 @@
-"""Turns at the processor, by a clock that each step of work moves."""
+"""Tests how mesh imports share CPU time on the event loop, with a fake clock."""
 
 import asyncio
 

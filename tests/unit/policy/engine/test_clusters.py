@@ -1,4 +1,4 @@
-"""Selectors in a mesh: whose pods they mean, and what that costs."""
+"""Tests which clusters' pods a selector matches in a mesh, and how many map entries that takes."""
 
 import json
 

@@ -1,4 +1,6 @@
-"""The engine on small clusters: empty and absent, modes, cookies, changes of one thing."""
+"""Tests the policy engine on small clusters: empty and absent fields, modes, cookies and single
+changes.
+"""
 
 import json
 from collections import Counter

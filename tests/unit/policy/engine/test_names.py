@@ -1,4 +1,4 @@
-"""Entries of ``toFQDNs`` and DNS rules, and their way over the bus."""
+"""Tests the policy entries of ``toFQDNs`` and DNS rules, and their encoding for NATS."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Classes of peers: as if each peer were asked which selectors select it."""
+"""Tests grouping peers by the selectors that match them, against matching each peer separately."""
 
 from collections import defaultdict
 

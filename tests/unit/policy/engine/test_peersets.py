@@ -1,4 +1,6 @@
-"""Sets of peers: few entries for many, and entries of their own where two numbers are equal."""
+"""Tests that peer sets reduce the number of policy map entries, and how set ID collisions are
+handled.
+"""
 
 import pytest
 

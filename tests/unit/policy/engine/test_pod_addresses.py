@@ -1,4 +1,6 @@
-"""Addresses of an identity's pods against blocks: as if each address were looked at."""
+"""Tests matching an identity's pod addresses against CIDR blocks, compared with checking each
+address.
+"""
 
 from ipaddress import ip_network
 

@@ -1,4 +1,4 @@
-"""Groups of prefixes: rules name them by name or label, and follow what is in them."""
+"""Tests that rules select CIDR groups by name or label, and follow changes to those groups."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""The index of selectors is as exact as trying all pairs, under every change."""
+"""Tests that the selector index agrees with brute-force matching after every change."""
 
 from ipaddress import ip_network
 

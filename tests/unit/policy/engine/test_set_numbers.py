@@ -1,4 +1,4 @@
-"""Sets of peers whose numbers are equal: differences give a node what packets should meet."""
+"""Tests that incremental updates give correct verdicts when the IDs of two peer sets collide."""
 
 import pytest
 

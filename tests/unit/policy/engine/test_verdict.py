@@ -1,4 +1,6 @@
-"""Verdicts: the longest match of the peer and of any peer, and of both the higher rank."""
+"""Tests policy lookup: of the longest matches for the peer and the wildcard, the higher precedence
+wins.
+"""
 
 from itertools import product
 

@@ -1,5 +1,5 @@
-"""Explanations: what a flow lacks is named exactly, and the proposed policy lets it through and
-nothing else in.
+"""Tests that an explanation says why a flow is denied, and suggests a policy that allows only that
+flow.
 """
 
 from dataclasses import dataclass

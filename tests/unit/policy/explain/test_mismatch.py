@@ -1,4 +1,6 @@
-"""Differences between a flow and what a rule wants, in the words of the rule."""
+"""Tests how explanations describe the difference between a flow and a rule that does not
+match it.
+"""
 
 from ipaddress import ip_network
 

@@ -1,4 +1,4 @@
-"""Parties of a flow by name, packets by text, and the judge's reasons."""
+"""Tests how explanations parse a flow's endpoints and ports, and give the reason for a verdict."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Suggested policies: each lets through the flow that it was asked for, and nothing beside it."""
+"""Tests that a suggested policy allows the requested flow and no other."""
 
 from itertools import product
 from typing import Any

@@ -1,4 +1,4 @@
-"""Policies with a mistake at one place, and what becomes of them."""
+"""Helpers that build policies with one mistake and assert that they are rejected."""
 
 import pytest
 

@@ -1,5 +1,5 @@
-"""More mistakes, each refused by a message that names the exact field: wrong types, values,
-combinations, at every place.
+"""Tests that wrong types, values and combinations in policies are rejected, naming the
+exact field.
 """
 
 import pytest

@@ -1,4 +1,4 @@
-"""Examples in docs/policy.md work as they stand there."""
+"""Tests that the examples in docs/policy.md work as printed."""
 
 import re
 from pathlib import Path

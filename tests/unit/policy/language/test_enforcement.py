@@ -1,6 +1,4 @@
-"""The object of the enforcement mode, the annotation that audits a policy, and what becomes of
-audited denials.
-"""
+"""Tests the enforcement mode object, the audit annotation, and the effect of audited deny rules."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""Texts that cost more than they are long, or hold more than can be kept, are refused by name."""
+"""Tests that policy documents that are too large, or too expensive to parse, are rejected with the
+limit.
+"""
 
 import json
 

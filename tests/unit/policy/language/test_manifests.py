@@ -1,4 +1,4 @@
-"""Files are read to their end: all errors at once, each with its place."""
+"""Tests that all errors in policy files are reported together, each with its location."""
 
 import json
 

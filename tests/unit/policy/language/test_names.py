@@ -1,4 +1,4 @@
-"""Rules by name that cannot work are unenforced, or cause a warning."""
+"""Tests that DNS and ``toFQDNs`` rules that cannot work are left unenforced or cause a warning."""
 
 from dataclasses import replace
 

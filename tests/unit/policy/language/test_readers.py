@@ -1,4 +1,4 @@
-"""Readers of policies: ports, peers, prefixes, entities and scopes become typed rules, by table."""
+"""Table-driven tests of parsing ports, peers, CIDRs, entities and scopes into typed rules."""
 
 import json
 from ipaddress import ip_network

@@ -1,4 +1,4 @@
-"""Recorded flows become observed ones: each counted once, with the newest word as the verdict."""
+"""Tests merging recorded flows for analysis: each is counted once, with its latest verdict."""
 
 import json
 

@@ -1,4 +1,6 @@
-"""Proofs of proposals: the engine says what they keep, lose and open."""
+"""Tests the verification of generated policies: which flows stay allowed, become denied or become
+allowed.
+"""
 
 import pytest
 

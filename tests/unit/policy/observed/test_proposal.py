@@ -1,4 +1,6 @@
-"""Policies proposed out of flows: what was allowed stays allowed, in few meaningful words."""
+"""Tests that policies generated from flows keep the allowed traffic, with few and
+readable rules.
+"""
 
 from typing import Any
 

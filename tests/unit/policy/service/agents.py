@@ -1,4 +1,4 @@
-"""Agents and other services on a bus in memory: they answer at once, as a test has it."""
+"""Fake agents and components that give scripted responses on an in-memory bus."""
 
 from collections.abc import Callable
 from typing import TypeVar

@@ -1,4 +1,4 @@
-"""Events of a small cluster: policies that let pods of one label into pods of another."""
+"""Builds policy and identity events of a small cluster, as input for the policy resolver."""
 
 import json
 from collections.abc import Mapping

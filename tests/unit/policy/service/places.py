@@ -1,4 +1,4 @@
-"""Places of endpoints that a test lays down."""
+"""A fake index of the nodes on which endpoints run, filled by the test."""
 
 from collections.abc import Set
 from dataclasses import dataclass

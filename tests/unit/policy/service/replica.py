@@ -1,4 +1,4 @@
-"""Replicas of the policy service over an etcd and a bus in memory: store, informer and engine."""
+"""Runs replicas of the policy component (store, informer and engine) over a fake etcd and bus."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable

@@ -1,4 +1,6 @@
-"""Stores of policies without nodes: every change has room, and prefixes need nobody's identity."""
+"""Policy stores for tests without nodes, which skip capacity checks and CIDR identity
+allocation.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

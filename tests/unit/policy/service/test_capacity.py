@@ -1,5 +1,5 @@
-"""A change that a node has no room for is refused by name before it is stored; trying it out leaves
-no trace.
+"""Tests that a change too large for a node's policy map is rejected before it is stored, without
+side effects.
 """
 
 import json

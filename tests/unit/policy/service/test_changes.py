@@ -1,4 +1,4 @@
-"""Changes against an etcd that is contended, away or full."""
+"""Tests policy changes while etcd is contended, unavailable or full."""
 
 import asyncio
 import zlib

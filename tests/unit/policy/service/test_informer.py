@@ -1,4 +1,4 @@
-"""Replicas follow etcd: a change costs one resolution on each, whoever stored it."""
+"""Tests that each policy replica resolves a change exactly once, whichever replica stored it."""
 
 import asyncio
 

@@ -1,4 +1,6 @@
-"""Capacity of nodes' policy maps: heard from acknowledgements, asked for once, or the default."""
+"""Tests how nodes' policy map capacities are learnt: from acknowledgements, by one request, or by
+default.
+"""
 
 from cilia.abi.enums import PolicyLimit
 from cilia.contracts.agent import MapList, MapSummary

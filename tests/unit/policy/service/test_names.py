@@ -1,4 +1,4 @@
-"""The capacity forecast and the warnings of the policy component for rules by name."""
+"""Tests the policy component's capacity forecast and warnings for DNS and ``toFQDNs`` rules."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""Plans of changes: owners keep what is theirs, and only another document is a change."""
+"""Tests planning policy changes: ownership is respected, and an identical document is not
+a change.
+"""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Prefixes have identities, and nodes tell them apart, before a policy names them."""
+"""Tests that a CIDR has an identity on the nodes before a policy that uses it takes effect."""
 
 import asyncio
 from collections.abc import Set

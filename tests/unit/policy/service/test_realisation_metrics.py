@@ -1,4 +1,4 @@
-"""Metrics of how far the newest revision of policies has come."""
+"""Tests the metrics that show the rollout progress of the latest policy revision."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""Replicas follow the identities that the mesh stores: peers that nobody waits for."""
+"""Tests that policy replicas use imported identities as peers, without waiting for remote nodes."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""Calls of the policy service, over a store in memory."""
+"""Tests requests to the policy component, with an in-memory store."""
 
 import json
 from dataclasses import replace

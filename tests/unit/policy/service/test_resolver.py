@@ -1,4 +1,6 @@
-"""A change that was tried is in force as it was tried, if nothing else comes first."""
+"""Tests that the policy resolver reuses a change's dry-run result, unless another change came
+first.
+"""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Numbers in arrays: as a dictionary would have them."""
+"""Tests that the compact arrays of sequence numbers per identity behave like a dictionary."""
 
 import pytest
 from hypothesis import given, settings

@@ -1,4 +1,4 @@
-"""Resolved policy follows services: by differences, and past changes that are on trial."""
+"""Tests that resolved policy follows Service changes incrementally, also during dry runs."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""Changes that are many are encoded without being made, and say the same."""
+"""Tests that large batches of policy changes are encoded correctly without building each row."""
 
 import msgspec
 import pytest

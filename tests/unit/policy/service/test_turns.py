@@ -1,4 +1,6 @@
-"""Turns at the engine: one at a time, in order, and the loop goes on."""
+"""Tests that access to the policy engine is serialised in order, without blocking the
+event loop.
+"""
 
 import asyncio
 from threading import Event

@@ -1,4 +1,4 @@
-"""Waits until a revision is in force: acknowledgements, and nodes that are asked for theirs."""
+"""Tests waiting until nodes enforce a policy revision, by acknowledgements and by polling."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Described clusters: who is in them, by name, and what is wrong with a description."""
+"""Tests the cluster descriptions for offline policy simulation: name lookup and validation."""
 
 import json
 

@@ -1,6 +1,7 @@
-"""Verdicts and decisions of others on policies from the wild, against ours.
+"""Compares Cilia's verdicts and validation of real-world policies with other implementations'
+results.
 
-Each difference has a name and a reason.
+Each known difference is listed with its reason.
 """
 
 import json

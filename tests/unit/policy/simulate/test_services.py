@@ -1,4 +1,4 @@
-"""``toServices``: map states and explanations say the same of whom a service stands for."""
+"""Tests that policy maps and explanations agree on the backends that ``toServices`` selects."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""``cilia policy verdicts``: described clusters, judged by the engine and printed as JSON."""
+"""Tests ``cilia policy verdicts``, which evaluates a cluster description and prints JSON."""
 
 import json
 import subprocess

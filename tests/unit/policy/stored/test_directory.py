@@ -1,4 +1,4 @@
-"""Owners of names and addresses in the running cluster."""
+"""Tests looking up a running cluster's pods and nodes by name or address."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""A past state has no services, and gives only verdicts that hold whatever they were."""
+"""Tests that explanations of past state, which has no Service data, give only verdicts that do not
+need it.
+"""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""``python -m tools.figures``: a table, JSON, or what breaks a limit."""
+"""Tests ``python -m tools.figures``, which prints code metrics as a table or JSON, or checks their
+limits.
+"""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""Pairs of copies."""
+"""Tests the detection of duplicated code."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""Figures of a tree, put together from its files."""
+"""Tests how a source tree's code metrics are computed from its files."""
 
 from pathlib import Path
 

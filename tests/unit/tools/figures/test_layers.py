@@ -1,4 +1,4 @@
-"""Imports between modules, cycles of them, and how full rooms are."""
+"""Tests the analysis of imports, import cycles and the number of modules per package."""
 
 from pathlib import Path
 

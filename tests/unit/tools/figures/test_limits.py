@@ -1,4 +1,4 @@
-"""Limits: kept, and broken by name and place."""
+"""Tests that each violated limit of the code metrics is reported with its name and location."""
 
 import pytest
 

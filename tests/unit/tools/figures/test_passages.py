@@ -1,4 +1,4 @@
-"""Prose as it is found between code."""
+"""Tests extracting docstrings and comments from source code."""
 
 from tests.unit.tools.figures.trees import c, python
 from tools.figures.passages import Kind, Passage, passages

@@ -1,4 +1,4 @@
-"""Test lines for each source line, area by area."""
+"""Tests the ratio of test lines to source lines for each area of the code."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The table and the JSON."""
+"""Tests the table and JSON output of the code metrics."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Sizes of functions, percentiles, handlers that catch everything."""
+"""Tests measuring function sizes and percentiles, and finding catch-all exception handlers."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Walks of a page: their files, helpers and numbers."""
+"""Tests the checks of the documentation's code walkthroughs: their files, helpers and counts."""
 
 import pytest
 

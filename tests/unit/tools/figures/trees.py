@@ -1,4 +1,4 @@
-"""Small trees to measure."""
+"""Builds small source trees for the tests of the code metrics."""
 
 from textwrap import dedent
 

@@ -1,4 +1,4 @@
-"""A boot without QEMU: what its end means, and the matrix's command around it."""
+"""Tests how the kernel test runner interprets a VM's exit, and its command line, without QEMU."""
 
 import json
 import subprocess

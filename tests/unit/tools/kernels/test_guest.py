@@ -1,4 +1,4 @@
-"""Steps inside the guest: which run, with what arguments, and their last line."""
+"""Tests which steps run inside a kernel test VM, their arguments and their reported results."""
 
 import json
 import os

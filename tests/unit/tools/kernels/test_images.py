@@ -1,4 +1,4 @@
-"""Kernels out of packages: their modules' order, their packages' names, tools that are missing."""
+"""Tests extracting kernels from packages: module order, package names and missing tools."""
 
 import lzma
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A guest's boot and report."""
+"""Tests booting a kernel test VM and parsing its report."""
 
 import json
 from pathlib import Path

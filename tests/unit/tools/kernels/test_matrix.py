@@ -1,4 +1,6 @@
-"""The table of kernels and steps, and the records that a run replaces."""
+"""Tests the table of results by kernel and step, and the recorded measurements that a run
+replaces.
+"""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The line that tells why bcc failed."""
+"""Tests the one-line summary of a bcc failure."""
 
 import pytest
 

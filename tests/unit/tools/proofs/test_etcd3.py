@@ -1,4 +1,4 @@
-"""The comparison of clients, and the errors of those that don't start."""
+"""Tests the comparison of etcd client libraries, including those that fail to start."""
 
 from tools.proofs.etcd3 import comparison, last_error
 

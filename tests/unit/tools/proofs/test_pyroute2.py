@@ -1,4 +1,4 @@
-"""The table of what an import costs, and how a program ended."""
+"""Tests the report of pyroute2's import time and memory, and of failed measurement programs."""
 
 from tools.proofs.pyroute2 import Cost, measure, outcome, table
 

@@ -1,4 +1,4 @@
-"""Conntrack in memory, in which a test has connections send."""
+"""An in-memory conntrack table in which tests simulate traffic."""
 
 from collections.abc import Iterator
 

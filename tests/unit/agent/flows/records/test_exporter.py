@@ -1,4 +1,4 @@
-"""Export of records to streams that come and go, each with its own period."""
+"""Tests exporting connection records to changing subscribers, each with its own interval."""
 
 import asyncio
 import itertools

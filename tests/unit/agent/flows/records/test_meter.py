@@ -1,4 +1,4 @@
-"""Meter of connections: each byte once, each end once, in bounded memory."""
+"""Tests that the connection meter counts each byte and each close once, in bounded memory."""
 
 from contextlib import suppress
 

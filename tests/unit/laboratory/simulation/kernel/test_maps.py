@@ -1,4 +1,4 @@
-"""Arrays in memory hold what was written, to elements and to ranges, as the kernel's do."""
+"""Tests that simulated BPF arrays handle writes to elements and ranges as the kernel's do."""
 
 from cilia.abi import maps
 from cilia.abi.offsets import PolicySlotOffset

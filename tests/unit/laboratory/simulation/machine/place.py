@@ -1,4 +1,4 @@
-"""Processes without a cluster, on a loop and a network of their own."""
+"""Runs simulated processes on their own event loop and network, without a cluster."""
 
 import asyncio
 from collections.abc import Callable, Coroutine

@@ -1,4 +1,6 @@
-"""Time jumps, each process keeps its order, and chance orders what several do side by side."""
+"""Tests the simulation's event loop: virtual time, order within a process, and seeded
+interleaving.
+"""
 
 import asyncio
 

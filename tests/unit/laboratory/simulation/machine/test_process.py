@@ -1,4 +1,4 @@
-"""Processes freeze, die and talk; what is sent to them waits or is lost as on real machines."""
+"""Tests that simulated freezes, crashes and partitions delay or lose messages as real ones do."""
 
 import asyncio
 from contextlib import suppress

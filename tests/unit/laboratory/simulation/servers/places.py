@@ -1,4 +1,4 @@
-"""Places where a contract is kept: a real server and its double, asked by the same clients."""
+"""Runs the same client code against real servers and their simulated versions, for comparison."""
 
 import asyncio
 import tempfile

@@ -1,4 +1,4 @@
-"""One contract for etcd and its double: the same answers, errors and events."""
+"""Tests that the simulated etcd gives the same responses, errors and events as the real one."""
 
 import asyncio
 from contextlib import aclosing

@@ -1,5 +1,5 @@
-"""One contract for nats-server and its double: the same frames for the same commands, and the same
-fates of our client.
+"""Tests that the simulated NATS server and the real one send the same frames and treat clients
+alike.
 """
 
 import asyncio

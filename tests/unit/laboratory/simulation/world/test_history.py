@@ -1,4 +1,6 @@
-"""Histories are text; those of a seed are the same each time; those that fail are made short."""
+"""Tests simulation scenarios: their text format, deterministic generation, and shrinking after a
+failure.
+"""
 
 from collections.abc import Sequence
 

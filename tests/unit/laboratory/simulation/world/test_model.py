@@ -1,4 +1,6 @@
-"""The model tells what some choice lets pass, and what every choice does: as all choices, tried."""
+"""Tests the simulation's model of which flows may or must pass, against an exhaustive
+enumeration.
+"""
 
 import json
 from itertools import product

@@ -1,4 +1,6 @@
-"""A register knows what may be, from what callers were told."""
+"""Tests the model that derives a value's possible states from the responses that callers
+received.
+"""
 
 from laboratory.simulation.world.register import Register
 

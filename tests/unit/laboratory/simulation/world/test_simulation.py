@@ -1,4 +1,4 @@
-"""The simulation replays exactly, and notices what it is there to notice."""
+"""Tests that the simulation is deterministic and detects injected bugs."""
 
 import asyncio
 import os
