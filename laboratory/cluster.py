@@ -1,4 +1,4 @@
-"""The old module of ``LocalCluster``, which is in :mod:`cilia.localcluster.cluster`."""
+"""Keeps the released import path of ``LocalCluster`` (:mod:`cilia.localcluster.cluster`) valid."""
 
 from cilia.aliases import keep_old_names
 

@@ -1,5 +1,7 @@
-"""``cilia`` as users run it, and other programs to their end
-(:mod:`laboratory.programs.forked`)."""
+"""Runs the ``cilia`` CLI or another Python program for a test, and captures its output.
+
+The process is forked (:mod:`laboratory.programs.forked`), which saves Python's startup time.
+"""
 
 import os
 import signal
@@ -42,14 +44,12 @@ def run_program(
     directory: Path | None = None,
     timeout_seconds: float = COMMAND_SECONDS,
 ) -> "subprocess.CompletedProcess[str]":
-    """Run a program with ``text`` as its input, and return its exit code and what it said.
+    """Run a program with ``text`` on stdin, and return its exit code and output.
 
-    Args:
-        environment: By default that of this process.
-        directory: By default that of this process.
+    The environment and the working directory default to those of this process.
 
     Raises:
-        subprocess.TimeoutExpired: It didn't end in time, and was killed.
+        subprocess.TimeoutExpired: The program timed out, and was killed.
     """
     with ExitStack() as stack:
         given, output, errors = (stack.enter_context(_open_memory(name)) for name in ("stdin", "stdout", "stderr"))

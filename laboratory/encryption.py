@@ -1,4 +1,4 @@
-"""Controls the encryption of a local cluster as users do, and reads its devices' counters."""
+"""Runs ``cilia encrypt`` on a local cluster, and reads the WireGuard devices' packet counters."""
 
 import json
 import subprocess

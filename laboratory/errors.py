@@ -1,11 +1,11 @@
-"""Error of the commands that tests run."""
+"""The exception that test helpers raise when an external command fails."""
 
 import subprocess
 from collections.abc import Sequence
 
 
 class CommandFailed(AssertionError):
-    """A command ended with an error; ``stderr`` is what it said."""
+    """A command exited with an error. ``stderr`` holds its error output."""
 
     def __init__(self, command: Sequence[str], done: "subprocess.CompletedProcess[str]") -> None:
         super().__init__(f"{' '.join(command)}: exit {done.returncode}\n{done.stdout[-4000:]}{done.stderr[-4000:]}")

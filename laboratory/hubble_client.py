@@ -1,6 +1,7 @@
-"""Client of Hubble's API that knows nothing of ours: it is grpcio, and learns all by reflection.
+"""A test client of Hubble's API that is independent of Cilia's definitions of that API.
 
-Requests and answers are dictionaries, in the JSON of proto3, as grpcurl has them.
+It uses grpcio, and discovers the messages by gRPC reflection. Requests and responses are
+dictionaries in proto3's JSON mapping, as in grpcurl.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -21,7 +22,7 @@ CALL_SECONDS: Final = 120.0
 
 
 class HubbleClient:
-    """Client on a channel; ``methods`` are those that the server has told of, by short name."""
+    """A client on one channel. ``methods`` holds the discovered methods by short name."""
 
     def __init__(self, channel: Any) -> None:
         self.channel = channel
@@ -30,16 +31,17 @@ class HubbleClient:
         self._files: set[str] = set()
 
     async def learn(self) -> None:
-        """Ask for all services, and the files that describe them."""
+        """Fetch the list of gRPC services and their descriptors."""
         for service in (await self._reflect(list_services="")).list_services_response.service:
             await self._load(file_containing_symbol=service.name)
             self.methods |= self.pool.FindServiceByName(service.name).methods_by_name
 
     async def stream(self, name: str, **fields: Any) -> AsyncGenerator[Json, None]:
-        """Yield the answers of a method; the call ends when this is closed.
+        """Yield the responses of a method. Closing the generator cancels the call.
 
         Args:
-            fields: Those of the request; ``mask`` lists paths, which JSON couldn't spell.
+            fields: The request's fields. ``mask`` lists field mask paths, which the JSON mapping
+                cannot express.
         """
         method, mask = self.methods[name], fields.pop("mask", None)
         request: Any = json_format.ParseDict(fields, message_factory.GetMessageClass(method.input_type)())
@@ -59,7 +61,7 @@ class HubbleClient:
         return self.channel.unary_stream(path)(request, timeout=seconds)
 
     async def ask(self, name: str, **fields: Any) -> list[Json]:
-        """Return all answers of a method."""
+        """Return all responses of a method."""
         return [answer async for answer in self.stream(name, **fields)]
 
     async def flows(self, **fields: Any) -> list[Json]:
@@ -68,7 +70,7 @@ class HubbleClient:
 
     @asynccontextmanager
     async def following(self, **fields: Any) -> AsyncIterator[AsyncGenerator[Json, None]]:
-        """Follow flows; the block begins once nothing is missed any more."""
+        """Follow flows. The block starts once the stream is established, so no flow is missed."""
         async with aclosing(self.stream("GetFlows", follow=True, **fields)) as answers:
             await anext(answers)
             yield answers
@@ -95,7 +97,8 @@ async def open_client(
     """Connect to ``host:port`` or ``unix:path``.
 
     Args:
-        tls: Directory of credentials; who is ``anonymous`` only trusts its authorities.
+        tls: Directory of credentials.
+        anonymous: Verify the server, but present no client certificate.
     """
     settings = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1), *(options or {}).items()]
     if tls is None:

@@ -9,7 +9,7 @@ from cilia.localcluster.processes import ServiceSettings
 
 
 class LocalMesh:
-    """Running clusters of one underlay, in the order of their seats."""
+    """Running clusters that share one underlay, in the order in which they were started."""
 
     def __init__(self, clusters: Sequence[LocalCluster] = ()) -> None:
         self.clusters = list(clusters)
@@ -27,10 +27,10 @@ class LocalMesh:
         forks: bool = True,
         connected: bool = True,
     ) -> "LocalMesh":
-        """Start clusters, each with its mesh service; what was begun is removed if that fails.
+        """Start clusters, each with its mesh component. If that fails, remove them all.
 
         Args:
-            connected: Connect each with each. The others are those of :meth:`LocalCluster.up`.
+            connected: Connect every pair of clusters. For the rest, see :meth:`LocalCluster.up`.
         """
         mesh = cls()
         try:

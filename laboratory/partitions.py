@@ -1,8 +1,8 @@
-"""Partitions of a local cluster: packets between two of its parts are dropped, both ways or one.
+"""Partitions a local cluster with nftables: drops packets between two parts, one way or both.
 
-All that they send each other passes the hub, so all rules stand in its namespace, a table for each
-partition. The services share the hub's address with etcd and NATS; one of them is told apart by its
-sockets: those that it has by their ports, those that it opens later by its control group.
+All traffic passes through the hub, the network namespace that connects the nodes, so each partition
+is a table there. The control plane's components share the hub's address with etcd and NATS. A
+component's existing sockets are therefore matched by port, and its later sockets by cgroup.
 """
 
 import subprocess
@@ -29,7 +29,7 @@ Chains = Mapping[str, Sequence[str]]
 
 
 class Way(StrEnum):
-    """Packets that a partition drops."""
+    """The directions in which a partition drops packets."""
 
     BOTH = "both ways"
     THERE = "there"
@@ -37,19 +37,19 @@ class Way(StrEnum):
 
 
 class Plane(StrEnum):
-    """Traffic between two clusters that a cut concerns."""
+    """The kind of traffic between two clusters that a partition drops."""
 
     CONTROL = "control"
-    """That of their hubs: each one's reading of the other's export."""
+    """Traffic between the control planes, by which each reads the other's exported state."""
     READING = "reading"
-    """The first one's reading of the other's export alone."""
+    """Only the connections by which the first cluster reads the second's exported state."""
     DATA = "data"
-    """That of their nodes and pods."""
+    """Traffic between nodes and pods."""
     ALL = "all"
 
 
 class RulesRefused(Failure):
-    """nft refused something."""
+    """nft failed to apply the rules."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"nft: {reason.strip()}")
@@ -57,17 +57,16 @@ class RulesRefused(Failure):
 
 @contextmanager
 def partition(cluster: LocalCluster, one: str, other: str, way: Way = Way.BOTH, *, only: str = "") -> Iterator[None]:
-    """Drop what ``one`` sends to ``other`` (there), what it hears from it (back), or both, for the
-    block.
+    """Drop packets from ``one`` to ``other`` (THERE), the reverse (BACK) or both, in the block.
 
     Args:
-        one: A node, an agent such as ``agent/node1``, or a service such as ``service/policy-1``; a
-            service that is started again during the block is not concerned any more.
-        other: Another node for a node; otherwise ``nats`` or ``etcd``.
-        only: Match of nft, such as ``udp dport 53``, for the packets between nodes that are meant.
+        one: A node, an agent such as ``agent/node1``, or a component such as ``service/policy-1``.
+            A component that restarts during the block escapes the partition.
+        other: Another node if ``one`` is a node; otherwise ``nats`` or ``etcd``.
+        only: An nft match, such as ``udp dport 53``, that limits a partition between nodes.
 
     Raises:
-        RulesRefused: nft or the kernel can't.
+        RulesRefused: nft or the kernel rejected the rules.
     """
     kind, _, name = one.partition("/")
     if not name:
@@ -88,11 +87,10 @@ def partition(cluster: LocalCluster, one: str, other: str, way: Way = Way.BOTH, 
 
 @contextmanager
 def cut(one: LocalCluster, other: LocalCluster, plane: Plane, way: Way = Way.BOTH) -> Iterator[None]:
-    """Drop what a cluster sends to another of its underlay (there), what it hears from it (back),
-    or both, for the block.
+    """Drop packets between two clusters of one underlay in the block. THERE is towards ``other``.
 
     Raises:
-        RulesRefused: nft or the kernel can't.
+        RulesRefused: nft or the kernel rejected the rules.
     """
     leaving, coming = (f'{side} "{trunk_to(other.layout)}"' for side in ("oifname", "iifname"))
     there, back = dict[str, list[str]](), dict[str, list[str]]()
@@ -130,7 +128,7 @@ def _from_process(group: str, ports: Sequence[int], port: int) -> tuple[Chains, 
 
 @contextmanager
 def _dropped(cluster: LocalCluster, family: str, way: Way, there: Chains, back: Chains) -> Iterator[None]:
-    """Have a table that drops packets."""
+    """Install an nftables table of drop rules during the block."""
     table = f"{family} partition{next(_numbers)}"
     chosen = [chains for chains, other in ((there, Way.BACK), (back, Way.THERE)) if way is not other]
     lines = [f"add table {table}"]
@@ -146,7 +144,7 @@ def _dropped(cluster: LocalCluster, family: str, way: Way, there: Chains, back: 
 
 @contextmanager
 def _control_group(name: str, pid: int) -> Iterator[str]:
-    """Have a process in a control group of its own; yields the path that nft knows it by."""
+    """Move a process to a new cgroup during the block, and yield the cgroup's path for nft."""
     root = _unified_root()
     directory = root / name
     directory.mkdir()
@@ -160,7 +158,7 @@ def _control_group(name: str, pid: int) -> Iterator[str]:
 
 
 def _unified_root() -> Path:
-    """Return where the second version's groups are mounted, alone or beside the first's."""
+    """Return the mount point of cgroup v2, in the unified or the hybrid layout."""
     beside = CONTROL_GROUPS / "unified"
     return beside if beside.exists() else CONTROL_GROUPS
 

@@ -1,4 +1,4 @@
-"""Policies of a local cluster, changed by the command line as users do."""
+"""Applies and deletes a local cluster's policies for tests, by running ``cilia policy``."""
 
 import json
 import subprocess
@@ -22,12 +22,12 @@ class Policies:
         return cilia("--cluster", self._cluster.layout.name, *arguments, text=text)
 
     def apply(self, text: str) -> None:
-        """Apply documents and wait until they are in force everywhere."""
+        """Apply documents, and wait until all nodes enforce them."""
         run = self.cilia("policy", "apply", "-f", "-", "--wait", text=text)
         assert run.returncode == 0, run.stderr
 
     def delete(self, *names: str) -> None:
-        """Remove policies and wait until that is in force everywhere."""
+        """Delete policies, and wait until all nodes have applied the change."""
         run = self.cilia("policy", "delete", "--wait", *names)
         assert run.returncode == 0, run.stderr
 

@@ -15,16 +15,16 @@ from laboratory.policies import Policies
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Configuration by which modules share a cluster."""
+    """A cluster's settings. Test modules with equal settings can share a cluster."""
 
     nodes: int = 3
     replicas: int = 1
     external_host: bool = False
     routing: str = "overlay"
     flows: int = 0
-    """Capacity of each family's map of flows; 0: from memory."""
+    """Capacity of each IP family's conntrack map; 0 derives it from the machine's memory."""
     sweep_seconds: int = 30
-    """Pause between two sweeps of these maps."""
+    """Interval of conntrack garbage collection."""
     secure: bool = False
     """True: processes talk by mutual TLS."""
     agent_settings: tuple[tuple[str, str], ...] = ()
@@ -39,7 +39,7 @@ def in_both_modes(configuration: Configuration) -> dict[str, Configuration]:
 
 
 class ClusterPool:
-    """The cluster that was lent last. A second would cost more by idling than a start does."""
+    """Keeps only the most recently used cluster, because an idle one costs more than a restart."""
 
     def __init__(self, start: Callable[[str, Configuration], LocalCluster] | None = None) -> None:
         self._start_cluster = start or start_cluster
@@ -77,7 +77,7 @@ class ClusterPool:
 
 
 def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
-    """Start a cluster of a configuration, its services and agents forked."""
+    """Start a cluster whose components are forked, which saves their import time."""
     cluster = LocalCluster.up(
         name,
         nodes=configuration.nodes,
@@ -88,7 +88,7 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
             "routing": configuration.routing,
             "maps-conntrack": str(configuration.flows),
             "conntrack-sweep-seconds": str(configuration.sweep_seconds),
-            "health-period-seconds": "0",  # tests count packets, and hand on what they have just mended
+            "health-period-seconds": "0",  # tests count packets, and reuse a cluster right after a fault
             **dict(configuration.agent_settings),
         },
         forks=True,

@@ -1,4 +1,4 @@
-"""Services in the maps of a loaded data plane, written as an agent would, without one."""
+"""Writes Services directly into the BPF maps, for tests and benchmarks that run no agent."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import closing
@@ -28,7 +28,7 @@ WEB: Final = Service(
 def service_view(
     backends: Sequence[str] | Mapping[str, Backend], name: str = "default/web", **fields: Any
 ) -> ServiceView:
-    """Return WEB with other ``fields``, and backends by address; plain ones are active and HERE."""
+    """Return WEB with ``fields`` replaced. Backends given only by address are active and local."""
     service = replace(WEB, has_backends=bool(backends), **fields)
     if not isinstance(backends, Mapping):
         backends = dict.fromkeys(backends, Backend(service.generation, node=HERE.node))
@@ -37,7 +37,7 @@ def service_view(
 
 
 def set_services(objects: LoadedObject, *views: ServiceView) -> None:
-    """Make these the only services of a node that is HERE."""
+    """Replace all Services in the maps, for the node and zone of ``HERE``."""
     with closing(ServiceMaps(objects)) as maps:
         wanted = {view.service.id: entries_of(view, HERE) for view in views}
         refused = maps.write({**dict.fromkeys(maps.held), **wanted}).refused

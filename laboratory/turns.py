@@ -1,6 +1,4 @@
-"""Measurements in turns: within a round each subject has one, so that a slow moment of the machine
-meets them all.
-"""
+"""Runs benchmark variants in interleaved rounds, so that noise affects them equally."""
 
 import sys
 import time
@@ -9,17 +7,16 @@ from typing import Final, TypeVar
 
 S = TypeVar("S")
 QUIET_SECONDS: Final = 2.0
-"""Pause between two lines of progress."""
+"""Minimum interval between progress lines."""
 
 
 class Turns:
-    """Measurements of one run, which may be cut short.
+    """Takes the measurements of one benchmark run.
 
-    An interruption (^C) ends the rounds of what is being measured, if one is complete: its samples
-    are returned, and whatever comes after them is not begun.
+    After Ctrl-C, the current measurement returns its completed rounds, and no further one starts.
 
     Args:
-        say: Takes a line about the progress.
+        say: Prints a progress line.
     """
 
     def __init__(self, say: Callable[[str], None] = lambda line: print(line, file=sys.stderr, flush=True)) -> None:
@@ -28,16 +25,13 @@ class Turns:
         self._said_at = -QUIET_SECONDS
 
     def take(self, what: str, subjects: Mapping[str, Callable[[], S]], rounds: int) -> dict[str, list[S]]:
-        """Measure each subject once a round; who begins changes from round to round.
+        """Measure each subject once per round, in rotating order; return the samples by subject.
 
         Args:
-            what: Name of it all, for the progress.
-
-        Returns:
-            Subject -> samples.
+            what: The label for progress lines.
 
         Raises:
-            KeyboardInterrupt: The run was cut short before a round was complete.
+            KeyboardInterrupt: The run was interrupted before a round was complete.
         """
         if self.interrupted:
             raise KeyboardInterrupt
@@ -65,5 +59,5 @@ class Turns:
 
 
 def ratios(one: Sequence[float], other: Sequence[float]) -> list[float]:
-    """Return the quotients of what was measured in the same round."""
+    """Return the ratio of two subjects' samples for each round."""
     return [a / b for a, b in zip(one, other, strict=True)]

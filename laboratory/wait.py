@@ -1,5 +1,6 @@
-"""Waiting for conditions, the only way in which tests, bench and laboratory wait: as long as it may
-take on a busy machine, and not a moment longer than it does.
+"""Polls a condition until it is true. Tests and benchmarks use this instead of fixed sleeps.
+
+The timeout is long enough for a busy machine, but a wait ends as soon as the condition holds.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ POLL_SECONDS: Final = 0.02
 
 
 class NotInTime(AssertionError):
-    """A condition that did not come true; ``seen`` is what it gave last."""
+    """A wait timed out. ``seen`` is the condition's last result."""
 
     def __init__(self, condition: object, seconds: float, seen: object) -> None:
         name = getattr(condition, "__qualname__", str(condition))

@@ -1,1 +1,1 @@
-"""Load balancing on a local cluster: objects, backends that say who they are, and clients."""
+"""Helpers for load-balancing tests on a local cluster: manifests, backend servers and clients."""

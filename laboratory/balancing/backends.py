@@ -1,7 +1,7 @@
-"""Backends that say who they are and whom they see, all served by one thread.
+"""Test servers that reply with their own name and the client address that they see.
 
-A question is a line, by TCP or UDP. Its answer is the line ``NAME ADDRESS PORT``, with the client's
-address and port, and filled up to the length of the question.
+Tests use the reply to check backend selection and SNAT. A request is one line, over TCP or UDP. The
+reply is the line ``NAME ADDRESS PORT``, padded to the length of the request.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ BACKLOG: Final = 1024
 
 
 class Backends:
-    """Servers in machines; they answer whatever the calling thread does."""
+    """Servers in pods and hosts. One background thread runs them all, so the caller may block."""
 
     def __init__(self) -> None:
         self._servers: dict[tuple[str, int], _Server] = {}
@@ -31,7 +31,7 @@ class Backends:
         self._thread.start()
 
     def serve(self, machine: Machine, port: int = TARGET_PORT) -> None:
-        """Have a machine answer at a port, unless it does."""
+        """Start a server on a machine's port, unless one is running there."""
         self._run(self._serve(machine, port))
 
     def stop(self, machine: Machine, port: int = TARGET_PORT) -> None:
@@ -39,11 +39,11 @@ class Backends:
         self._run(self._stop((machine.name, port)))
 
     def heard(self, machine: Machine, port: int = TARGET_PORT) -> int:
-        """Return the connections and questions that have come to a machine since it serves."""
+        """Return the number of connections plus requests that a server has received."""
         return self._servers[machine.name, port].heard
 
     def close(self) -> None:
-        """Close all, and end the thread."""
+        """Close all servers, and stop the thread."""
         self._run(self._stop(*self._servers))
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
@@ -70,7 +70,7 @@ class _Server:
         self._listening = listen(machine, port)
         self._listening.listen(BACKLOG)
         self._begun = {self._listening: b""}
-        """Open sockets of TCP, and the unfinished question of each."""
+        """Open TCP sockets, each with the partial request that it has received."""
         self._loop.add_reader(self._listening, self._accept)
         self._udp = UdpEcho(listen(machine, port, socket.SOCK_DGRAM), self._answer)
 

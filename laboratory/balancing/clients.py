@@ -1,4 +1,7 @@
-"""Clients of :mod:`~.backends`: flows that ask who answers. They block."""
+"""Blocking TCP and UDP clients that find out which backend of a Service receives a flow.
+
+They connect to the test servers of :mod:`~.backends`, which reply with their names.
+"""
 
 import socket
 import struct
@@ -10,13 +13,13 @@ from cilia.localcluster.machine import Machine
 from cilia.reach.echo import MAX_DATAGRAM_BYTES
 
 ANSWER_SECONDS: Final = 10.0
-"""Time for an answer that must come."""
+"""Timeout for an expected reply."""
 SILENCE_SECONDS: Final = 0.3
-"""Time for one that mustn't."""
+"""How long to wait when no reply is expected."""
 REFUSED: Final = "refused"
 SILENT: Final = "silent"
 DISTINCT_PORTS: Final = cycle(range(10_000, 30_000))
-"""Source ports that the kernel gives to nobody."""
+"""Source ports below the kernel's ephemeral range."""
 _TOTAL_RETRANS: Final = struct.Struct("=100xI")  # struct tcp_info, linux/tcp.h
 _KINDS: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 
@@ -30,7 +33,7 @@ class Target(NamedTuple):
 
     @property
     def is_ipv6(self) -> bool:
-        """Tell its family, which is also the index into a dual-stack machine's addresses."""
+        """True for IPv6. This is also the index into a dual-stack machine's addresses."""
         return ":" in self.address
 
 
@@ -45,7 +48,7 @@ class Way(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """Name of the machine that answered, and the client as it sees it."""
+    """A backend's reply: its name, and the client address and port that it saw."""
 
     backend: str
     source: str
@@ -53,10 +56,10 @@ class Answer(NamedTuple):
 
 
 class Flow:
-    """A connected socket, which takes answers from its target alone; the caller closes it.
+    """A connected socket, which accepts replies only from its target. The caller closes it.
 
     Raises:
-        OSError: There is no connection; TimeoutError if nothing was heard.
+        OSError: The connection failed; TimeoutError if the target did not reply.
     """
 
     def __init__(
@@ -75,10 +78,10 @@ class Flow:
             raise
 
     def ask(self, size: int = 1) -> Answer:
-        """Send so many bytes, and have at least as many come back.
+        """Send a request of ``size`` bytes, and return the reply.
 
         Raises:
-            OSError: They don't.
+            OSError: The reply is missing, or shorter than the request.
         """
         self.socket.sendall(b"\n".rjust(size))
         heard = b""
@@ -92,13 +95,13 @@ class Flow:
         return Answer(backend, source, int(port))
 
     def finish(self) -> None:
-        """End a connection, and wait until the backend has, too."""
+        """Send a TCP FIN, and wait for the backend's FIN."""
         if self.target.protocol == "tcp":
             self.socket.shutdown(socket.SHUT_WR)
             self.socket.recv(1)
 
     def retransmissions(self) -> int:
-        """Return the segments that TCP has sent again, which hide a loss."""
+        """Return the number of TCP retransmissions, which reveal packet loss."""
         if self.target.protocol != "tcp":
             return 0
         info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS.size)
@@ -110,26 +113,26 @@ class Flow:
 
 
 def distinct_flow(way: Way, *, seconds: float = ANSWER_SECONDS) -> Flow:
-    """Open a flow from a port that no other has, or had of late.
+    """Open a flow from a source port that no other flow has used recently.
 
-    UDP from a port that comes again is the former flow; and under DSR one port reaches a backend
-    by one frontend at a time.
+    With UDP, a reused port would match the earlier flow's conntrack entry. With DSR, one source
+    port can reach a backend through only one frontend at a time.
     """
     return Flow(*way, seconds=seconds, source_port=next(DISTINCT_PORTS))
 
 
 def reset_on_close(opened: socket.socket) -> None:
-    """Have nothing of a connection outlive its socket."""
+    """Make closing the socket send a reset, so that no TIME_WAIT state remains."""
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def ask(
     client: Machine, target: Target, *, size: int = 1, seconds: float = ANSWER_SECONDS, source_port: int = 0
 ) -> Answer:
-    """Ask once, on a new flow.
+    """Send one request on a new flow, and return the reply.
 
     Raises:
-        OSError: There is no answer.
+        OSError: There was no reply.
     """
     with closing(Flow(client, target, seconds=seconds, source_port=source_port)) as flow:
         return flow.ask(size)
@@ -141,7 +144,7 @@ def outcome(client: Machine, target: Target, *, seconds: float = ANSWER_SECONDS,
         return ask(client, target, seconds=seconds, source_port=source_port).backend
     except TimeoutError:
         return SILENT
-    except (ConnectionRefusedError, PermissionError):  # the latter is a hook's at the socket
+    except (ConnectionRefusedError, PermissionError):  # EPERM comes from the socket hook
         return REFUSED
     except OSError as error:
         return str(error)

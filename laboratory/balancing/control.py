@@ -1,4 +1,4 @@
-"""Services of a local cluster, changed by the loadbalancer's calls."""
+"""Creates and deletes a local cluster's Services, through the loadbalancer component's API."""
 
 import asyncio
 import json
@@ -40,10 +40,10 @@ def text_of(*documents: Manifest | str) -> str:
 
 
 class Services:
-    """Client of one cluster's loadbalancer; it blocks, in any thread and also within a loop.
+    """Blocking client of the loadbalancer. It works in any thread, also inside an event loop.
 
     Args:
-        seconds: Time for an answer.
+        seconds: Timeout of a request.
     """
 
     def __init__(self, cluster: LocalCluster, seconds: float = PATIENCE_SECONDS) -> None:
@@ -53,7 +53,7 @@ class Services:
         self._author = self._principal.name if self._tls else ANONYMOUS
 
     def apply(self, *documents: Manifest | str) -> ServicesChanged:
-        """Apply documents and wait until they are in force everywhere."""
+        """Apply documents, and wait until all nodes have programmed them."""
         return self._realise(self.store(*documents))
 
     def store(self, *documents: Manifest | str) -> ServicesChanged:
@@ -62,15 +62,15 @@ class Services:
         return self.call("apply", request, ServicesChanged)
 
     def delete(self, *keys: str) -> None:
-        """Remove objects, such as ``Service/shop/web``, and wait until that is in force."""
+        """Delete objects, such as ``Service/shop/web``, and wait for all nodes."""
         self._realise(self.call("delete", DeleteServices(keys, self._author), ServicesChanged))
 
     def mark(self, service: str, backend: str, state: BackendState) -> None:
-        """Set the state of a backend, by address or pod, and wait until that is in force."""
+        """Set the state of a backend, given by address or pod, and wait for all nodes."""
         self._realise(self.call("mark", MarkBackend(service, backend, state, author=self._author), ServicesChanged))
 
     def wait(self, revision: Revision = NEWEST) -> Realised:
-        """Return which nodes have a revision in force, once all have or half of the time is up."""
+        """Wait until all nodes acknowledge a revision, for at most half of the request timeout."""
         return self.call("wait", WaitRealised(revision, self._seconds / 2), Realised)
 
     def read(self, table: Table[K, R]) -> dict[K, R]:
@@ -85,15 +85,15 @@ class Services:
             self.delete(*keys)
 
     def call(self, name: str, message: Message, reply: type[R]) -> R:
-        """Make one call of the loadbalancer.
+        """Send one request to the loadbalancer.
 
         Raises:
-            Refused, Unavailable: It says no, or nothing.
+            Refused, Unavailable: It rejected the request, or did not respond.
         """
         return self.run(lambda session: session.request("loadbalancer", name, message, reply, timeout=self._seconds))
 
     def run(self, act: Callable[[Session], Awaitable[R]]) -> R:
-        """Do something with a new connection to the bus, in a thread of its own."""
+        """Run ``act`` with a new NATS connection, in a separate thread."""
         layout = self._cluster.layout
 
         async def connected() -> R:

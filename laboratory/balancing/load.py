@@ -1,4 +1,4 @@
-"""Load on services: one new flow after the other, each with a question, and what became of them."""
+"""Opens flows to Services in the background while a test makes a change, and records failures."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -13,7 +13,7 @@ from laboratory.wait import block_until
 
 @contextmanager
 def repeating(act: Callable[[], object], pause_seconds: float) -> Iterator[Future[None]]:
-    """Have a thread act again and again for the block; its first error ends it, and rises here."""
+    """Call ``act`` repeatedly in a thread. An error stops it, and is raised after the block."""
     enough = Event()
 
     def repeat() -> None:
@@ -30,12 +30,12 @@ def repeating(act: Callable[[], object], pause_seconds: float) -> Iterator[Futur
 
 
 class Load:
-    """Flows by some ways in turn; a SYN that had to be sent again is a failure, too."""
+    """Opens flows over the given paths, round-robin. A retransmitted SYN counts as a failure."""
 
     def __init__(self, ways: Sequence[Way]) -> None:
         self.made = 0
         self.answered = Counter[str]()
-        """Flows of each backend."""
+        """Number of flows that each backend received."""
         self.failures: list[str] = []
         self._ways = cycle(ways)
 
@@ -53,7 +53,7 @@ class Load:
         self.made += 1
 
     def wait_for_more(self, count: int) -> None:
-        """Wait until the present flow is over, and so many more, or one has failed."""
+        """Wait for the current flow and ``count`` more, or until a flow fails."""
         enough = self.made + count
         block_until(lambda: self.made > enough or self.failures)
 

@@ -1,4 +1,4 @@
-"""Objects of load balancing, as Kubernetes writes them. Pure."""
+"""Builds Service, EndpointSlice and CiliumLoadBalancerIPPool manifests for tests."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -34,7 +34,7 @@ def service(name: str = "web", annotations: Mapping[str, str] | None = None, **s
 
 
 def endpoint_slices(of: str, conditions: Mapping[str, Mapping[str, bool]], suffix: str = "") -> list[Manifest]:
-    """Return a slice for each family, of a service's backends: address -> its conditions."""
+    """Return an EndpointSlice per IP family for the Service ``of``, from conditions by address."""
     return [
         {
             "apiVersion": "discovery.k8s.io/v1",

@@ -1,4 +1,8 @@
-"""The nodes' link as its router sees it: who answers for an address, and whom it believes."""
+"""Observes L2 announcements from the router on the nodes' Ethernet segment.
+
+Tests use it to see which nodes reply to ARP for a Service address, and which node is in the
+router's neighbour cache. It can also unplug a node, and freeze or kill an agent.
+"""
 
 import json
 import select
@@ -25,7 +29,7 @@ LISTEN_SECONDS: Final = 0.15
 
 
 class Segment:
-    """A site whose router looks for some networks on the link, until ``route_via``."""
+    """Makes a site's router treat ``networks`` as on-link, until ``Site.route_via`` is called."""
 
     def __init__(self, site: Site, networks: Iterable[str] = PUBLIC_NETWORKS) -> None:
         self._site, self._hub = site, site.cluster.layout.hub
@@ -37,7 +41,7 @@ class Segment:
         self.forget()
 
     def announce(self, **spec: Any) -> Service:
-        """Put a service in force whose addresses are announced, and return its row."""
+        """Apply a Service whose addresses are announced, and return its table row."""
         self._site.services.apply(address_pool(announce=True), service(**spec))
         return self._site.services.read(SERVICES)[f"{NAMESPACE}/web"]
 
@@ -48,7 +52,7 @@ class Segment:
         return sorted(each, key=lambda node: sum(other.beats(each[node], packed) for other in each.values()))
 
     def believed(self, address: str) -> str:
-        """Return the node that the router's cache has for an address, asking nobody; or nothing."""
+        """Return the node in the router's neighbour cache for an address, or an empty string."""
         entries = json.loads(subprocess.check_output(["ip", "-n", self._hub, "-json", "neigh", "show", address]))
         return "".join(self._nodes.get(each.get("lladdr"), "") for each in entries)
 
@@ -58,11 +62,11 @@ class Segment:
             self._ip(f"neigh flush to {network}")
 
     def mislead(self, address: str) -> None:
-        """Have the router believe in a MAC address of nobody's."""
+        """Put an unused MAC address into the router's neighbour cache for an address."""
         self._ip(f"neigh replace {address} dev {BRIDGE} lladdr 02:00:00:00:00:01 nud stale")
 
     def arping(self, address: str) -> list[str]:
-        """Ask once for an address of IPv4, and return the nodes that answer soon."""
+        """Send one ARP request, and return the nodes that reply within LISTEN_SECONDS."""
         with self._site.cluster.entered(), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as opened:
             opened.bind((BRIDGE, ETH_P_ARP))
             mac, target = opened.getsockname()[4], socket.inet_aton(address)
@@ -87,7 +91,7 @@ class Segment:
 
     @contextmanager
     def frozen(self, node: str) -> Iterator[None]:
-        """Have a node's agent hang for the block."""
+        """Suspend a node's agent during the block."""
         self._site.cluster.freeze(f"agent/{node}")
         try:
             yield
@@ -96,7 +100,7 @@ class Segment:
 
     @contextmanager
     def killed(self, node: str) -> Iterator[None]:
-        """Have a node's agent dead for the block."""
+        """Kill a node's agent, and start it again after the block."""
         self._site.cluster.kill(f"agent/{node}")
         try:
             yield

@@ -1,4 +1,7 @@
-"""A site: a dual-stack cluster with a backend on each node, and clients of every kind."""
+"""The fixture of load-balancing tests: a dual-stack cluster with a backend pod on each node.
+
+Its three clients are a pod, a node, and a host outside the cluster.
+"""
 
 from collections.abc import Mapping
 from itertools import product, starmap
@@ -34,7 +37,7 @@ class Site:
         self.route_via("node1")
 
     def add_backend(self, node: str, name: str, app: str = "web") -> Pod:
-        """Make a pod that answers."""
+        """Create a pod, and start a backend server in it."""
         pod = self.cluster.pod(node, NAMESPACE, name, {"app": app, "name": name})
         self.backends.serve(pod)
         return pod
@@ -51,7 +54,7 @@ class Site:
         ip(f"-n {self.cluster.layout.hub}", [f"route replace {network} via {address}" for network, address in routes])
 
     def expose(self, name: str = "web", annotations: Mapping[str, str] | None = None, **spec: Any) -> Service:
-        """Put a :func:`~.manifests.service` in force, with the pool, and return its row."""
+        """Apply a :func:`~.manifests.service` and the address pool; return the Service's row."""
         self.services.apply(address_pool(), service(name, annotations, **spec))
         return self.services.read(SERVICES)[f"{NAMESPACE}/{name}"]
 
@@ -66,7 +69,7 @@ class Site:
         return [*starmap(Way, inner), *(Way(self.world, target) for target in public)]
 
     def close(self) -> None:
-        """End the servers; the pods are the cluster's."""
+        """Stop the servers. The pods are left for the cluster to delete."""
         self.backends.close()
 
     def _targets(self, row: Service, kind: Kind, node: str) -> list[Target]:

@@ -1,4 +1,4 @@
-"""A local cluster whose hub is a BGP router, and whose nodes run speakers."""
+"""Adds BGP to a local cluster: FRR in the namespace between the nodes, and a speaker per node."""
 
 import subprocess
 import sys

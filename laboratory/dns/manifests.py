@@ -12,7 +12,7 @@ SERVER: Final = {"toEndpoints": [{"matchLabels": {"io.kubernetes.pod.namespace":
 def by_name(
     connect: Sequence[str], ask: Sequence[str] = ("*",), *, app: str = "client", port: int = 53, server: Any = SERVER
 ) -> str:
-    """Return the policy of the pods with an ``app`` label: what they may ask, and connect to."""
+    """Return a policy that lets an app resolve the names in ``ask`` and reach ``connect``."""
     lookups = {"ports": [{"port": str(port), "protocol": "ANY"}], "rules": {"dns": _selectors(ask)}}
     egress = [{**server, "toPorts": [lookups]}, {"toFQDNs": _selectors(connect)}]
     return json.dumps(

@@ -48,7 +48,7 @@ class Stream:
         self.writer.write(frame(*messages))
 
     async def receive(self, seconds: float = PATIENCE_SECONDS) -> bytes:
-        """Return the next message, or no bytes if the peer has closed. Raises TimeoutError."""
+        """Return the next message, or no bytes if the connection closed. Raises TimeoutError."""
         try:
             async with asyncio.timeout(seconds):
                 return await self._reader.readexactly(int.from_bytes(await self._reader.readexactly(2)))

@@ -1,5 +1,6 @@
-"""Disks of their own for parts of a local cluster: small ones, that can be made to hang and to be
-full. They go with their cluster.
+"""Moves a directory onto a small loop device, so that a test can freeze or fill its file system.
+
+The disk is removed together with the local cluster.
 """
 
 import os
@@ -18,24 +19,24 @@ BLOCK_BYTES: Final = 1024
 
 
 class DiskFailed(Failure):
-    """A program that makes disks refused something."""
+    """A command such as mkfs, mount or fsfreeze failed."""
 
     def __init__(self, command: str, reason: str) -> None:
         super().__init__(f"{command}: {reason.strip()}")
 
 
 class Disk:
-    """Disk that a directory is on, all of it below the directory."""
+    """A file system that is mounted on a directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     @classmethod
     def attach(cls, directory: Path, *, mebibytes: int) -> "Disk":
-        """Move a directory, which nobody has open, to a new disk.
+        """Move a directory to a new disk. No process may have the directory open.
 
         Raises:
-            DiskFailed: Root is missing, or loop devices.
+            DiskFailed: The caller is not root, or the machine has no loop devices.
         """
         image, former = (directory.with_name(f"{directory.name}.{suffix}") for suffix in ("image", "former"))
         with image.open("wb") as file:
@@ -51,7 +52,7 @@ class Disk:
 
     @contextmanager
     def hanging(self) -> Iterator[None]:
-        """Have whoever writes wait until the end of the block; who only reads is answered."""
+        """Freeze the file system during the block: writes hang, and reads succeed."""
         _run("fsfreeze", "--freeze", str(self._directory))
         try:
             yield
@@ -60,7 +61,7 @@ class Disk:
 
     @contextmanager
     def full(self) -> Iterator[None]:
-        """Leave no room on it for the block."""
+        """Keep the disk full during the block."""
         filler = self._directory / "filler"
         try:
             _fill(filler)
@@ -70,7 +71,7 @@ class Disk:
 
 
 def _fill(filler: Path) -> None:
-    """Write until nothing more finds room, also after the last blocks have found their places."""
+    """Write until the disk is full. Repeat after fsync, which can release reserved blocks."""
     with filler.open("wb", buffering=0) as file:
         for size in (MEBIBYTE, BLOCK_BYTES, BLOCK_BYTES):
             try:

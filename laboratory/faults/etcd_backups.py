@@ -1,4 +1,4 @@
-"""Backups of a local cluster's etcd, made and put back as operators do it."""
+"""Backs up and restores a local cluster's etcd, by snapshot or by copying its data directory."""
 
 import shutil
 from pathlib import Path
@@ -11,7 +11,7 @@ PEER: Final = "http://127.0.0.1:2380"
 
 
 def copy_data(cluster: LocalCluster, backup: Path) -> None:
-    """Copy the data directory, for which etcd is away."""
+    """Kill etcd, copy its data directory, and start it again."""
     cluster.kill("etcd")
     shutil.copytree(data_directory(cluster), backup)
     cluster.start("etcd")

@@ -1,7 +1,7 @@
 """Firewall rules that common software leaves on a host, in nftables' syntax.
 
 Each rule set has the effect of that software's defaults on forwarded traffic. It is a table of its
-own, so several can be in force together.
+own, so several can be loaded together.
 """
 
 import subprocess

@@ -1,6 +1,7 @@
-"""Link to a server that a test can cut: connections stand, and what is sent doesn't arrive.
+"""A TCP proxy that simulates a network partition between a client and a server.
 
-One way or both, as a partition does it. What was sent arrives once the link is whole again.
+A test can cut one direction or both. Connections stay open, and the data is held back until the
+link is repaired.
 """
 
 import asyncio
@@ -32,25 +33,25 @@ class Link:
 
     @property
     def address(self) -> str:
-        """``host:port`` of this end."""
+        """The ``host:port`` to which clients connect."""
         return f"127.0.0.1:{self.port}"
 
     def cut(self, ways: Way = Way.BOTH) -> None:
-        """Let nothing pass these ways."""
+        """Stop forwarding in these directions."""
         for way in ways:
             self._open[way].clear()
 
     def cut_after(self, size_bytes: int) -> None:
-        """Let only so many more bytes come from the server."""
+        """Forward only ``size_bytes`` more bytes from the server."""
         self._bytes_left = size_bytes
 
     def hang_up(self) -> None:
-        """End all connections; what has waited is lost."""
+        """Abort all connections, and discard the data that was held back."""
         for writer in self._writers:
             writer.transport.abort()
 
     def mend(self) -> None:
-        """Let everything pass, also what has waited."""
+        """Resume forwarding, including the data that was held back."""
         self._bytes_left = None
         for event in self._open.values():
             event.set()

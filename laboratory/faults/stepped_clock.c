@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Wall clock that steps by CLOCK_STEP seconds at the Unix time CLOCK_STEP_AT, for the one process
- * that is started with this library preloaded. Clocks that only go forward are left alone, as by
- * NTP.
+/* An LD_PRELOAD library that steps a process's wall clock by CLOCK_STEP seconds at the Unix time
+ * CLOCK_STEP_AT. As with an NTP step, monotonic clocks are unaffected.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

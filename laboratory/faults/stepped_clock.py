@@ -1,4 +1,4 @@
-"""Wall clock that steps, for one process: words that stand before its command."""
+"""Makes the wall clock of one process jump, by preloading a small library (LD_PRELOAD)."""
 
 import subprocess
 import time
@@ -9,10 +9,10 @@ SOURCE: Final = Path(__file__).with_suffix(".c")
 
 
 def stepped_clock(directory: Path, *, step_seconds: int, after_seconds: int) -> tuple[str, ...]:
-    """Return the words with which a program starts whose clock steps while it runs.
+    """Return a command prefix that steps the program's clock after ``after_seconds``.
 
     Args:
-        directory: Place for the library that does it.
+        directory: Where to build the library.
     """
     library = directory / "stepped_clock.so"
     if not library.exists():

@@ -1,4 +1,4 @@
-"""Stranger on the underlay of a local cluster: on the nodes' network, and no node."""
+"""Simulates an untrusted host on a local cluster's underlay, which forges packets to nodes."""
 
 import json
 import socket
@@ -17,7 +17,7 @@ from cilia.net.netns import inside
 
 VXLAN_PORT = 8472
 INSTANCE = 8
-"""Flag of a VXLAN header that says that it has a number (RFC 7348)."""
+"""VXLAN's I flag: the header has a valid VNI (RFC 7348)."""
 
 
 class Stranger:
@@ -52,7 +52,7 @@ class Stranger:
 
 @contextmanager
 def stranger_on(cluster: LocalCluster) -> Iterator[Stranger]:
-    """Have a stranger on a cluster's underlay for the block."""
+    """Open a packet socket on a cluster's underlay bridge during the block."""
     with inside(netns_path(cluster.layout.hub)):
         opened = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
         opened.bind(("br0", 0))

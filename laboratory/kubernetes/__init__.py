@@ -1,1 +1,1 @@
-"""Kubernetes on one machine: the real API server, a real cluster of two nodes, and a double."""
+"""Kubernetes for tests on one machine: a real API server, a two-node cluster, a fake API server."""

@@ -1,4 +1,4 @@
-"""A Kubernetes cluster that stays until it is removed: ``python -m laboratory.kubernetes``."""
+"""Manages a two-node Kubernetes test cluster on this machine, which runs until it is removed."""
 
 import argparse
 import os
@@ -11,11 +11,11 @@ from laboratory.kubernetes.cluster import NAME, KubernetesCluster
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m laboratory.kubernetes", description=__doc__)
-    parser.add_argument("--name", default=NAME, help="of the cluster")
+    parser.add_argument("--name", default=NAME, help="name of the cluster")
     verbs = parser.add_subparsers(dest="verb", required=True)
-    verbs.add_parser("up", help="start it, without a network plugin")
-    verbs.add_parser("down", help="remove it")
-    verbs.add_parser("load", help="give the nodes images").add_argument("archive", type=Path)
+    verbs.add_parser("up", help="start the cluster, without a network plugin")
+    verbs.add_parser("down", help="remove the cluster")
+    verbs.add_parser("load", help="import an image archive on all nodes").add_argument("archive", type=Path)
     verbs.add_parser("reboot", help="cut a node's power, and boot it").add_argument("node")
     run = verbs.add_parser("run", help="run a command where kubectl, helm and cilia find the cluster")
     run.add_argument("command", nargs=argparse.REMAINDER)
@@ -26,7 +26,7 @@ def main() -> None:
     cluster = KubernetesCluster(given.name)
     nodes = {node.name: node for node in cluster.nodes}
     if "node" in given and given.node not in nodes:
-        parser.error(f"node = {given.node}: there are {', '.join(nodes)}")
+        parser.error(f"unknown node {given.node!r}; choose from {', '.join(nodes)}")
     match given.verb:
         case "up":
             cluster.up()

@@ -42,7 +42,7 @@ def server_command(credentials: Credentials, options: Mapping[str, object]) -> l
 
 
 def is_ready(credentials: Credentials, host: str, port: int) -> bool:
-    """Tell whether an API server says that it is ready."""
+    """Return True if an API server's /readyz reports ok."""
     trust = ssl.create_default_context(cafile=credentials.authority)
     connection = HTTPSConnection(host, port, timeout=5, context=trust)
     try:
@@ -87,7 +87,7 @@ def start_apiserver(
         options: Further options of kube-apiserver, without dashes.
 
     Raises:
-        NoKubernetes: Its program isn't to be had.
+        NoKubernetes: kube-apiserver cannot be downloaded.
     """
     credentials, port = Credentials(directory / "credentials"), free_port()
     credentials.create(["127.0.0.1", "localhost"])

@@ -1,4 +1,4 @@
-"""Kubernetes and helm from conda-forge, and containerd from Debian, in a cache outside the tree."""
+"""Downloads and caches Kubernetes and helm (from conda-forge) and containerd (from Debian)."""
 
 import os
 import shutil
@@ -22,12 +22,12 @@ PROGRAMS: Final = (
     "helm",
 )
 CACHE: Final = Path(os.environ.get("LABORATORY_CACHE", "/var/cache/cilia"))
-"""Directory of what takes long to fetch or to build; all checkouts share it."""
+"""Cache of slow downloads and builds, which all checkouts share."""
 PREFIX: Final = CACHE / f"kubernetes-{VERSION}"
 
 
 class NoKubernetes(Failure):
-    """Kubernetes can't be had on this machine."""
+    """Kubernetes cannot be installed or run on this machine."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"no Kubernetes {VERSION} on this machine: {reason}")
@@ -37,7 +37,7 @@ def find_binaries() -> Path:
     """Return the directory of the programs; micromamba fetches them the first time.
 
     Raises:
-        NoKubernetes: They are neither here nor to be had.
+        NoKubernetes: They are not cached and cannot be downloaded.
     """
     directory = PREFIX / "bin"
     if all((directory / name).exists() for name in PROGRAMS):
@@ -55,7 +55,7 @@ def program(name: str) -> str:
     """Return the path of one of the programs.
 
     Raises:
-        NoKubernetes: It is neither here nor to be had.
+        NoKubernetes: It is not cached and cannot be downloaded.
     """
     return str(find_binaries() / name)
 

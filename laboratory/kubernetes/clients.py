@@ -1,4 +1,4 @@
-"""kubectl and helm, as the user of a kubeconfig."""
+"""Runs kubectl, helm and other commands against a test API server, with a given kubeconfig."""
 
 import json
 import os
@@ -15,10 +15,10 @@ SECONDS: Final = 900.0
 
 
 class Clients:
-    """Clients of one API server.
+    """Command-line clients of one API server.
 
     Args:
-        enter: Prefix of a command that takes it to where the server is reached.
+        enter: Command prefix that enters a network namespace from which the server is reachable.
     """
 
     def __init__(self, kubeconfig: Path, enter: Sequence[str] = ()) -> None:
@@ -34,7 +34,7 @@ class Clients:
         return direct | {"KUBECONFIG": str(self.kubeconfig), "KUBECACHEDIR": cache, "PATH": path}
 
     def attempt(self, *command: str, text: str = "") -> "subprocess.CompletedProcess[str]":
-        """Run any command as this user, whatever becomes of it; ``text`` is its input."""
+        """Run a command with ``text`` on stdin, and return the result even if it fails."""
         entered, variables = [*self.enter, *command], self.environment
         return subprocess.run(
             entered, check=False, input=text, capture_output=True, text=True, env=variables, timeout=SECONDS

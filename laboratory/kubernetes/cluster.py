@@ -1,4 +1,4 @@
-"""A real Kubernetes cluster of two nodes on one machine, without a network plugin and kube-proxy.
+"""A real Kubernetes cluster of two nodes on one machine, without a CNI plugin or kube-proxy.
 
 ::
 
@@ -6,7 +6,8 @@
               controller-manager, scheduler
               br0 172.31.0.1 -------------- eth0 172.31.0.11, .12
 
-It is known by its name alone, so one process can start it, others use it, and any remove it.
+The hub is the network namespace that connects the nodes. A cluster is found by its name, so
+different processes can start, use and remove it.
 """
 
 import shutil
@@ -32,18 +33,14 @@ NODES: Final = 2
 
 
 class ClusterExists(Failure):
-    """A cluster of the name is there already."""
+    """A cluster with this name already exists."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"cluster {name} exists; 'python -m laboratory.kubernetes --name {name} down' removes it")
 
 
 def check_machine() -> None:
-    """Make sure that a cluster can run here.
-
-    Raises:
-        NoKubernetes: It can't; says why.
-    """
+    """Raise NoKubernetes, with the reason, if this machine cannot run a cluster."""
     find_binaries()
     find_containerd()
     for name in ("runc", "etcd", "etcdctl", "/usr/lib/cni/loopback"):
@@ -94,24 +91,22 @@ class KubernetesCluster(Clients):
         return next(node for node in self.nodes if node.name == name)
 
     def cilia(self, *arguments: str) -> str:
-        """Run a command of the Cilia that is installed, as :meth:`run` does."""
+        """Run the ``cilia`` CLI against the installation in this cluster, and return its output."""
         return self.run("cilia", "--cluster", "k8s", *arguments)
 
     def check_absent(self) -> None:
-        """Make sure that nothing of it is there.
-
-        Raises:
-            ClusterExists: Something is.
-        """
+        """Raise ClusterExists if the cluster's directory or any of its namespaces exists."""
         if self.directory.exists() or namespaces_of(self.layout):
             raise ClusterExists(self.layout.name)
 
     def up(self) -> None:
-        """Start it, and wait until the nodes have registered; they are ready with a network plugin.
+        """Start the cluster, and wait until the nodes have registered.
+
+        The nodes become Ready only after a network plugin is installed.
 
         Raises:
-            ClusterExists: It is there already.
-            NoKubernetes: It can't run here.
+            ClusterExists: The cluster already exists.
+            NoKubernetes: This machine cannot run a cluster.
         """
         check_machine()
         self.check_absent()
@@ -127,7 +122,7 @@ class KubernetesCluster(Clients):
         block_until(lambda: len(self.kubectl("get", "nodes", "-o", "jsonpath={..podCIDR}").split()) == NODES)
 
     def down(self) -> None:
-        """Remove whatever there is of it."""
+        """Remove the cluster, even if it was only partly started."""
         for node in self.nodes:
             node.power_off()
         self.control_plane.kill()
@@ -137,13 +132,13 @@ class KubernetesCluster(Clients):
             shutil.rmtree(self.directory)
 
     def load(self, image: Path) -> None:
-        """Give all nodes the images of an archive."""
+        """Import the images of an archive on all nodes."""
         for node in self.nodes:
             node.ctr("images", "import", "-", source=image)
 
     def power_off(self, node: Node) -> None:
         """Cut a node's power: its processes, links, routes, maps and /run are gone."""
-        ip(f"-n {self.layout.hub}", [f"link del to-{node.name}"])  # first, so that nobody hears a FIN
+        ip(f"-n {self.layout.hub}", [f"link del to-{node.name}"])  # first, so that no FIN leaves the node
         node.power_off()
         delete_namespace(node.network)
 

@@ -1,4 +1,7 @@
-"""Control plane of a Kubernetes cluster, as processes in the hub's network namespace."""
+"""Runs etcd, the API server, the controller-manager and the scheduler of the test cluster.
+
+They are plain processes in the hub, the network namespace whose bridge connects the nodes.
+"""
 
 import json
 import shutil
@@ -17,14 +20,14 @@ from laboratory.wait import block_until
 PORT: Final = 6443
 URL: Final = f"https://{HUB_ADDRESS}:{PORT}"
 SPARE_ADDRESS: Final = HUB_ADDRESS + 1
-"""Address that nobody has, but the API server's certificate."""
+"""An unassigned address that the API server's certificate also covers."""
 SERVICE_ADDRESS: Final = "10.96.0.1"
 """ClusterIP of the service ``kubernetes``."""
 POD_CIDRS: Final = ("10.244.0.0/16", "fd00:244::/48")
 ETCD: Final = "http://127.0.0.1:2379"
 ETCD_FOR_NODES: Final = f"http://{HUB_ADDRESS}:2379"
 ETCD_OPTIONS: Final = ("--unsafe-no-fsync", "--experimental-watch-progress-notify-interval=5s")
-"""Options of etcd; the second, kubeadm's, keeps the caches of quiet kinds new."""
+"""The second option, which kubeadm also sets, keeps the watch caches of idle kinds current."""
 START_SECONDS: Final = 180.0
 
 
@@ -79,7 +82,7 @@ class ControlPlane:
             self._controllers.start([*self.enter, *command_line("kube-controller-manager", {**client, **duties})])
 
     def kill(self) -> None:
-        """kill -9 for all of it."""
+        """Kill all four processes with SIGKILL."""
         for daemon in (self._controllers, self._scheduler, self.apiserver, self.etcd):
             daemon.kill()
 
@@ -88,12 +91,12 @@ class ControlPlane:
         return subprocess.run([*self.enter, "etcdctl", *arguments], check=True, capture_output=True, text=True).stdout
 
     def compact(self) -> None:
-        """Have etcd forget all history."""
+        """Compact etcd up to its current revision."""
         (status,) = json.loads(self.etcdctl("endpoint", "status", "-w", "json"))
         self.etcdctl("compact", "--physical", str(status["Status"]["header"]["revision"]))
 
     def restore(self, snapshot: Path) -> None:
-        """Kill all of it, and start it from a snapshot of etcd: revisions go back."""
+        """Restart the control plane from an etcd snapshot, which moves revisions backwards."""
         self.kill()
         shutil.rmtree(self._data)
         self.etcdctl("snapshot", "restore", str(snapshot), f"--data-dir={self._data}")

@@ -1,4 +1,4 @@
-"""Files by which an API server and its clients know each other."""
+"""Creates the CA, certificate, administrator token and kubeconfigs of a test API server."""
 
 import base64
 import json

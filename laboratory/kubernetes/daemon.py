@@ -1,4 +1,4 @@
-"""Processes that outlive the one that starts them, found again by a file."""
+"""Starts background processes that outlive their parent, and finds them again by PID file."""
 
 import os
 import select
@@ -35,7 +35,7 @@ class Daemon:
         return 0
 
     def start(self, command: Sequence[str]) -> None:
-        """Start it, in a session of its own and with nothing of our environment but PATH."""
+        """Start the process in a new session, with only PATH in its environment."""
         self.directory.mkdir(parents=True, exist_ok=True)
         script = f'"$@" >>{self.log} 2>&1 </dev/null & echo $!'
         started = subprocess.run(
@@ -49,7 +49,7 @@ class Daemon:
         self.log.with_suffix(".pid").write_text(f"{pid} {start_time(pid)}")
 
     def check(self) -> None:
-        """Fail with the end of its log unless it runs."""
+        """Assert that the process is running. The failure shows the end of its log."""
         assert self.pid, f"{self.name} has ended:\n{self.log.read_text()[-2000:]}"
 
     def kill(self) -> None:

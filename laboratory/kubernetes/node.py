@@ -1,6 +1,6 @@
-"""Node of a Kubernetes cluster: containerd and kubelet in namespaces and a cgroup of their own.
+"""Runs a Kubernetes test node: containerd and kubelet in their own namespaces and cgroup.
 
-Its first process is node.sh; all others end with that, and so do its mounts and pinned maps.
+node.sh is the node's PID 1. When it exits, the node's processes, mounts and pinned maps disappear.
 """
 
 import json
@@ -27,9 +27,9 @@ from laboratory.wait import block_until
 BOOT: Final = Path(__file__).with_suffix(".sh")
 UNSHARE: Final = "unshare --mount --propagation private --pid --mount-proc --cgroup --ipc --uts --fork --kill-child"
 DNS: Final = "10.96.0.10"
-"""Address that pods ask for names; nobody serves it unless a test does."""
+"""The pods' DNS server address. Nothing listens there unless a test starts a server."""
 CPU_SHARES: Final = 4096
-"""Weight of four processes; by default all of a node would get as much as one of the machine's."""
+"""The CPU weight of four processes. By default, an entire node would weigh as much as one."""
 STATIC_PODS: Final = "/etc/kubernetes/manifests"
 CONTAINERD: Final = f"""
 version = 2
@@ -55,7 +55,7 @@ KUBELET: Final = {
     "staticPodPath": STATIC_PODS,
     "maxPods": 150,
     "makeIPTablesUtilChains": False,
-    # The machine is not the node's own: its swap, its disk and its limits are as they are.
+    # The node shares the machine, so kubelet must accept its swap, disk usage and limits.
     "failSwapOn": False,
     "oomScoreAdj": 0,
     "evictionHard": {"memory.available": "100Mi"},
@@ -79,7 +79,7 @@ class Node:
         self._daemon = Daemon(directory, underlay.name)
 
     def path(self, inside: str) -> Path:
-        """Return where this machine sees a file of the running node."""
+        """Return the path under which a file of the running node is visible from outside."""
         return Path(f"/proc/{self._first_process()}/root{inside}")
 
     def prepare(self, kubeconfig: Path, taint: str = "") -> None:
@@ -108,7 +108,7 @@ class Node:
         block_until(lambda: self.path("/run/booted").exists())
 
     def power_off(self) -> None:
-        """End all its processes at once; its disk stays."""
+        """Kill all of the node's processes. Its disk is kept."""
         self._daemon.kill()
         block_until(self._remove_cgroups)
 
@@ -151,11 +151,11 @@ class Node:
         return done.stdout
 
     def ctr(self, *arguments: str, source: Path = Path("/dev/null")) -> str:
-        """Run containerd's client on what is kubelet's."""
+        """Run ctr in kubelet's containerd namespace."""
         return self.run("ctr", "-n", "k8s.io", *arguments, source=source)
 
     def containers(self) -> dict[str, int]:
-        """Return the containers that run: id -> pid, as the node numbers it."""
+        """Return the running containers: ID -> PID in the node's PID namespace."""
         rows = (line.split() for line in self.ctr("tasks", "list").splitlines())
         return {row[0]: int(row[1]) for row in rows if row[2] == "RUNNING"}
 
@@ -171,7 +171,7 @@ class Node:
         for hierarchy in _hierarchies():
             own = hierarchy / self.network
             own.mkdir(exist_ok=True)
-            for name in ("cpuset.cpus", "cpuset.mems"):  # nobody may join before
+            for name in ("cpuset.cpus", "cpuset.mems"):  # must be set before a process can join
                 if (own / name).exists():
                     (own / name).write_text((hierarchy / name).read_text())
             if (own / "cpu.shares").exists():

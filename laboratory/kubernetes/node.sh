@@ -1,6 +1,6 @@
 #!/bin/bash
 # First process of a node: node.sh NAME DISK KUBELET...; the caller has made namespaces for it.
-# DISK is the directory of what outlives a reboot. What the node mounts, nobody else sees.
+# DISK is the directory for files that survive a reboot. The node's mounts are private.
 set -eu
 name=$1 disk=$2
 shift 2

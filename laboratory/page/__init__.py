@@ -1,1 +1,1 @@
-"""Web page in the laboratory: a browser, and clusters with traffic to look at."""
+"""Helpers for testing Cilia's web page: a headless browser, and clusters with sample traffic."""

@@ -1,4 +1,4 @@
-"""Debian's Chromium, and the link by which people reach the page of a local cluster."""
+"""Starts headless Chromium, and runs ``cilia ui`` to get the URL of a local cluster's web page."""
 
 import subprocess
 import sys
@@ -15,7 +15,7 @@ from laboratory.command_line import PROGRAM
 
 @contextmanager
 def open_browser() -> Iterator[Browser]:
-    """Run it without a window for the block; ``tools/bootstrap browser`` installs it."""
+    """Run headless Chromium during the block. ``tools/bootstrap browser`` installs it."""
     flags = ("--disable-gpu", "--disable-lcd-text")
     with (
         sync_playwright() as driver,
@@ -38,5 +38,5 @@ def forward_page(cluster: LocalCluster) -> Iterator[str]:
 
 
 def with_query(link: str, **query: str) -> str:
-    """Return a link to another state of the page."""
+    """Add query parameters to the page's URL."""
     return link.replace("#", f"?{urlencode(query)}#")

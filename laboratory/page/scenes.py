@@ -1,4 +1,4 @@
-"""Scenes: pods, policies and steady traffic on a cluster with hubble."""
+"""Creates sample pods, policies and steady traffic, so that the web page has flows to show."""
 
 import asyncio
 import itertools

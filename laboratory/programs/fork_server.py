@@ -1,11 +1,11 @@
-"""Process that has imported programs once and forks for each run of one of them.
+"""A server that imports Python programs once, and forks for each run of one of them.
 
-The start of Python and the imports are most of what a command costs, and of a service's start.
+This speeds up tests, because starting Python and importing take most of a CLI command's time, and
+most of a component's startup.
 
-``python -m laboratory.programs.fork_server FD PROGRAM...``: each message on the socket ``FD`` is a
-run of
-one of the modules, with the descriptors of its stdin, stdout, stderr, network namespace and report
-(:mod:`laboratory.programs.forked`).
+Usage: ``python -m laboratory.programs.fork_server FD PROGRAM...``. Each message on the socket
+``FD`` requests one run. It carries five descriptors: stdin, stdout, stderr, the network namespace,
+and a pipe for the PID and exit code. :mod:`laboratory.programs.forked` is the client.
 """
 
 import ctypes
@@ -41,10 +41,10 @@ def serve(runs: socket.socket, programs: Sequence[str]) -> None:
     modules = {program: import_module(program) for program in programs}
     for module in modules.values():
         if prepare := getattr(module, "build_parser", None):
-            prepare()  # the command line imports its nouns late
+            prepare()  # the CLI imports its commands lazily
     assert len(os.listdir("/proc/self/task")) == 1, "a fork would lose the other threads"
     gc.freeze()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks but by their reports
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # exit codes go through the report pipes
     while True:
         message, descriptors, _, _ = socket.recv_fds(runs, MAX_RUN, DESCRIPTORS)
         if not message:

@@ -1,5 +1,7 @@
-"""Processes forked from one that has imported their program
-(:mod:`laboratory.programs.fork_server`)."""
+"""Starts Python programs quickly for tests, by forking a server that has already imported them.
+
+The server is :mod:`laboratory.programs.fork_server`.
+"""
 
 import atexit
 import os
@@ -29,7 +31,7 @@ OWN_NETWORK: Final = Path("/proc/thread-self/ns/net")
 
 
 class Forked:
-    """Forked process; as :class:`subprocess.Popen`, as far as it goes."""
+    """A forked process, with a subset of the interface of :class:`subprocess.Popen`."""
 
     def __init__(self, program: str, report: int) -> None:
         self._program = program
@@ -66,7 +68,7 @@ class Forked:
             os.kill(self.pid, number)
 
     def kill(self) -> None:
-        """kill -9."""
+        """Send SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
     def _read(self) -> None:
@@ -140,11 +142,11 @@ class _Server:
             )
 
     def run(self, run: Run, descriptors: list[int]) -> None:
-        """Have a program run."""
+        """Send a run request to the server."""
         socket.send_fds(self._socket, [msgspec.json.encode(run)], descriptors)
 
     def close(self) -> None:
-        """End the server; its forks are not its to end."""
+        """Stop the server. Processes that it forked keep running."""
         self._socket.close()
         self._process.wait(10)
 

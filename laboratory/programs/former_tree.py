@@ -1,4 +1,4 @@
-"""Former revision of this repository, built, so that its programs run beside today's."""
+"""Builds an earlier git revision of Cilia, so that tests can run it beside the current code."""
 
 import io
 import subprocess

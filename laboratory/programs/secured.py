@@ -1,4 +1,4 @@
-"""Real servers with mutual TLS, with credentials as ``cilia pki`` makes them."""
+"""Starts etcd and NATS with mutual TLS for tests, using credentials from ``cilia pki``."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,14 +16,14 @@ HERE = "127.0.0.1"
 
 @contextmanager
 def start_secure_etcd(directory: Path, pki: PkiDirectory) -> Iterator[Server]:
-    """Run an etcd that wants certificates."""
+    """Run an etcd that requires client certificates."""
     with start_etcd(directory, etcd_options(pki), scheme="https") as server:
         yield server
 
 
 @contextmanager
 def start_secure_nats(directory: Path, pki: PkiDirectory) -> Iterator[Server]:
-    """Run a broker that knows everybody's permissions."""
+    """Run a NATS server that enforces the permissions of each certificate."""
     with start_nats(directory, ("-c", str(pki.of(Principal(Role.NATS)) / NATS_CONFIG))) as server:
         yield server
 

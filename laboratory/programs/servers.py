@@ -22,9 +22,9 @@ from urllib.request import urlopen
 
 STARTUP_SECONDS = 60.0
 LISTENING_PORTS = (10_000, 32_768)
-"""Those below net.ipv4.ip_local_port_range."""
+"""The range of ports for servers, which is below net.ipv4.ip_local_port_range."""
 CHANCE = SystemRandom()
-"""Chance that no test has seeded."""
+"""A random generator that a test's seed does not affect."""
 
 
 class Server:
@@ -47,7 +47,7 @@ class Server:
 
     @property
     def url(self) -> str:
-        """For NATS."""
+        """The address as a NATS URL."""
         return f"nats://{self.address}"
 
     @property
@@ -73,20 +73,20 @@ class Server:
         return self._process is not None and self._process.poll() is None
 
     def kill(self) -> None:
-        """kill -9."""
+        """Send SIGKILL."""
         self._end(signal.SIGKILL)
 
     def stop(self) -> None:
-        """Ask it to end."""
+        """Send SIGTERM, and wait for the exit."""
         self._end(signal.SIGTERM)
 
     def freeze(self) -> None:
-        """Have it hang (SIGSTOP); all of its threads do on return."""
+        """Send SIGSTOP, and wait until all threads have stopped."""
         os.kill(self.pid, signal.SIGSTOP)
         os.waitpid(self.pid, os.WUNTRACED)
 
     def thaw(self) -> None:
-        """Have it go on after :meth:`freeze`."""
+        """Resume the process after :meth:`freeze`."""
         os.kill(self.pid, signal.SIGCONT)
 
     async def restart(self, *, after_seconds: float = 0.0) -> None:
@@ -108,7 +108,7 @@ def _answers(port: int) -> bool:
 
 
 def _is_healthy(metrics_port: int) -> bool:
-    """Tell whether etcd has a leader: its port answers before."""
+    """Return True once etcd has a leader. Its port accepts connections earlier than that."""
     try:
         with urlopen(f"http://127.0.0.1:{metrics_port}/health", timeout=1) as answer:
             return bool(answer.status == HTTPStatus.OK)
@@ -165,7 +165,7 @@ def start_etcd(
 
 @contextmanager
 def start_nats(directory: Path | None = None, options: Sequence[str] = ()) -> Iterator[Server]:
-    """Run nats-server, its log in ``directory``, by default one that goes with it."""
+    """Run nats-server with its log in ``directory``, by default a temporary one."""
     port = free_port()
     beside = Path(sys.executable).with_name("nats-server")
     program = str(beside) if beside.exists() else shutil.which("nats-server") or "nats-server"
@@ -182,7 +182,7 @@ def _run(server: Server) -> Iterator[Server]:
 
 
 def process_exists(pid: int) -> bool:
-    """Tell whether a process runs."""
+    """Return True if a process runs."""
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

@@ -1,4 +1,4 @@
-"""Services under test, as processes of their own or inside of the test's, against real servers."""
+"""Runs control-plane components for tests against real etcd and NATS, as subprocesses or tasks."""
 
 import asyncio
 import importlib
@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[2]
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """A running replica of a service."""
+    """A running replica of a component."""
 
     process: asyncio.subprocess.Process
     log: Path
@@ -46,7 +46,7 @@ class Service:
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """Servers, and what is needed to start services against them."""
+    """A fixture with etcd and NATS, which starts components against them."""
 
     cluster: str
     etcd: Server
@@ -66,7 +66,7 @@ class Stage:
         return {key.removeprefix(prefix) for key in await self._keys(prefix)}
 
     async def stale(self) -> set[str]:
-        """Return the names of the nodes that are said to be silent."""
+        """Return the names of the nodes that are marked as stale."""
         prefix = Keys(self.cluster).stale
         return {key.removeprefix(prefix) for key in await self._keys(prefix)}
 
@@ -91,10 +91,10 @@ class Stage:
 
     @asynccontextmanager
     async def inside(self, name: str, replica: str = "a", **settings: str) -> AsyncIterator[None]:
-        """Run a replica of ``services.<name>`` in this process for the block; it starts at once.
+        """Run a replica of ``services.<name>`` as a task of this process during the block.
 
         Raises:
-            Failure: The service ended by itself.
+            Failure: The component failed before the block ended.
         """
         running = asyncio.create_task(self.run_inside(name, replica, **settings), name=f"{name}-{replica}")
         try:

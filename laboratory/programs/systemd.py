@@ -1,7 +1,7 @@
-"""systemd as the first process of a machine of the laboratory, with the units that are shipped.
+"""Boots systemd as PID 1 of a test machine, in order to test the units that Cilia ships.
 
-It has process, mount and control group namespaces of its own, and the network namespace of a node.
-Of the units of this machine it sees none; what it mounts, nobody else sees.
+The machine has its own PID, mount and cgroup namespaces, and uses a node's network namespace. It
+sees none of the host's units, and the host sees none of its mounts.
 """
 
 import json
@@ -54,7 +54,7 @@ class Machine:
         return self.run("cat", "/run/systemd/output").stdout
 
     def main_pid(self, unit: str) -> int:
-        """Return the process of a service, as this machine numbers it; 0 if it doesn't run."""
+        """Return a unit's main PID in the machine's PID namespace, or 0 if it is not running."""
         return int(self.systemctl("show", "--property=MainPID", "--value", unit))
 
 

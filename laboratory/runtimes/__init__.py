@@ -1,1 +1,1 @@
-"""Container runtimes of other people's making, on the nodes of a local cluster."""
+"""Runs containerd, Podman and CNI plugins on the nodes of a local cluster."""

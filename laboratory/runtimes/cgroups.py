@@ -1,4 +1,4 @@
-"""Cgroups that runtimes leave behind, though they are empty."""
+"""Removes the empty cgroups that container runtimes leave behind."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -8,7 +8,7 @@ CGROUPS: Final = Path("/sys/fs/cgroup")
 
 
 def remove_empty(name: str) -> None:
-    """Remove the cgroups of a name, in each hierarchy, as far as nobody is in them."""
+    """Remove the named cgroup and its children from each hierarchy, except those in use."""
     for top in (*CGROUPS.glob(name), *CGROUPS.glob(f"*/{name}")):
         below = [path for path in top.rglob("*") if path.is_dir()]
         for path in (*sorted(below, reverse=True), top):

@@ -1,6 +1,6 @@
-"""Containerd on a node, asked by CRI as kubelet does.
+"""Runs containerd on a test node, and creates pod sandboxes through CRI, as kubelet does.
 
-Field numbers are those of cri-api's pkg/apis/runtime/v1/api.proto.
+The protobuf field numbers are those of cri-api's pkg/apis/runtime/v1/api.proto.
 """
 
 import subprocess
@@ -68,11 +68,7 @@ class Containerd:
         self._classes = build_classes("cilia.cri", MESSAGES)
 
     def run_pod(self, namespace: str, name: str, annotations: dict[str, str] | None = None, *, attempt: int = 0) -> str:
-        """Start a pod's sandbox and return its id.
-
-        Raises:
-            grpc.RpcError: It can't be; says why.
-        """
+        """Start a pod's sandbox, and return its ID. Raises grpc.RpcError."""
         make = self._classes
         pairs = [make["Pair"](key=key, value=value) for key, value in (annotations or {}).items()]
         metadata = make["Metadata"](name=name, uid=name, namespace=namespace, attempt=attempt)
@@ -80,7 +76,7 @@ class Containerd:
         return str(self._call("RunPodSandbox", make["RunRequest"](config=config), "Sandbox").id)
 
     def address(self, sandbox: str) -> str:
-        """Return a pod's first address, as kubelet hears it."""
+        """Return a pod's primary address, as CRI reports it to kubelet."""
         request = self._classes["StatusRequest"](id=sandbox)
         return str(self._call("PodSandboxStatus", request, "StatusResponse").status.network.ip)
 
@@ -90,7 +86,7 @@ class Containerd:
             self._call(call, self._classes["Sandbox"](id=sandbox), "Nothing")
 
     def close(self) -> None:
-        """Leave nothing behind."""
+        """Remove all sandboxes, stop containerd, and remove its cgroups."""
         for sandbox in self._call("ListPodSandbox", self._classes["Nothing"](), "Sandboxes").items:
             self.remove_pod(sandbox.id)
         self._channel.close()

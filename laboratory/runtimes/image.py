@@ -1,4 +1,4 @@
-"""Image of a container that does nothing, built without a registry."""
+"""Builds container image archives without a registry, such as the pause image of test pods."""
 
 import hashlib
 import io

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The only program of a container that is there for its network. */
+/* Sleeps until SIGTERM, to keep a test container's network namespace alive. */
 #include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>

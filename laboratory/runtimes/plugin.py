@@ -1,5 +1,6 @@
-"""CNI plugins called as libcni's cnitool does: variables, a configuration on stdin, a result on
-stdout.
+"""Calls a CNI plugin for tests, as libcni's cnitool does.
+
+The plugin receives CNI_* variables and a configuration on stdin, and prints its result on stdout.
 """
 
 import json
@@ -18,7 +19,7 @@ NOTHING: Final[Mapping[str, Any]] = {}
 
 
 class Answer(NamedTuple):
-    """Answer of a plugin."""
+    """A plugin's exit status and output."""
 
     status: int
     output: bytes
@@ -43,7 +44,7 @@ class Plugin:
         self._network = network
 
     def environment(self, command: str, container: str, netns: str) -> dict[str, str]:
-        """Return the variables of a call; empty ones are there, too."""
+        """Return the CNI environment variables of a call, including empty ones."""
         return {
             "CNI_COMMAND": command,
             "CNI_CONTAINERID": container,
@@ -71,7 +72,7 @@ class Plugin:
         return self.call_plainly({**self.environment(command, container, netns), **environment}, given)
 
     def call_plainly(self, environment: Mapping[str, str], given: bytes) -> Answer:
-        """Call the plugin with these variables alone, and anything on stdin."""
+        """Call the plugin with only these variables and PATH, and with arbitrary bytes on stdin."""
         with self.start(environment) as process:
             output, _ = process.communicate(given)
         return Answer(process.returncode, output)
@@ -86,6 +87,6 @@ class Plugin:
 
 
 def cilia_cni(layout: Layout, node: str) -> Plugin:
-    """Return our plugin as a node's agent configures it."""
+    """Return Cilia's plugin, configured as a node's agent configures it."""
     socket, deletions = layout.agent_socket(node).with_suffix(".cni"), layout.node_state(node) / "deletions"
     return Plugin(PROGRAM, {"socket": str(socket), "deletions": str(deletions)}, layout.namespace(node))

@@ -1,4 +1,4 @@
-"""Podman 4 on a node, with the CNI backend and a store of its own."""
+"""Runs Podman 4 on a test node, with the CNI network backend and private image storage."""
 
 import subprocess
 from pathlib import Path
@@ -53,11 +53,7 @@ class Podman:
         self("load", "-i", str(write_image(directory)))
 
     def __call__(self, *arguments: str) -> str:
-        """Run a command and return what it says.
-
-        Raises:
-            subprocess.CalledProcessError: It failed; ``stderr`` says why.
-        """
+        """Run a podman command, and return its output. Raises subprocess.CalledProcessError."""
         settings = [f"{name}={self._directory / file}" for name, file in FILES.items()]
         command = ["nsenter", f"--net={netns_path(self._network)}", "env", *settings, "podman", *arguments]
         return subprocess.run(command, capture_output=True, text=True, check=True, stdin=subprocess.DEVNULL).stdout
@@ -67,7 +63,7 @@ class Podman:
         self("run", "-d", "--name", name, *options, IMAGE)
 
     def close(self) -> None:
-        """Leave nothing behind."""
+        """Remove all containers, images and empty cgroups."""
         self("rm", "-af", "-t", "0")
         self("rmi", "-af")
         remove_empty("libpod_parent")

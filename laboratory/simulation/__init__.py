@@ -1,12 +1,10 @@
-"""Deterministic simulation: the real services and agents in one process, on a virtual clock.
+"""Deterministic simulation: the real control plane and agents in one process, on a virtual clock.
 
-=============  ==================================================================================
-kernel         the kernel of a node in memory: maps, links, routes; many agents side by side
-machine        processes on a virtual clock, in an order from a seed; the network between them
-servers        doubles of etcd and nats-server, which our real clients talk to
-cluster        all of it joined: services run by their ``run``, agents over a kernel in memory
-world          acts and faults, what must hold meanwhile, and what must be so in the end
-=============  ==================================================================================
+- ``kernel``: an in-memory replacement for each node's BPF maps, links and routes
+- ``machine``: simulated processes and their network, scheduled from a random seed
+- ``servers``: fake etcd and NATS servers, to which the real clients connect
+- ``cluster``: combines these into a running cluster
+- ``world``: scenarios of user actions and faults, and the invariants that they must preserve
 
-Cut at the libraries' seams, so that all of our code runs as it does in a process of its own.
+The fakes sit behind library interfaces, so Cilia's code runs as it does in a real process.
 """

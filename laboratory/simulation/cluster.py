@@ -1,8 +1,7 @@
-"""Cluster in memory: etcd, NATS, the real services and agents, each in a simulated process.
+"""An in-memory cluster: fake etcd and NATS and the real components, each a simulated process.
 
-The seams are the libraries' own: nats-py talks to its server over the loop's connections, our
-client of etcd gets a channel that isn't gRPC's, and the agent a kernel in memory. Services run by
-their ``run``, unchanged.
+Components run unchanged, through their ``run`` functions. nats-py connects through the simulated
+event loop, the etcd client gets a fake gRPC channel, and each agent gets an in-memory kernel.
 """
 
 import asyncio
@@ -50,7 +49,7 @@ from services.recorder.config import Config as RecorderConfig
 log = logging.getLogger(__name__)
 
 RESTART_SECONDS: Final = 2.0
-"""Pause of the supervisor before it starts a process again that failed."""
+"""Delay before a failed process is restarted."""
 Program = Callable[[], Coroutine[Any, Any, object]]
 BUS, KVSTORE = "nats", "etcd"
 BALANCER: Final = "loadbalancer"
@@ -68,11 +67,11 @@ SERVICES: Final[dict[str, tuple[Any, Any]]] = {
 
 
 class Cluster:
-    """Processes of a cluster, by name; a name's successor has the machine of its predecessor.
+    """The processes of a simulated cluster, by name. A restarted process keeps its machine.
 
     Args:
-        seed: Decides order, latencies, and all randomness.
-        directory: For records of agents.
+        seed: Determines scheduling, latencies and all other randomness.
+        directory: Parent of the agents' state directories.
     """
 
     def __init__(self, seed: int, directory: Path) -> None:
@@ -104,12 +103,12 @@ class Cluster:
 
     @contextmanager
     def in_charge(self) -> Iterator[None]:
-        """Have time, chance and connections of this interpreter be the cluster's."""
+        """Replace the interpreter's clocks, randomness and gRPC channels during the block."""
         with taken_over(self), patch.object(grpc.aio, "insecure_channel", self._channel):
             yield
 
     def run(self, history: Coroutine[Any, Any, Any]) -> Any:
-        """Run a history of the world to its end, which is that of all processes."""
+        """Run a scenario to completion, then destroy all simulated processes."""
         with self.in_charge(), without_collections():
             asyncio.set_event_loop(self.loop)
             try:
@@ -141,7 +140,7 @@ class Cluster:
         return process
 
     def _ended(self, process: Process, task: "asyncio.Task[object]") -> None:
-        """Note how a process ended by itself; one that failed is started again, after a pause."""
+        """Reset an exited process's connections. If it failed, record that and restart it later."""
         self.network.reset(process.host)
         if not task.cancelled() and (error := task.exception()) is not None:
             self.ended.append(f"{process.name} ended: {error}")
@@ -153,7 +152,7 @@ class Cluster:
             self.start(process.name)
 
     def leader(self, service: str) -> str:
-        """Return the process that leads a service, as etcd has it."""
+        """Return the name of a component's leader, according to etcd."""
         return self.keys()[Keys(CLUSTER).leader(service)].decode()
 
     def kill(self, name: str) -> None:
@@ -177,7 +176,7 @@ class Cluster:
         await self.nats.run()
 
     def add_service(self, service: str, replica: int, **settings: Any) -> str:
-        """Add and start a replica of a service; return its name."""
+        """Add and start a replica of a component; return its name."""
         module, config_type = SERVICES[service]
         name = f"{service}-{replica}"
         config = config_type(cluster=CLUSTER, replica=name, nats=NATS, etcd=ETCD, **settings)
@@ -197,8 +196,8 @@ class Cluster:
             nats=NATS,
             state_directory=str(directory),
             socket=str(directory / "agent.sock"),
-            distinct_flows=0,  # no packet reports any
-            health=HealthConfig(period_seconds=0),  # nor is there one to probe with
+            distinct_flows=0,  # there are no packets
+            health=HealthConfig(period_seconds=0),  # probes need real packets
             **settings,
         )
         self.programs[name] = lambda: run_agent(node, config)

@@ -1,7 +1,6 @@
-"""Large transfer over one TCP connection, with a digest at either end.
+"""Sends a large amount of data over one TCP connection, and hashes it at both ends.
 
-Run in threads with blocking sockets, so that the bytes, not the event loop, are what takes the
-time.
+It uses threads and blocking sockets, so that the event loop does not limit the throughput.
 """
 
 import asyncio
@@ -32,8 +31,7 @@ class Transfer:
 
 
 async def transfer(client: Machine, server: Machine, address: str, port: int, *, megabytes: int) -> Transfer:
-    """Send ``megabytes`` (of 2**20 bytes) from the client to the server, which listens on ``port``
-    for it.
+    """Send ``megabytes`` MiB from the client to a new listener on the server's ``port``.
 
     Raises:
         OSError: The connection isn't made, or breaks, or nothing arrives for a while

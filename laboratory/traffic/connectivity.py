@@ -1,4 +1,4 @@
-"""Connectivity of every pair of pods, by TCP, UDP and ICMP and every family that both have."""
+"""Tests connectivity between all pairs of pods over TCP, UDP and ICMP, in each IP family."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -33,7 +33,7 @@ async def serving(pods: Sequence[Pod]) -> AsyncIterator[None]:
 
 
 async def differences(pods: Sequence[Pod], expected: Expectation) -> list[str]:
-    """Try every pair in every way; return what came out otherwise than expected."""
+    """Try every pair of pods on every protocol and port; describe each unexpected result."""
     gate = asyncio.Semaphore(CONCURRENT)
 
     async def one(client: Pod, server: Pod, address: str, protocol: str, port: int) -> str:

@@ -1,4 +1,4 @@
-"""Small servers inside machines of a local cluster: HTTP by name, echoes by TCP and UDP."""
+"""Test servers for pods and hosts: TCP and UDP echo, and HTTP that returns the server's name."""
 
 import asyncio
 import socket

@@ -1,8 +1,7 @@
-"""Flood of datagrams from one machine, as many as a processor sends, for tests and benchmarks of
-what its neighbours notice.
+"""Sends a UDP flood in a local cluster, so that tests can measure the effect on other pods.
 
-Runs as a process of its own inside a network namespace. ``sweep`` takes the next destination port
-for each datagram, ``fresh`` a socket, and so a source port, of its own, as resolvers do.
+It runs as a separate process in the sender's network namespace, and cycles through a range of
+destination ports. With ``fresh``, each datagram has a new socket and source port, like a DNS query.
 """
 
 import argparse
@@ -21,7 +20,7 @@ PROGRAM: Final = "laboratory.traffic.flood"
 PAYLOAD: Final = bytes(32)
 HIGHEST: Final = -20
 LOOK: Final = 64
-"""Datagrams between two looks at the clock."""
+"""Number of datagrams between two checks of the rate."""
 
 
 @contextmanager
@@ -35,13 +34,13 @@ def flooding(
     per_second: int = 0,
     cpu: int | None = None,
 ) -> Iterator[None]:
-    """Send datagrams to the ports ``first`` to ``last`` of an address for the block.
+    """Send datagrams to the ports ``first`` to ``last`` of an address during the block.
 
     Args:
         last: By default ``first``.
-        fresh: Send each from a socket of its own.
-        per_second: Rate; 0: as many as it can.
-        cpu: Processor to do it on, as its most important process.
+        fresh: Send each datagram from a new socket.
+        per_second: The rate; 0 is unlimited.
+        cpu: Pin the sender to this CPU, at the highest priority.
     """
     words = [address, str(first), str(last or first), "--per-second", str(per_second)]
     words += ["--fresh"] if fresh else []
@@ -55,9 +54,7 @@ def flooding(
 
 
 def flood(address: str, first: int, last: int, *, fresh: bool, per_second: int) -> None:
-    """Send until killed; what the kernel refuses (no buffers, an error that came back) is tried as
-    the next one is.
-    """
+    """Send until killed, ignoring send errors such as full buffers."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     opened = socket.socket(family, socket.SOCK_DGRAM)
     sent, began = 0, time.monotonic()
@@ -78,9 +75,9 @@ def main() -> None:
     parser.add_argument("address")
     parser.add_argument("first", type=int, help="first destination port")
     parser.add_argument("last", type=int, help="last destination port")
-    parser.add_argument("--fresh", action="store_true", help="a source port of its own for each")
-    parser.add_argument("--per-second", type=int, default=0, help="0: as many as it can")
-    parser.add_argument("--cpu", type=int, help="the processor to do it on, as its most important process")
+    parser.add_argument("--fresh", action="store_true", help="use a new source port for each datagram")
+    parser.add_argument("--per-second", type=int, default=0, help="datagrams per second (default: unlimited)")
+    parser.add_argument("--cpu", type=int, help="run on this CPU, at the highest priority")
     arguments = parser.parse_args()
     if arguments.cpu is not None:
         os.sched_setaffinity(0, {arguments.cpu})

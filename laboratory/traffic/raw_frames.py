@@ -1,4 +1,4 @@
-"""Frames as root in a pod can send them: any bytes, from the pod's own device."""
+"""Sends arbitrary Ethernet frames from a pod's interface, as root in that pod could."""
 
 import socket
 from collections.abc import Iterable, Iterator
@@ -20,7 +20,9 @@ class FrameSender:
         self._head = GATEWAY_MAC + bytes.fromhex(pod.endpoint.mac.replace(":", ""))
 
     def send(self, packets: Iterable[bytes], prefix: bytes = b"") -> None:
-        """Send packets from the IP header on; ``prefix`` is what the socket wants in front."""
+        """Send IP packets. ``prefix`` precedes each frame, for socket options that need a
+        header.
+        """
         for packet in packets:
             ethertype = ETHERTYPE_IPV6 if packet[0] >> 4 == 6 else ETHERTYPE_IPV4
             self._socket.send(prefix + self._head + ethertype + packet)

@@ -1,9 +1,7 @@
-"""Short TCP connections, many one after the other: ``serve`` on some ports, ``connect`` to them and
-count what fails.
+"""A client and a server that make many short TCP connections in sequence, and count failures.
 
-Runs as a process of its own inside a network namespace, so that client and server each have a CPU.
-Several ports, since a closed connection occupies the client's port towards one of them for a
-minute.
+Each runs as a separate process in a network namespace, so that each can have a CPU. They use
+several server ports, because TIME_WAIT blocks a pair of client and server ports for a minute.
 """
 
 import argparse
@@ -18,7 +16,7 @@ from typing import Final
 
 MESSAGE: Final = b"sixteen letters."
 PATIENCE_SECONDS: Final = 0.9
-"""Time of a connection: a SYN that is lost is sent again after a second, which would hide it."""
+"""Timeout of a connection. It is under 1 s, so that a retransmitted SYN cannot hide a drop."""
 MAX_FAILURES: Final = 20
 
 
@@ -36,10 +34,7 @@ def serve(ports: Sequence[int]) -> None:
 
 
 def connect(address: str, ports: Sequence[int], count: int) -> dict[str, object]:
-    """Make ``count`` connections in turn to the ports; return how many failed, and how.
-
-    Gives up after many.
-    """
+    """Make ``count`` connections round-robin, and report failures. Stop after MAX_FAILURES."""
     failures: list[str] = []
     began = time.perf_counter()
     for number in range(count):

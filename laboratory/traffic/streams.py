@@ -31,4 +31,4 @@ async def steady_connections(
     finally:
         attempting.cancel()
         await asyncio.gather(attempting, return_exceptions=True)
-        tally.sent = max(tally.sent - 1, tally.received)  # the attempt that was cut short tells nothing
+        tally.sent = max(tally.sent - 1, tally.received)  # ignore the cancelled attempt

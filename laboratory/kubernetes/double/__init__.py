@@ -1,11 +1,10 @@
-"""Double of Kubernetes' API server: its HTTP protocol over objects in memory, with faults to order.
+"""A fake Kubernetes API server for tests, with in-memory objects and fault injection.
 
-=======  =========================================================================================
-storage  objects of any kind, their versions and history; pure
-patches  the ways in which a patch changes an object; pure
-server   requests, lists by pages, watches, and what can go wrong with them
-=======  =========================================================================================
+- ``storage``: objects of any kind, with their versions and history
+- ``patches``: JSON merge patches
+- ``server``: HTTP requests, paginated lists, watches and faults
+- ``objects``: minimal manifests
 
-It has no schemas, defaults or controllers. One contract holds it to the real one
-(tests/kubernetes/test_contract.py).
+It has no schemas, defaults or controllers. tests/kubernetes/test_contract.py runs the same tests
+against this server and the real one.
 """

@@ -1,4 +1,4 @@
-"""Objects for tests, with no more fields than they need."""
+"""Builds minimal Namespace, Node and Pod manifests for tests."""
 
 from laboratory.kubernetes.double.storage import Json
 

@@ -1,10 +1,10 @@
-"""Patches of JSON. Pure."""
+"""Applies JSON merge patches for the fake Kubernetes API server."""
 
 from typing import Any
 
 
 def merge(target: Any, patch: Any, *, is_strategic: bool = False) -> Any:
-    """Return a value as a merge patch leaves it (RFC 7386); a strategic one merges conditions."""
+    """Apply a merge patch (RFC 7386). A strategic patch also merges ``conditions`` by type."""
     if not isinstance(patch, dict):
         return patch
     merged = dict(target) if isinstance(target, dict) else {}

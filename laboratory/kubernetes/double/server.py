@@ -1,4 +1,4 @@
-"""Server of the double: requests, lists by pages, watches, and what can go wrong with them."""
+"""The HTTP side of the fake Kubernetes API server: writes, paginated lists, watches and faults."""
 
 import asyncio
 import re
@@ -22,14 +22,14 @@ PATH: Final = re.compile(
 )
 VERBS: Final = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 WITH_STATUS: Final = ("nodes", "services", "pods")
-"""Built-in kinds whose status is a subresource; definitions say it of theirs."""
+"""Built-in kinds with a status subresource. Custom kinds declare theirs in the CRD."""
 DEFINITIONS: Final = "customresourcedefinitions"
 ACCEPT_ROUNDS: Final = 5
 """Rounds of the loop in which asyncio accepts a connection; it leaks one if the server closes."""
 
 
 class Call(NamedTuple):
-    """A request, in the words of RBAC."""
+    """A request, described by its RBAC verb, resource, name and subresource."""
 
     verb: str
     plural: str
@@ -39,20 +39,20 @@ class Call(NamedTuple):
 
 
 Fault = Callable[[Call, web.BaseRequest], Awaitable[web.StreamResponse | None]]
-"""Answers a request in the server's stead; None: the server goes on."""
+"""Returns a response in place of the server's, or None to let the server handle the request."""
 
 
 @dataclass
 class Double:
-    """An API server on the loopback, in the caller's event loop.
+    """A fake API server on 127.0.0.1, which runs in the caller's event loop.
 
     Attributes:
-        calls: All requests that came, in order.
-        faults: Asked in order about each request.
-        token: The one that lets in.
-        needs_definitions: Kinds of cilium.io exist only once they are registered.
-        is_silent: Watches that are open say nothing any more, and never end.
-        watching: Watches that are open.
+        calls: All requests received, in order.
+        faults: Called in order for each request.
+        token: The only valid bearer token.
+        needs_definitions: Kinds of cilium.io exist only after their CRD is created.
+        is_silent: Open watches stop sending events, and never end.
+        watching: Number of open watches.
     """
 
     kubeconfig: Path
@@ -78,11 +78,11 @@ class Double:
 
     @property
     def writes(self) -> list[Call]:
-        """Requests that were to change something."""
+        """The create, update, patch and delete requests."""
         return [call for call in self.calls if call.verb in VERBS.values()]
 
     def apply(self, *objects: Json) -> None:
-        """Make or replace objects; the status of one that names none stays."""
+        """Create or replace objects. An object without a status keeps its previous status."""
         for body in objects:
             before = self.storage.objects[plural_of(body["kind"])].get(key_of(body), {})
             self.storage.put(
@@ -120,7 +120,7 @@ class Double:
         self.faults.append(fault)
 
     def issue_token(self, token: str) -> None:
-        """Let in by another token, which the kubeconfig has from now on."""
+        """Replace the valid token, and write it to the kubeconfig."""
         self.token = token
         entries = {
             "cluster": {"server": self.url, "insecure-skip-tls-verify": True},
@@ -147,7 +147,7 @@ class Double:
         await web.SockSite(self._runner, self._listener).start()
 
     async def stop(self) -> None:
-        """Be away."""
+        """Stop listening, and abort all connections."""
         if self._runner is not None:
             asyncio.get_running_loop().remove_reader(self._listener)
             for _ in range(ACCEPT_ROUNDS):
@@ -260,7 +260,7 @@ def _json(body: Json) -> web.Response:
 
 
 def _shown(body: Json, request: web.BaseRequest, *, is_item: bool = False) -> Json:
-    """Return an object as it was asked for; a built-in one doesn't say its kind in a list."""
+    """Return an object in the requested form. List items of built-in kinds omit ``kind``."""
     if "PartialObjectMetadata" in request.headers.get("Accept", ""):
         return {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": body["metadata"]}
     if is_item and not request.path.startswith("/apis/cilium.io"):
@@ -270,7 +270,7 @@ def _shown(body: Json, request: web.BaseRequest, *, is_item: bool = False) -> Js
 
 @asynccontextmanager
 async def start_double(directory: Path) -> AsyncIterator[Double]:
-    """Run a double for the block; its kubeconfig is in the directory."""
+    """Run a fake API server during the block. Its kubeconfig is written to ``directory``."""
     double = Double(directory / "kubeconfig")
     await double.start()
     try:

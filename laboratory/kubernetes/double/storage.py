@@ -1,4 +1,4 @@
-"""Storage of an API server: objects by plural and key, and their history. Pure."""
+"""In-memory storage of the fake Kubernetes API server: objects, and their history for watches."""
 
 import uuid
 from collections import defaultdict
@@ -9,7 +9,7 @@ Json = dict[str, Any]
 
 
 class Refusal(Exception):
-    """Refusal, as a Status tells it."""
+    """An API error, with the Status object to send to the client."""
 
     def __init__(self, code: int, reason: str, name: str = "") -> None:
         details = {"details": {"name": name}} if name else {}
@@ -39,7 +39,7 @@ def key_of(body: Json) -> str:
 
 
 def plural_of(kind: str) -> str:
-    """Return the plural by which a kind stands in paths."""
+    """Return a kind's plural name, as used in URL paths."""
     return kind.lower().removesuffix("y") + ("ies" if kind.endswith("y") else "s")
 
 
@@ -59,13 +59,13 @@ class Storage:
         self._changed = changed
 
     def get(self, plural: str, key: str) -> Json:
-        """Return an object, or refuse."""
+        """Return an object. Raises Refusal (404)."""
         if key not in self.objects[plural]:
             raise Refusal(404, "NotFound", key.rpartition("/")[2])
         return self.objects[plural][key]
 
     def put(self, plural: str, body: Json) -> Json:
-        """Store an object with what a server adds; one that is the same gets no new version."""
+        """Store an object with server-side metadata. An unchanged object keeps its version."""
         key = key_of(body)
         before = self.objects[plural].get(key)
         known: Json = before["metadata"] if before else {"uid": body["metadata"].get("uid") or str(uuid.uuid4())}
@@ -77,20 +77,20 @@ class Storage:
         return self.objects[plural][key]
 
     def delete(self, plural: str, key: str) -> Json:
-        """Remove an object, or refuse."""
+        """Delete an object. Raises Refusal (404)."""
         body = self.get(plural, key)
         del self.objects[plural][key]
         return self._record(plural, "DELETED", body)
 
     def require(self, plural: str, key: str, conditions: Json) -> Json:
-        """Return an object if it has the uid and the version that are named, or refuse."""
+        """Return an object if its uid and version match ``conditions``. Raises Refusal."""
         found = self.get(plural, key)
         if any(conditions.get(name) not in (None, "", found["metadata"][name]) for name in ("uid", "resourceVersion")):
             raise Refusal(409, "Conflict", found["metadata"]["name"])
         return found
 
     def since(self, version: int) -> list[Change]:
-        """Return the changes after a version, or refuse if they are forgotten."""
+        """Return the changes after a version. Raises Refusal (410) if they were compacted."""
         if version < self.compacted:
             raise Refusal(410, "Expired")
         return self.history[version - self.compacted :]
@@ -100,7 +100,7 @@ class Storage:
         self.history, self.compacted = [], self.version
 
     def backup(self) -> Callable[[], None]:
-        """Return the act that makes all what it is now; versions go back with it."""
+        """Return a function that restores the current objects and the current version."""
         objects, version = {plural: dict(each) for plural, each in self.objects.items()}, self.version
 
         def restore() -> None:

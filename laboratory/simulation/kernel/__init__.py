@@ -1,8 +1,6 @@
-"""Kernel of a node in memory, on which the agent's real subsystems run unchanged.
+"""An in-memory fake of a node's kernel, on which the real agent runs unchanged.
 
-=============  ==================================================================================
-maps           maps, arrays and the ring of events, by the layouts of the data plane
-devices        links, routes and addresses; the worker that runs on them what blocks elsewhere
-node           the kernel as the agent opens it; it outlives the agent
-=============  ==================================================================================
+- ``maps``: BPF maps, arrays and the event ring buffer, with the data plane's layouts
+- ``devices``: links, routes and addresses, and a replacement for the agent's worker threads
+- ``node``: the object that the agent opens, whose state survives agent restarts
 """

@@ -1,8 +1,7 @@
-"""Devices, routes and addresses of a node in memory, and the worker that works on them.
+"""In-memory devices, routes and addresses of a simulated node.
 
-The agent hands whatever blocks on RTNL or RCU to a worker, as a function and its arguments; this
-one runs the double of such a function instead. One that it doesn't know runs as it is: a method of
-a double, or of a map.
+The agent passes functions that block on RTNL or RCU to a worker thread. ``MemoryWorker`` runs a
+fake of each such function instead. Other functions, such as methods of fake maps, run unchanged.
 """
 
 import asyncio
@@ -31,7 +30,7 @@ FIRST_POD: Final = 10
 
 
 class MemoryLinks:
-    """Links of pods by the names of their host's ends; connected is what is here."""
+    """The links of connected pods, by the name of the host-side interface."""
 
     def __init__(self) -> None:
         self.indexes: dict[str, int] = {}
@@ -39,7 +38,7 @@ class MemoryLinks:
         self._numbers = count(FIRST_POD)
 
     def connect(self, link: PodLink) -> int:
-        """Connect a pod in place of a former one; return the index of the host's end."""
+        """Create or replace a pod's link; return the index of its host-side interface."""
         self.connected[link.host_interface] = link
         self.indexes[link.host_interface] = next(self._numbers)
         return self.indexes[link.host_interface]
@@ -102,7 +101,7 @@ class MemoryDevices:
         self.addresses += [DeviceAddress(address, len(address) * 8, HOST) for address in fresh]
 
     def doubles(self) -> dict[Callable[..., Any], Callable[..., Any]]:
-        """Return what stands in memory for each function that the agent gives to a worker."""
+        """Return the fake for each function that the agent passes to a worker."""
         return {
             PodLinks: lambda _blocks: self.links,
             RouteTable: lambda: self.routes,
@@ -114,9 +113,9 @@ class MemoryDevices:
 
 
 class MemoryWorker(Worker):
-    """Worker without a thread: a function takes effect at once, and its result comes after a pause.
+    """A worker without a thread. A function runs immediately, and its result arrives after a delay.
 
-    So what has begun ends, though cancelled, as in a thread.
+    As with a real thread, cancelling the caller does not interrupt the function.
     """
 
     def __init__(self, devices: MemoryDevices, pause: Callable[[], Awaitable[None]]) -> None:
@@ -124,12 +123,12 @@ class MemoryWorker(Worker):
         self._pause = pause
 
     async def run(self, function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run the double of ``function``, or itself, and return its result."""
+        """Run the fake of ``function``, or the function itself if it has none."""
         result: R = self._doubles.get(function, function)(*args, **kwargs)
         await self._pause()
         return result
 
 
 async def no_pause() -> None:
-    """Let others run."""
+    """Yield to the event loop."""
     await asyncio.sleep(0)

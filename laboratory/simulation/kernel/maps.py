@@ -1,6 +1,6 @@
-"""Maps of the data plane in memory, by their layouts, with failures to order.
+"""In-memory fakes of the data plane's BPF maps, with fault injection.
 
-What isn't written takes no memory: a hundred nodes fit into a process.
+Only written entries use memory, so a hundred simulated nodes fit into one process.
 """
 
 import errno
@@ -28,7 +28,7 @@ WORD: Final = 1 << 32
 
 
 class MemoryMap(Generic[K, V]):
-    """A map; ``refusals`` is for how many reads the kernel refuses."""
+    """A fake BPF map. The next ``refusals`` batch reads fail with EINTR."""
 
     def __init__(self, layout: MapLayout[K, V], capacity: int, written: Callable[[str], None] = lambda _: None) -> None:
         self._written = written
@@ -47,12 +47,12 @@ class MemoryMap(Generic[K, V]):
         self.close()
 
     def close(self) -> None:
-        """Count it."""
+        """Count the call in ``closed``."""
         self.closed += 1
 
     @property
     def info(self) -> SimpleNamespace:
-        """Return what the agent asks the kernel of a map."""
+        """The fields of bpf_map_info that the agent reads."""
         return SimpleNamespace(max_entries=self.capacity)
 
     def update_packed(self, keys: bytes, values: bytes, count: int) -> int:
@@ -71,11 +71,11 @@ class MemoryMap(Generic[K, V]):
         return [codec.unpack(data[at : at + codec.size]) for at in range(0, len(data), codec.size)]
 
     def lookup(self, key: K) -> V | None:
-        """Return the value of a key; of an LPM trie only that of the very prefix."""
+        """Return a key's value. In an LPM trie, only the exact prefix matches."""
         return self.held.get(key)
 
     def lookup_bytes(self, key: bytes) -> bytes | None:
-        """Return the same, packed."""
+        """Look up a packed key, and return the packed value."""
         value = self.lookup(self.layout.key.unpack(key))
         return None if value is None else self.layout.value.pack(value)
 
@@ -96,11 +96,11 @@ class MemoryMap(Generic[K, V]):
         return self.digest_of(self.held.items())
 
     def digest_of(self, entries: Iterable[tuple[K, V]]) -> int:
-        """Return the sum of hashes, as the real one, though of others."""
+        """Return the sum of the entries' hashes. The real map uses a different hash function."""
         return sum(hash(each) % 1_000_003 for each in entries)
 
     def batches(self, step: int = 128) -> Iterator[tuple[bytes, bytes]]:
-        """Give what was held at the start, in packed steps."""
+        """Yield a snapshot of the entries in packed batches."""
         entries = list(self.held.items())
         for at in range(0, max(len(entries), 1), step):
             if self.refusals:
@@ -116,7 +116,7 @@ class MemoryMap(Generic[K, V]):
         self.update_many([(key, value)])
 
     def update_many(self, entries: Iterable[tuple[K, V]]) -> int:
-        """Set keys, as far as there is room."""
+        """Set keys, and return their number. Raises MapFull."""
         done = 0
         for key, value in entries:
             if key not in self.held and len(self.held) >= self.capacity:
@@ -128,7 +128,7 @@ class MemoryMap(Generic[K, V]):
         return done
 
     def delete(self, key: K) -> bool:
-        """Remove a key; tell whether it was there."""
+        """Remove a key. Return True if it existed."""
         if self.held.pop(key, None) is None:
             return False
         self._written(self.name)
@@ -144,7 +144,7 @@ class MemoryMap(Generic[K, V]):
 
 
 class MemoryArray:
-    """Memory of an array, shared by all who open it; only words that were written take room."""
+    """A fake memory-mapped array, shared by all of its users. It stores only written values."""
 
     def __init__(self, layout: MapLayout[int, Any], count: int, written: Callable[[str], None]) -> None:
         self._written = written
@@ -159,10 +159,10 @@ class MemoryArray:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""
 
     def close(self) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""
 
     def copy(self) -> bytes:
         """Return all elements as the kernel has them."""
@@ -177,34 +177,34 @@ class MemoryArray:
         return sorted({index for (index, _), word in self._words.items() if word})
 
     def load_u32(self, index: int, offset: int = 0) -> int:
-        """Read a word."""
+        """Read an integer."""
         added = sum(value for (indexes, at), value in self._sums.items() if at == offset and index in indexes)
         return self._words.get((index, offset), 0) + added
 
     load_u64 = load_u32
 
     def store_u32(self, index: int, value: int, offset: int = 0) -> None:
-        """Write a word."""
+        """Write a 32-bit value."""
         assert value < WORD
         self.store_u64(index, value, offset)
 
     def store_u64(self, index: int, value: int, offset: int = 0) -> None:
-        """Write a long word."""
+        """Write a 64-bit value."""
         self._words[index, offset] = value
         self._written(self._name)
 
     def add_u32(self, index: int, value: int = 1, offset: int = 0) -> int:
-        """Add to a word, which wraps, and return the sum."""
+        """Add to a 32-bit value with wraparound, and return the sum."""
         self._words[index, offset] = (self._words.get((index, offset), 0) + value) % WORD
         return self._words[index, offset]
 
     def add_each_u32(self, indexes: range, value: int = 1, offset: int = 0) -> None:
-        """Add to a word of each element of a range."""
+        """Add to a 32-bit value in each element of a range."""
         self._sums[indexes, offset] = (self._sums.get((indexes, offset), 0) + value) % WORD
 
 
 class MemoryRing:
-    """Ring of events: what the programs of this kernel report, oldest first."""
+    """A fake ring buffer of data plane events, oldest first."""
 
     def __init__(self, record_size: int, limit: int, size_bytes: int) -> None:
         self.record_size = record_size
@@ -213,7 +213,7 @@ class MemoryRing:
         self.records: deque[bytes] = deque()
 
     def fileno(self) -> int:
-        """Return a descriptor that is never readable, one for all: the reader comes by itself."""
+        """Return a shared descriptor that is never readable. The reader also polls on a timer."""
         return _silent_descriptor()
 
     @property
@@ -227,7 +227,7 @@ class MemoryRing:
         return Drained(memoryview(b"".join(taken)), len(taken), 0, 0, len(self.records))
 
     def close(self) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""
 
 
 @cache
@@ -256,11 +256,11 @@ class MemoryObjects:
 
     @property
     def loaded(self) -> LoadedObject:
-        """Itself, for the agent."""
+        """This object, cast to the type that the agent expects."""
         return cast(LoadedObject, self)
 
     def map(self, layout: MapLayout[K, V]) -> MemoryMap[K, V]:
-        """Give a map."""
+        """Return a map."""
         if layout.name not in self._maps:
             self._maps[layout.name] = MemoryMap(layout, self.max_entries(layout.name), self._note)
         return self._maps[layout.name]
@@ -271,13 +271,13 @@ class MemoryObjects:
         self.written(name)
 
     def array(self, layout: MapLayout[int, Any]) -> MemoryArray:
-        """Give the memory of an array."""
+        """Return the memory of an array."""
         if layout.name not in self._arrays:
             self._arrays[layout.name] = MemoryArray(layout, self.max_entries(layout.name), self._note)
         return self._arrays[layout.name]
 
     def ring(self, layout: RingLayout, *, record_size: int, limit: int) -> MemoryRing:
-        """Give the ring of events."""
+        """Return the ring of events."""
         if layout.name not in self._rings:
             self._rings[layout.name] = MemoryRing(record_size, limit, self.max_entries(layout.name))
         return self._rings[layout.name]
@@ -287,9 +287,9 @@ class MemoryObjects:
         return self._capacities[name]
 
     def program(self, name: str) -> SimpleNamespace:
-        """Give the program that reads the clock; nothing runs the others."""
+        """Return the program that reads the clock, which is the only one simulated."""
         assert name == "read_clock"
         return SimpleNamespace(test_run=lambda _frame: SimpleNamespace(retval=self.clock()))
 
     def close(self) -> None:
-        """Keep all: it is pinned."""
+        """Do nothing, because pinned maps survive the agent."""

@@ -1,4 +1,4 @@
-"""Kernel of a node in memory, as the agent opens it; maps, links and routes outlive the agent.
+"""The fake kernel that a simulated agent opens. Its maps, links and routes survive the agent.
 
 ::
 
@@ -23,7 +23,9 @@ from services.agent.loader.programs import Programs
 from services.agent.netlink.notices import Notices, Subject
 
 FLOW_SHARES: Final = 64
-"""Elements of cilia_flow_shares, which a sweep reads whole; there are no flows in memory."""
+"""Size of cilia_flow_shares. It is small because each sweep reads it all, and there are no
+flows.
+"""
 
 
 class MemoryNode:
@@ -50,7 +52,7 @@ class MemoryNode:
 
 
 class _MemoryKernel(Kernel):
-    """Kernel that lacks nothing, gives no notices, and has its programs always in place."""
+    """A kernel that has all features, sends no netlink notifications and never loses a program."""
 
     def __init__(self, devices: MemoryDevices, objects: MemoryObjects, worker: MemoryWorker) -> None:
         programs = cast(Programs, _Programs())
@@ -62,7 +64,7 @@ class _MemoryKernel(Kernel):
         return {}
 
     def notices(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Notices:
-        """Return notices that never come: the looks for drift find what changed."""
+        """Return a source that never notifies. Periodic drift checks find changes instead."""
         return _NoNotices()
 
     async def hook_sockets(self) -> None:
@@ -86,7 +88,7 @@ class _Programs:
         return []
 
     def close(self) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""
 
 
 class _NoNotices(Notices):
@@ -94,7 +96,7 @@ class _NoNotices(Notices):
         """Open no socket."""
 
     def close(self) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""
 
     async def watch(self, notice: Callable[[], None]) -> None:
         """Wait until cancelled."""

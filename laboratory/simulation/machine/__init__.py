@@ -1,9 +1,7 @@
-"""Machines on which simulated processes run: time, order, chance and network come from a seed.
+"""Runs simulated processes, with time, scheduling, randomness and latency determined by a seed.
 
-=============  ==================================================================================
-loop           event loop: virtual time, and a seeded order of what processes do side by side
-process        a process on the loop: started, stopped, killed, frozen
-chance         clocks and randomness of the standard library, taken over while a simulation runs
-network        streams between processes, with latency, partitions, and the end of a peer
-=============  ==================================================================================
+- ``loop``: an event loop with virtual time, which interleaves the processes
+- ``process``: a process that can be started, stopped, killed and frozen
+- ``chance``: replaces the standard library's clocks and random generators
+- ``network``: byte streams between processes, with latency, partitions and resets
 """

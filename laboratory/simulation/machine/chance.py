@@ -1,8 +1,9 @@
-"""Clocks and randomness of the standard library, which a simulation takes over while it runs.
+"""Replaces the standard library's clocks and random generators while a simulation runs.
 
-Cilia takes time and randomness as parameters, whose defaults are those of the standard library.
-The defaults were bound when functions were made, so they are replaced there, once, by functions
-that ask the running simulation, if there is one; libraries find ours by name.
+Third-party libraries look the clocks up by name, so patching the modules is enough for them. Cilia
+takes clocks as parameters, whose defaults were bound when the functions were defined. Those
+defaults are replaced once, by wrappers that use the simulation's clock whenever a simulation is
+running.
 """
 
 import gc
@@ -23,7 +24,7 @@ WALL_SECONDS: Final = 1_700_000_000.0
 
 
 class Machine(Protocol):
-    """Source of time and chance."""
+    """A source of time and randomness."""
 
     chance: random.Random
 
@@ -55,7 +56,7 @@ def _time() -> float:
 
 @cache
 def _replace_defaults() -> None:
-    """Replace the clocks among the defaults of all functions that there are."""
+    """Replace the clocks in the default arguments of all existing functions."""
     replaced = {_REAL["monotonic"]: _monotonic, _REAL["time"]: _time}
 
     def fresh(value: Any) -> Any:
@@ -102,9 +103,9 @@ def taken_over(machine: Machine) -> Iterator[None]:
 
 @contextmanager
 def without_collections() -> Iterator[None]:
-    """Collect no garbage during the block, since its moment would differ, but after it.
+    """Postpone garbage collection until after the block, because its timing is not deterministic.
 
-    Processes that ended in the middle then complain, in vain.
+    Errors and log messages from finalising interrupted processes are suppressed.
     """
     complain, disabled = sys.unraisablehook, logging.root.manager.disable
     gc.disable()

@@ -1,10 +1,9 @@
-"""Event loop of all simulated processes: time is virtual, and chance orders what they do side by
-side.
+"""An asyncio event loop with virtual time, which runs all simulated processes.
 
-Within a process callbacks run in the order in which they were scheduled, as asyncio promises.
-Between processes nothing is promised: whose turn it is comes from the seed, callback by callback,
-so that anything of others may happen at any await. A callback takes no time; when nobody has
-anything to do, time jumps to the next timer.
+Within a process, callbacks run in the order in which they were scheduled, as asyncio guarantees.
+Before each callback, a seeded random generator picks the process to run, so other processes can act
+at any await. A callback takes no virtual time. When all processes are idle, the clock jumps to the
+next timer.
 """
 
 import asyncio
@@ -21,24 +20,24 @@ from warnings import catch_warnings
 START_SECONDS: Final = 1_000.0
 """Time at which a simulation begins, as a machine that has been up for some minutes."""
 MAX_WORK_SECONDS: Final = 0.02
-"""Most time that a thread takes."""
+"""Maximum virtual duration of a job in an executor thread."""
 
 
 class Turns(Protocol):
-    """Process as the loop knows it."""
+    """The interface that the loop needs from a simulated process."""
 
     ready: "deque[_Handle]"
     is_held: bool
-    """It runs nothing now."""
+    """The process is frozen or was killed."""
     is_listed: bool
-    """The loop has it among those that have something to do."""
+    """The process is in the loop's run queue."""
 
     def add_signal_handler(self, number: int, callback: Callable[[], object]) -> None:
-        """Have a signal call something."""
+        """Install a signal handler."""
         ...
 
     def remove_signal_handler(self, number: int) -> None:
-        """Have a signal call nothing."""
+        """Remove a signal handler."""
         ...
 
     def listen_unix(self) -> Any:
@@ -51,15 +50,15 @@ class Turns(Protocol):
 
 
 OWNER: ContextVar[Turns] = ContextVar("OWNER")
-"""Process to which what runs belongs."""
+"""The process that owns the running code."""
 
 
 class Stalled(Exception):
-    """Nobody has anything to do, for ever."""
+    """No process is runnable, and no timer is pending."""
 
 
 class _Handle:
-    """Callback that waits for its turn, or for its time."""
+    """A scheduled callback."""
 
     __slots__ = ("args", "callback", "context", "is_cancelled", "time")
 
@@ -71,11 +70,11 @@ class _Handle:
         self.is_cancelled = False
 
     def cancel(self) -> None:
-        """Have it not called."""
+        """Cancel the callback."""
         self.is_cancelled = True
 
     def cancelled(self) -> bool:
-        """Tell whether it was cancelled."""
+        """Return True if it was cancelled."""
         return self.is_cancelled
 
     def when(self) -> float:
@@ -84,7 +83,7 @@ class _Handle:
 
 
 class _Task(asyncio.Task[Any]):
-    """Task whose place in a set doesn't hang on its address."""
+    """A task whose hash is independent of its address, so that set order is reproducible."""
 
     numbers = count()
 
@@ -97,11 +96,11 @@ class _Task(asyncio.Task[Any]):
 
 
 class SimulatedLoop(asyncio.BaseEventLoop):
-    """Event loop of a simulation.
+    """The event loop of a simulation.
 
     Args:
-        chance: Decides whose turn it is.
-        world: Process to which belongs what no other owns.
+        chance: Picks the process that runs next.
+        world: The owner of callbacks that belong to no other process.
     """
 
     def __init__(self, chance: Random, world: Turns) -> None:
@@ -115,7 +114,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         self.steps = 0
         """Callbacks so far."""
         self.graves: list[asyncio.Task[Any]] = []
-        """Tasks, also of killed processes, kept so that none of those runs its ``finally``."""
+        """References that keep the tasks of killed processes from running ``finally`` blocks."""
         _Task.numbers = count()
         self.set_task_factory(lambda loop, coro, **context: _Task(coro, loop=loop, **context))
 
@@ -124,7 +123,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         return self._now
 
     def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
-        """Have a callback run in the turn of its context's process."""
+        """Queue a callback for the process that owns its context."""
         handle = _Handle(0.0, callback, args, copy_context() if context is None else context)
         self._add(handle)
         return handle
@@ -142,7 +141,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         return self.call_at(self._now + delay, callback, *args, context=context)
 
     def resume(self, process: Turns) -> None:
-        """Let a process run what has waited for it."""
+        """Make a process runnable if it has queued callbacks."""
         if process.ready:
             self._list(process)
 
@@ -192,26 +191,26 @@ class SimulatedLoop(asyncio.BaseEventLoop):
                 self._now = max(self._now, when)
                 self._add(handle)
 
-    # calls of processes to the machine
+    # simulated system calls
 
     def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:  # type: ignore[override]
-        """Have a signal to the present process call something."""
+        """Install a signal handler for the current process."""
         OWNER.get(self._world).add_signal_handler(sig, lambda: callback(*args))
 
     def remove_signal_handler(self, sig: int) -> bool:
-        """Have a signal to the present process call nothing."""
+        """Remove a signal handler of the current process."""
         OWNER.get(self._world).remove_signal_handler(sig)
         return True
 
     def add_reader(self, fd: Any, callback: Any, *args: Any) -> None:  # type: ignore[override]
-        """Never call: what is read here is in memory, and its readers come by themselves."""
+        """Do nothing, because readers of in-memory sources also poll on a timer."""
 
     def remove_reader(self, fd: Any) -> bool:
         """Do nothing."""
         return True
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
-        """Do a thread's work at one moment, and give its result at another."""
+        """Run a function without a thread, and deliver its result after a random delay."""
         result = self.create_future()
 
         def work() -> None:
@@ -236,7 +235,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         """Do nothing: there is none."""
 
     def bury(self) -> None:
-        """Close the loop, and end all tasks in the middle; what they complain of is in vain."""
+        """Close the loop and all unfinished tasks, and suppress their errors and warnings."""
         self.close()
         for task in {*asyncio.all_tasks(self), *self.graves}:
             task._log_destroy_pending = False  # type: ignore[attr-defined]
@@ -249,7 +248,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         """Do nothing: there are none."""
 
     def _write_to_self(self) -> None:
-        """Do nothing: nobody waits in a selector."""
+        """Do nothing, because there is no selector to wake."""
 
 
 def _unless_done(future: "asyncio.Future[Any]", settle: Callable[[Any], None], outcome: object) -> None:

@@ -1,8 +1,7 @@
-"""Network between simulated machines: streams of bytes, in order, with latency and partitions.
+"""The simulated network: ordered byte streams with latency and partitions.
 
-As with TCP, bytes that meet a partition wait and arrive when it heals, if nobody has given up
-meanwhile; a machine that is frozen answers nothing, while what is sent to it piles up; one whose
-process was killed resets its connections.
+As with TCP, data sent during a partition arrives when the partition heals, unless the connection
+was closed meanwhile. Data for a frozen process queues up. Killing a process resets its connections.
 """
 
 import asyncio
@@ -36,7 +35,7 @@ class Host:
 
 
 class Network:
-    """Ways between hosts. ``cut`` holds pairs of names, from and to, whose way is closed."""
+    """Connects hosts. ``cut`` holds the (source, target) pairs that are partitioned."""
 
     def __init__(self, loop: SimulatedLoop, chance: Random) -> None:
         self.loop = loop
@@ -52,14 +51,14 @@ class Network:
         return self._chance.uniform(MIN_LATENCY_SECONDS, MAX_LATENCY_SECONDS)
 
     def pass_on(self, source: str, target: str, arrive: Callable[[], None]) -> None:
-        """Call ``arrive`` at once, or when the way is open again."""
+        """Call ``arrive`` immediately, or when the partition between the hosts heals."""
         if (source, target) in self.cut:
             self._waiting.setdefault((source, target), []).append(arrive)
         else:
             arrive()
 
     def heal(self, ways: Iterable[tuple[str, str]]) -> None:
-        """Open ways; what waited for them arrives in order."""
+        """End partitions, and deliver the queued data in order."""
         for way in ways:
             self.cut.discard(way)
             for arrive in self._waiting.pop(way, []):
@@ -69,8 +68,8 @@ class Network:
         """Connect a host to a listener.
 
         Raises:
-            ConnectionRefusedError: Nobody listens.
-            TimeoutError: The way is closed.
+            ConnectionRefusedError: The port has no listener.
+            TimeoutError: The hosts are partitioned.
         """
         for way in ((host.name, target), (target, host.name)):
             async with asyncio.timeout(CONNECT_SECONDS):
@@ -87,7 +86,7 @@ class Network:
         return ours, ours.protocol
 
     def bury(self) -> None:
-        """End all streams with the simulation, without a word."""
+        """Discard all streams at the end of the simulation, without notifying their protocols."""
         for host in self.hosts.values():
             for stream in host.streams:
                 stream.forget()
@@ -124,7 +123,7 @@ class Stream(asyncio.Transport):
         host.streams[self] = None
 
     def begin(self) -> None:
-        """Have the protocol know, in the turn of its process."""
+        """Schedule ``connection_made`` in the protocol's process."""
         self._call(self.protocol.connection_made, self)
 
     def write(self, data: Any) -> None:
@@ -147,7 +146,7 @@ class Stream(asyncio.Transport):
     abort = close
 
     def vanish(self) -> None:
-        """End without a word of our protocol, whose process is dead."""
+        """Close the stream of a dead process, and notify only the remote end."""
         self.forget()
         self._host.streams.pop(self, None)
         self._send(self.peer.end)
@@ -162,7 +161,7 @@ class Stream(asyncio.Transport):
             self._call(self._receive, data)
 
     def end(self) -> None:
-        """Learn that the peer has ended."""
+        """Handle a close by the remote end."""
         if not self._is_lost:
             self._call(self._receive_end)
 
@@ -187,7 +186,7 @@ class Stream(asyncio.Transport):
             self._call(self.protocol.connection_lost, error)
 
     def _send(self, arrive: Callable[..., None], *args: object) -> None:
-        """Have something happen at the peer, after all that was sent before."""
+        """Schedule a callback at the remote end, after everything that was sent earlier."""
         network = self._network
         self._last_arrival = max(network.loop.time() + network.latency(), self._last_arrival)
         way = self._host.name, self.peer._host.name
@@ -199,28 +198,28 @@ class Stream(asyncio.Transport):
     # the rest of asyncio's interface
 
     def is_closing(self) -> bool:
-        """Tell whether it was closed."""
+        """Return True if it was closed."""
         return self._closing
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return nothing of sockets."""
+        """Return ``default``, because there is no socket."""
         return default
 
     def pause_reading(self) -> None:
-        """Keep what comes."""
+        """Buffer incoming data."""
         self._is_paused = True
 
     def resume_reading(self) -> None:
-        """Give what was kept."""
+        """Deliver the buffered data."""
         self._is_paused = False
         held, self._held = self._held, []
         for data in held:
             self._receive(data)
 
     def can_write_eof(self) -> bool:
-        """Tell that one side alone can't end."""
+        """Return False: half-close is not supported."""
         return False
 
     def get_write_buffer_size(self) -> int:
-        """Return nothing: whatever is written is under way."""
+        """Return 0, because written data is sent immediately."""
         return 0

@@ -1,8 +1,8 @@
-"""Processes of a simulation: they start, stop, die, freeze and go on, each on a machine of its own.
+"""A simulated process on its own host, which can be started, stopped, killed and frozen.
 
-A process that was killed never runs again, not even its ``finally``: what it held in memory is
-gone, its connections are reset. A frozen one runs nothing while time goes on; when it goes on, all
-that came meanwhile is there at once.
+A killed process never runs again, not even its ``finally`` blocks, and its connections are reset. A
+frozen process runs nothing while time passes. When it resumes, it finds all the messages and
+expired timers that have queued up.
 """
 
 import asyncio
@@ -32,13 +32,13 @@ class Process:
         self.task: asyncio.Task[object] | None = None
 
     def start(self, loop: SimulatedLoop, network: Network, program: Callable[[], Coroutine[Any, Any, object]]) -> Self:
-        """Run a program, in the turns of this process."""
+        """Start a program as a task that this process owns."""
         self.join(network)
         self.task = self.host.context.run(loop.create_task, program(), name=self.name)
         return self
 
     def join(self, network: Network) -> None:
-        """Be on a network, in place of a former process of that name."""
+        """Join a network, replacing any earlier process of the same name."""
         self._network = network
         network.hosts[self.name] = self.host
 
@@ -50,7 +50,7 @@ class Process:
 
     @property
     def is_running(self) -> bool:
-        """Tell whether its program has neither ended nor been killed."""
+        """Return True if its program has neither ended nor been killed."""
         return self.task is not None and not self.task.done()
 
     def stop(self) -> None:
@@ -60,7 +60,7 @@ class Process:
             self.network.loop.call_soon(handler, context=self.host.context)
 
     def kill(self) -> None:
-        """Send SIGKILL: a successor is another process under its name."""
+        """Simulate SIGKILL. A restart needs a new ``Process`` with the same name."""
         self.is_held = True
         self.ready.clear()
         self.task = None
@@ -79,11 +79,11 @@ class Process:
     # calls of the loop
 
     def add_signal_handler(self, number: int, callback: Callable[[], object]) -> None:
-        """Have a signal call something."""
+        """Install a signal handler."""
         self._handlers[number] = callback
 
     def remove_signal_handler(self, number: int) -> None:
-        """Have a signal call nothing."""
+        """Remove a signal handler."""
         self._handlers.pop(number, None)
 
     async def connect(self, host: str, port: int, factory: Factory) -> tuple[Stream, asyncio.Protocol]:
@@ -91,22 +91,22 @@ class Process:
         return await self.network.connect(self.host, host, port, factory)
 
     def listen_unix(self) -> "Listener":
-        """Listen at a Unix socket, to which nobody connects: a simulation asks on the bus."""
+        """Return a dummy Unix socket server. Simulations send their requests over NATS instead."""
         return Listener()
 
 
 class Listener:
-    """Server as asyncio has it, which lasts as long as its process."""
+    """A dummy ``asyncio.Server`` that accepts no connections."""
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""
 
     async def serve_forever(self) -> None:
         """Wait until cancelled."""
         await asyncio.Event().wait()
 
     def close(self) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""

@@ -1,11 +1,9 @@
-"""Doubles of the cluster's servers. Our clients of them are the real ones.
+"""Fake etcd and NATS servers for the simulation. Cilia's real clients connect to them.
 
-=============  ==================================================================================
-nats           nats-server: its protocol, queue groups, no responders, pings, slow consumers
-store          etcd's state machine, pure: revisions, transactions, leases, compaction
-etcd           an etcd that answers calls: disk, leases that end, watches, backups
-channel        what a client has in place of gRPC's channel
-=============  ==================================================================================
+- ``nats``: the NATS protocol, with queue groups, "no responders", pings and slow consumers
+- ``store``: etcd's state machine, with revisions, transactions, leases and compaction
+- ``etcd``: the server around it, with a disk, lease expiry, watches and backups
+- ``channel``: a replacement for the client's gRPC channel
 
-One contract is kept by them and by the real servers: tests/unit/laboratory/simulation/servers.
+tests/unit/laboratory/simulation/servers runs the same tests against the fake and the real servers.
 """

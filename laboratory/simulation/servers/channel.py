@@ -1,7 +1,8 @@
-"""Channel to the double of etcd, in place of gRPC's, for :mod:`cilia.kvstore.channel`.
+"""A fake gRPC channel that connects :mod:`cilia.kvstore.channel` to the simulated etcd.
 
-Only what our client uses of it. A request that has left is carried out, though its caller gives up
-meanwhile; in a partition it waits as in TCP's buffers, until pings say that the connection is dead.
+It implements only the calls that Cilia's client uses. A request that was sent is executed even if
+the caller cancels it. During a partition, a request waits as it would in TCP's buffers, and the
+call fails when the keepalive times out.
 """
 
 import asyncio
@@ -16,7 +17,7 @@ from laboratory.simulation.servers.store import EtcdError
 
 PING_SECONDS: Final = 10.0
 DEAD_SECONDS: Final = 5.0
-"""Pause between pings, and time for their answers: the channel's options of keepalive."""
+"""The channel's keepalive interval and timeout."""
 Act = Callable[[], None]
 
 
@@ -35,12 +36,12 @@ class Machine:
         self.host = host
         self.server: EtcdServer | None = None
         self.open: dict[Callable[[Any], None], None] = {}
-        """Calls and streams that await something, by what tells them an error."""
+        """The error callbacks of pending calls and open streams."""
         self.written: Callable[[str, int], None] = lambda _client, _revision: None
-        """Told of each write: by whom, and its first revision."""
+        """Called after each write, with the client's name and the write's first revision."""
 
     def die(self) -> None:
-        """End the process: who awaits something learns it."""
+        """Kill the server, and fail all pending calls and streams."""
         self.server = None
         waiting, self.open = list(self.open), {}
         for fail in waiting:
@@ -48,7 +49,7 @@ class Machine:
 
 
 class _Line:
-    """Messages from one host to another, in order, each in the turn of its receiver."""
+    """Delivers messages from one host to another in order, in the receiver's process."""
 
     def __init__(self, network: Network, source: Host, target: Host) -> None:
         self._network = network
@@ -56,7 +57,7 @@ class _Line:
         self._last_arrival = 0.0
 
     def send(self, act: Act, seconds: float = 0.0) -> None:
-        """Have ``act`` called at the target; it leaves after so long."""
+        """Call ``act`` on the target, after ``seconds`` plus the network's latency."""
         network, way = self._network, (self._source.name, self._target.name)
         loop, context = network.loop, self._target.context
         self._last_arrival = max(loop.time() + seconds + network.latency(), self._last_arrival)
@@ -65,7 +66,7 @@ class _Line:
 
 
 class SimulatedChannel:
-    """Way from a process to etcd."""
+    """The channel from one process to etcd."""
 
     def __init__(self, network: Network, client: Host, machine: Machine) -> None:
         self.loop = network.loop
@@ -79,7 +80,7 @@ class SimulatedChannel:
         return _Line(self._network, *ends), _Line(self._network, *reversed(ends))
 
     def unary_unary(self, path: str, **_: Any) -> Callable[..., "asyncio.Future[Any]"]:
-        """Return what makes a call."""
+        """Return a function that makes a unary call."""
         method = path.removeprefix("/etcdserverpb.")
 
         def call(request: Any, metadata: object = None) -> "asyncio.Future[Any]":
@@ -113,11 +114,11 @@ class SimulatedChannel:
         return call
 
     def stream_stream(self, path: str, **_: Any) -> Callable[..., "SimulatedStream"]:
-        """Return what opens a stream."""
+        """Return a function that opens a stream."""
         return lambda metadata=None: SimulatedStream(self, path.removeprefix("/etcdserverpb."))
 
     async def close(self, _grace: float | None) -> None:
-        """Hold nothing."""
+        """Do nothing, because there is no resource to release."""
 
 
 class SimulatedStream:
@@ -172,7 +173,7 @@ class SimulatedStream:
         self._back.send(lambda: self._responses.put_nowait(response))
 
     def _ping(self) -> None:
-        """Ask whether the server is there; who doesn't answer in time has gone."""
+        """Send a keepalive ping, or fail the stream if the server has stopped replying."""
         loop, asked = self._channel.loop, self._channel.loop.time()
         if self._answered < asked - PING_SECONDS - DEAD_SECONDS:
             self._responses.put_nowait(_unavailable(CLOSED))

@@ -1,7 +1,7 @@
-"""Double of an etcd server: calls, watches and leases over the state machine, and its disk.
+"""A fake etcd server, which adds RPCs, watches, lease expiry and a disk to :mod:`.store`.
 
-A write is answered once it is on disk. What the disk holds outlives the process; a backup of it can
-be restored, which takes revisions back.
+The response to a write waits for a simulated disk sync. The disk survives a restart of the server.
+A backup of it can be restored, which moves revisions backwards.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from laboratory.simulation.servers.store import EtcdError, Store
 SYNC_SECONDS: Final = 0.001
 """Time of a write to a healthy disk, about."""
 PROGRESS_SECONDS: Final = 600.0
-"""Time without events after which a watch is told how far it is."""
+"""Interval of watch progress notifications."""
 LEASE_TICK_SECONDS: Final = 0.5
 Deliver = Callable[[Any], None]
 """Takes a WatchResponse."""
@@ -28,7 +28,7 @@ Deliver = Callable[[Any], None]
 
 @dataclass(eq=False)
 class Watch:
-    """A watch of a range; ``next_revision`` is the first that it hasn't heard."""
+    """A watch of a key range. ``next_revision`` is the first revision not yet sent."""
 
     key: bytes
     end: bytes
@@ -39,11 +39,11 @@ class Watch:
 
 @dataclass
 class Disk:
-    """State that outlives the process.
+    """State that survives a restart of the server.
 
     Attributes:
-        sync_seconds: Time of a write.
-        is_full: Writes that take room are refused.
+        sync_seconds: Duration of a write.
+        is_full: Puts and lease grants are rejected.
     """
 
     store: Store = field(default_factory=Store)
@@ -84,7 +84,7 @@ class EtcdServer:
         return self.disk.store
 
     async def run(self) -> None:
-        """End leases whose time is over."""
+        """Expire leases, and send progress notifications."""
         told = self._clock()
         while True:
             await asyncio.sleep(LEASE_TICK_SECONDS)
@@ -184,7 +184,7 @@ class EtcdServer:
             self._catch_up(watch)
 
     def _catch_up(self, watch: Watch) -> None:
-        """Send what a watch hasn't heard, one revision at a time."""
+        """Send a watch its pending events, one revision at a time."""
         if watch.next_revision < self.store.compacted:
             self.watches.pop(watch, None)
             watch.deliver(self._response(canceled=True, compact_revision=self.store.compacted))
@@ -211,7 +211,7 @@ def back_up(disk: Disk) -> Store:
 
 
 def _writes(request: Any) -> bool:
-    """Tell whether a transaction may take room: etcd refuses it for the sight of a put."""
+    """Return True if either branch contains a put. A full etcd rejects such a transaction."""
     return any(
         _writes(op.request_txn)
         if op.WhichOneof("request") == "request_txn"

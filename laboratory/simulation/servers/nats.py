@@ -1,6 +1,7 @@
-"""Double of nats-server: the text protocol, as far as core NATS goes.
+"""A fake NATS server for the simulation, which speaks the text protocol of core NATS.
 
-https://docs.nats.io/reference/reference-protocols/nats-protocol. The client is the real nats-py.
+The client is the real nats-py. See
+https://docs.nats.io/reference/reference-protocols/nats-protocol.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from laboratory.simulation.machine.network import Stream
 PORT: Final = 4222
 PING_SECONDS: Final = 2.0
 PINGS: Final = 2
-"""Pings without an answer, after which a client is gone; as laboratory.processes has it."""
+"""Unanswered pings after which a client is disconnected, as in a local cluster."""
 MAX_PAYLOAD_BYTES: Final = 1 << 20
 MAX_UNREAD_BYTES: Final = 64 << 20
 """Bytes that may wait for a client before it is cut off as a slow consumer."""
@@ -41,7 +42,7 @@ class NatsServer:
 
     Args:
         chance: Chooses the member of a queue group.
-        loses: Tells whether a message with this subject gets lost on its way in.
+        loses: Returns True to drop an incoming message with this subject.
     """
 
     def __init__(self, chance: Random, loses: Callable[[str], bool] = lambda _: False) -> None:
@@ -59,18 +60,18 @@ class NatsServer:
         return Client(self, next(self._numbers))
 
     async def run(self) -> None:
-        """Ping who is silent, and cut off who doesn't answer."""
+        """Ping idle clients, and disconnect those that do not reply."""
         while True:
             await asyncio.sleep(PING_SECONDS)
             for client in list(self.clients):
                 client.look()
 
     def add(self, subscription: Subscription) -> None:
-        """Note the interest of a client."""
+        """Add a subscription."""
         self._place(subscription)[subscription] = None
 
     def remove(self, subscription: Subscription) -> None:
-        """Forget it."""
+        """Remove a subscription."""
         self._place(subscription).pop(subscription, None)
 
     def _place(self, subscription: Subscription) -> dict[Subscription, None]:
@@ -79,7 +80,7 @@ class NatsServer:
         return self._exact.setdefault(subscription.subject, {})
 
     def route(self, sender: "Client", subject: str, reply: str, headers: bytes, payload: bytes) -> None:
-        """Hand a message to its subscribers: of each queue group to one."""
+        """Deliver a message to its subscribers, and to one member of each queue group."""
         self.messages += 1
         if self.loses(subject):
             return
@@ -105,7 +106,7 @@ class NatsServer:
 
 
 def matches(pattern: str, tokens: Sequence[str]) -> bool:
-    """Tell whether a subject, as its tokens, is one that a pattern means."""
+    """Return True if a subject, split into tokens, matches a pattern."""
     wanted = pattern.split(".")
     if wanted[-1] == ">":
         if len(tokens) < len(wanted):
@@ -148,7 +149,7 @@ class Client(asyncio.Protocol):
         self._subscriptions.clear()
 
     def look(self) -> None:
-        """Ping the client unless it was heard lately; cut it off if it owes too many answers."""
+        """Ping the client if it is idle. Disconnect it after too many unanswered pings."""
         if self._was_heard:
             self._was_heard = False
         elif self._pings >= PINGS:

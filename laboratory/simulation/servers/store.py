@@ -1,7 +1,7 @@
-"""etcd's state machine, pure: requests of its v3 API in, responses and events out.
+"""An in-memory model of etcd's key-value store, which turns v3 requests into responses and events.
 
-One revision for each request that changes something, whatever it nests; conditions are all looked
-at before anything is carried out, as in server/etcdserver/txn.
+A request that changes anything creates exactly one revision, even with nested transactions. All
+comparisons are evaluated before any operation runs, as in etcd's server/etcdserver/txn.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -23,7 +23,7 @@ MAX_OPERATIONS: Final = EtcdConfig().max_txn_ops
 
 
 class EtcdError(Exception):
-    """etcd refuses: gRPC's status, and etcd's words."""
+    """An error response, with etcd's gRPC status code and message."""
 
     def __init__(self, code: grpc.StatusCode, details: str) -> None:
         super().__init__(details)
@@ -36,19 +36,19 @@ def _refusal(code: grpc.StatusCode, details: str) -> EtcdError:
 
 
 class Store:
-    """Keys, their history, and the leases on which they hang.
+    """Keys, their history and their leases.
 
     Attributes:
-        log: Events of all revisions that are kept, in order.
+        log: The events of all uncompacted revisions, in order.
     """
 
-    def __init__(self, most_operations: int = MAX_OPERATIONS) -> None:
+    def __init__(self, max_operations: int = MAX_OPERATIONS) -> None:
         self.revision = 1
         self.compacted = 0
         self.log: list[Any] = []
         self.leases: dict[int, int] = {}
         """Lease -> its time to live, in seconds."""
-        self._most_operations = most_operations
+        self._max_operations = max_operations
         self._keys: list[bytes] = []
         """All keys of which a version is kept, in order."""
         self._versions: dict[bytes, list[tuple[int, Any]]] = {}
@@ -70,7 +70,7 @@ class Store:
         return response
 
     def txn(self, request: Any) -> Any:
-        """Carry a TxnRequest out; all or nothing of it."""
+        """Execute a TxnRequest atomically."""
         self._check(request)
         _check_duplicates(request)
         chosen = self._choose(request)
@@ -98,7 +98,7 @@ class Store:
         self._commit(changes)
 
     def compact(self, revision: int) -> None:
-        """Forget what was replaced before a revision."""
+        """Discard the versions that were replaced before a revision."""
         if revision <= self.compacted:
             raise _refusal(grpc.StatusCode.OUT_OF_RANGE, "mvcc: required revision has been compacted")
         if revision > self.revision:
@@ -141,7 +141,7 @@ class Store:
     # transactions: the outcome of all conditions comes first, by the id of each TxnRequest
 
     def _check(self, request: Any) -> None:
-        if max(len(request.compare), len(request.success), len(request.failure)) > self._most_operations:
+        if max(len(request.compare), len(request.success), len(request.failure)) > self._max_operations:
             raise _refusal(grpc.StatusCode.INVALID_ARGUMENT, "too many operations in txn request")
         for op in (*request.success, *request.failure):
             if op.WhichOneof("request") == "request_txn":

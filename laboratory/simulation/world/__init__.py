@@ -1,15 +1,15 @@
-"""Histories of a simulated cluster, and the invariants that must hold meanwhile.
+"""Runs scenarios on a simulated cluster, and checks invariants during and after them.
 
-=============  ==================================================================================
-history        acts and faults as text, a line each: drawn from a seed, or written by hand
-register       what one thing may be, given who asked for what and what they were told
-model          what pods and policies may be, and which flows that lets pass: pure
-verdicts       what the kernels in memory let pass
-invariants     comparisons of the two, with each write to a kernel and at the end
-rows           what services write in etcd: blocks, and who writes findings
-acts           acts carried out on the cluster, as people and machines would
-simulation     one history from its first line to the proof that all has healed
-draw           a history from a seed
-shrink         a failing history made short
-=============  ==================================================================================
+A scenario is called a *history*. It is a timed list of *acts*, which are user actions and faults.
+
+- ``history``, ``draw``, ``shrink``: parse, generate and minimise histories
+- ``acts``: executes each act on the cluster
+- ``register``: the possible values of one object, given the requests and their responses
+- ``model``: the possible pods and policies, and the flows that they allow
+- ``verdicts``: the flows that the simulated BPF maps allow
+- ``invariants``: compares these verdicts with the model after each map write
+- ``balancing``: compares the Service maps with the model
+- ``rows``: checks the address blocks and operator warnings in etcd
+- ``recomputation``: compares the maps with state that is computed from etcd
+- ``simulation``: runs one history, ends all faults, and checks that the cluster converges
 """

@@ -1,4 +1,4 @@
-"""Acts of people and machines on a simulated cluster, by the names that histories give them."""
+"""Executes the steps of a simulation scenario: user actions such as creating a pod, and faults."""
 
 from collections.abc import Mapping
 from copy import deepcopy
@@ -30,15 +30,15 @@ WAIT_SECONDS: Final = 10.0
 POLICY: Final = "CiliumNetworkPolicy/default/"
 SERVICE: Final = "Service/default/"
 UNCERTAIN: Final = frozenset((ProblemCode.UNAVAILABLE, ProblemCode.INTERNAL))
-"""Problems after which nobody knows what became of a request."""
+"""Error codes that leave it unknown whether a request took effect."""
 
 
 Backup = tuple[Store, dict[str, list[Any]]]
-"""Copy of etcd's state, and what each policy and service may have been then."""
+"""A copy of etcd's state, and the possible values of each policy and Service at that time."""
 
 
 class Acts:
-    """Acts of a history: a public method each, given the words of its line."""
+    """Has one public method per act of a history. Its arguments are the rest of the act's line."""
 
     def __init__(self, cluster: Cluster, model: Model, bus: Bus) -> None:
         self._cluster = cluster
@@ -46,7 +46,7 @@ class Acts:
         self._bus = bus
         self._backup: Backup = back_up(cluster.disk), {}
 
-    # people
+    # user actions
 
     async def pod(self, node: str, name: str, app: str) -> None:
         """Connect a pod."""
@@ -77,7 +77,7 @@ class Acts:
             self._model.pods.pop(name, None)
 
     async def relabel(self, name: str, app: str) -> None:
-        """Give a pod another app."""
+        """Change a pod's ``app`` label."""
         pod = self._model.pods.get(name)
         if pod is None or pod.is_going:
             return
@@ -94,21 +94,21 @@ class Acts:
             pod.app.hold(request)
 
     async def apply(self, name: str, rule: str) -> None:
-        """Apply a policy, and wait until it is in force."""
+        """Apply a policy, and wait for the nodes to acknowledge it."""
         wanted = Rule.parse(rule)
         await self._change(self._model.policy(name), wanted, "policy", "apply", ApplyPolicies(wanted.document(name)))
 
     async def delete(self, name: str) -> None:
-        """Delete a policy, and wait likewise."""
+        """Delete a policy, and wait for the nodes to acknowledge that."""
         await self._change(self._model.policy(name), None, "policy", "delete", DeletePolicies((POLICY + name,)))
 
     async def expose(self, name: str, app: str, traffic_policy: str) -> None:
-        """Apply a service, and wait likewise."""
+        """Apply a Service, and wait for the nodes to acknowledge it."""
         wanted = Exposure(app, traffic_policy == "Local")
         await self._change(self._model.service(name), wanted, BALANCER, "apply", ApplyServices(wanted.document(name)))
 
     async def withdraw(self, name: str) -> None:
-        """Delete a service, and wait likewise."""
+        """Delete a Service, and wait for the nodes to acknowledge that."""
         await self._change(self._model.service(name), None, BALANCER, "delete", DeleteServices((SERVICE + name,)))
 
     async def remove(self, node: str) -> None:
@@ -150,11 +150,11 @@ class Acts:
         return await self._request(subject, message, reply, CALL_SECONDS + 1)
 
     async def _request(self, subject: str, message: Message, reply: type[R], seconds: float) -> R:
-        """Ask, and tell a refusal from an answer that says nothing.
+        """Send a request, and distinguish a definite failure from an unknown outcome.
 
         Raises:
-            Refused: Nothing has changed.
-            Unavailable: Nobody knows.
+            Refused: The request changed nothing.
+            Unavailable: The request may or may not have taken effect.
         """
         try:
             return await self._bus.request(subject, message, reply, timeout=seconds)
@@ -163,7 +163,7 @@ class Acts:
                 raise Unavailable(subject, refused.problem.message) from refused
             raise
 
-    # machines
+    # faults
 
     async def kill(self, name: str) -> None:
         """Send SIGKILL."""
@@ -175,7 +175,7 @@ class Acts:
         self._cluster.processes[name].stop()
 
     async def start(self, name: str) -> None:
-        """Start what has ended."""
+        """Start a process unless it is running."""
         if not self._cluster.processes[name].is_running:
             self._cluster.start(name)
 
@@ -190,11 +190,11 @@ class Acts:
             process.thaw(self._cluster.loop)
 
     async def cut(self, source: str, target: str) -> None:
-        """Close the way from one machine to another, but not back."""
+        """Block traffic from ``source`` to ``target``, in that direction only."""
         self._cluster.network.cut.add((source, target))
 
     async def heal(self, source: str, target: str) -> None:
-        """Open it again."""
+        """Unblock traffic from ``source`` to ``target``."""
         self._cluster.network.heal([(source, target)])
 
     async def jump(self, name: str, seconds: str) -> None:
@@ -202,7 +202,7 @@ class Acts:
         self._cluster.processes[name].wall_offset += float(seconds)
 
     async def disk(self, seconds: str) -> None:
-        """Have etcd's writes take so long; 0: as ever."""
+        """Set the duration of etcd's disk writes; 0 restores the default."""
         self._cluster.disk.sync_seconds = float(seconds) or SYNC_SECONDS
 
     async def fill(self) -> None:
@@ -210,11 +210,11 @@ class Acts:
         self._cluster.disk.is_full = True
 
     async def clear(self) -> None:
-        """Make room on it."""
+        """Free space on etcd's disk."""
         self._cluster.disk.is_full = False
 
     async def compact(self) -> None:
-        """Have etcd forget its history."""
+        """Compact etcd up to its current revision."""
         store = self._cluster.disk.store
         if store.revision > store.compacted:
             store.compact(store.revision)
@@ -224,7 +224,7 @@ class Acts:
         self._backup = back_up(self._cluster.disk), self._model.stored()
 
     async def restore(self) -> None:
-        """Restore the backup, with etcd away for a moment and all others running."""
+        """Restart etcd from the backup, while all other processes keep running."""
         store, stored = self._backup
         await self.kill(KVSTORE)
         self._cluster.disk.store = deepcopy(store)
@@ -232,7 +232,7 @@ class Acts:
         await self.start(KVSTORE)
 
     async def empty(self) -> None:
-        """Remove all keys of etcd, as somebody's ``etcdctl del`` does."""
+        """Delete all keys in etcd, as an accidental ``etcdctl del`` would."""
         whole = message("RequestOp")(request_delete_range=message("DeleteRangeRequest")(key=b"\0", range_end=b"\0"))
         for pod in self._model.pods.values():
             pod.is_known, pod.is_outside = False, True
@@ -242,7 +242,7 @@ class Acts:
             self._cluster.etcd.server.call("KV/Txn", message("TxnRequest")(success=[whole]))
 
     async def lose(self, share: str) -> None:
-        """Have the bus lose a part of all messages; 0: none."""
+        """Make NATS drop this fraction of all messages; 0 ends the loss."""
         part, chance = float(share), self._cluster.chance
         self._cluster.nats.loses = lambda _subject: part > 0 and chance.random() < part
 

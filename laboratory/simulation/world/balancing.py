@@ -1,4 +1,4 @@
-"""Services in the kernels, compared with the model; nothing of the agent's computes either side."""
+"""Compares the simulated nodes' Service maps with the model, without using the agent's code."""
 
 from collections.abc import Iterator, Mapping
 
@@ -17,11 +17,11 @@ from services.agent.address import text, unpacked
 
 KEYS = Keys(CLUSTER)
 Served = tuple[int, list[str], list[str]]
-"""Port of a frontend, the addresses that get its new flows, and those that keep theirs."""
+"""A frontend's port, the backends for new flows, and the backends that keep existing flows."""
 
 
 def unacknowledged(cluster: Cluster, model: Model) -> Iterator[str]:
-    """Yield the services that a member has as they were before an acknowledged change."""
+    """Describe each Service that a node has not updated, although the change was acknowledged."""
     for node in sorted(cluster.nodes.keys() - model.removed):
         frontends = _frontends(cluster.nodes[node])
         held = dict(Exposure.at(key.port, is_local=bool(each.flags & FrontendFlag.LOCAL)) for key, each in frontends)
@@ -33,7 +33,7 @@ def unacknowledged(cluster: Cluster, model: Model) -> Iterator[str]:
 def service_differences(
     cluster: Cluster, model: Model, values: Mapping[str, bytes], rows: list[Endpoint]
 ) -> Iterator[str]:
-    """Yield in what stored services differ from requests, and the nodes' maps from these."""
+    """Describe how the Services in etcd differ from the requests, and the maps from etcd."""
     stored = {name: _stored(values, name) for name in model.services}
     for name, register in model.services.items():
         if stored[name] not in register.stored():
@@ -73,7 +73,7 @@ def _wanted(name: str, service: Exposure, node: str, labels: Mapping[Endpoint, s
 
 
 def _held(node: MemoryNode) -> Iterator[Served]:
-    """Yield what each frontend leads to, and under port 0 what none does."""
+    """Yield the backends of each frontend. Orphaned map entries are yielded under port 0."""
     slots = {key: text(unpacked(slot.address)) for key, slot in node.objects.map(maps.SLOTS).items()}
     backends = {key: text(unpacked(key.address)) for key, _ in node.objects.map(maps.BACKENDS).items()}
     for key, to in _frontends(node):

@@ -1,6 +1,7 @@
-"""Histories from seeds: each draws its own kinds of faults, how many, and how long they last.
+"""Generates a random simulation scenario from a seed: user actions, and faults of random length.
 
-A fault of every kind all the time reaches no corner: many histories have one or two kinds.
+Many scenarios use only one or two kinds of fault, because a cluster that suffers all kinds all the
+time never reaches the corner cases.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,7 +19,7 @@ MAX_PODS: Final = 10
 FIRST_PODS: Final = 4
 """Pods that are there from the beginning."""
 MIN_PAUSE, MAX_PAUSE = 0.3, 6.0
-"""Bounds of the mean seconds between two acts of people."""
+"""Range of the mean interval between user actions, in seconds."""
 MAX_FAULT_SECONDS: Final = 60.0
 
 Fault = Callable[[Random, tuple[str, ...]], tuple[tuple[str, ...], tuple[str, ...]]]
@@ -71,7 +72,7 @@ FAULTS: Final[dict[str, Fault]] = {
 
 
 def draw(seed: int, minutes: float, nodes: int, replicas: int) -> tuple[Act, ...]:
-    """Return the history of a seed; odd ones have services, and pay for loadbalancers."""
+    """Return a seed's history. Only odd seeds have Services, as loadbalancer replicas cost time."""
     chance = Random(seed)
     names = tuple(f"node{number}" for number in range(1, nodes + 1))
     owners = [each for each in SERVICES if seed % 2 or each != BALANCER]
@@ -88,7 +89,7 @@ def _time(act: Act) -> float:
 
 
 def _people(chance: Random, seconds: float, nodes: tuple[str, ...]) -> Iterator[Act]:
-    """Yield what people do: pods come, go and change, policies, too."""
+    """Yield user actions that create, change and delete pods and policies."""
     pause, at, number = chance.uniform(MIN_PAUSE, MAX_PAUSE), 0.0, FIRST_PODS
     pods = [f"w{each}" for each in range(1, FIRST_PODS + 1)]
     yield from (Act(0.0, "pod", (chance.choice(nodes), pod, chance.choice(APPS))) for pod in pods)
@@ -110,7 +111,7 @@ def _people(chance: Random, seconds: float, nodes: tuple[str, ...]) -> Iterator[
 
 
 def _exposures(chance: Random, seconds: float) -> Iterator[Act]:
-    """Yield services that come, change and go."""
+    """Yield user actions that create, change and delete Services."""
     pause, at = 2 * chance.uniform(MIN_PAUSE, MAX_PAUSE), 0.0
     while at < seconds:
         name, app, policy = chance.choice(EXPOSED), chance.choice(APPS), chance.choice(("Cluster", "Local"))

@@ -1,10 +1,10 @@
-"""Histories as text: a line is a time in seconds, an act, and its words.
+"""The text format of simulation scenarios: each line has a time in seconds, an act and arguments.
 
 ::
 
     2.0 pod node1 web a             connect a pod of app a
-    3.0 apply p1 a<b,c              a policy: pods of app a hear b and c on port 80, and nobody else
-    3.5 expose s1 a Local           a service of the pods of app a, and its internalTrafficPolicy
+    3.0 apply p1 a<b,c              a policy: app a accepts only apps b and c, on port 80
+    3.5 expose s1 a Local           a Service for app a, with its internalTrafficPolicy
     4.0 freeze policy-1             SIGSTOP
     9.0 thaw policy-1
 
@@ -25,7 +25,7 @@ class Act:
     """One line."""
 
     at: float
-    """Seconds since the cluster stands."""
+    """Seconds since the cluster finished starting."""
     name: str
     words: tuple[str, ...] = ()
 
@@ -40,11 +40,11 @@ class Act:
 
 
 def parse(text: str) -> tuple[Act, ...]:
-    """Read a history; empty lines and what follows a ``#`` say nothing."""
+    """Parse a history, ignoring empty lines and ``#`` comments."""
     lines = (line.partition("#")[0].strip() for line in text.splitlines())
     return tuple(Act.parse(line) for line in lines if line)
 
 
 def as_text(history: Iterable[Act]) -> str:
-    """Return a history as it can be read again."""
+    """Format a history so that :func:`parse` can read it."""
     return "\n".join(map(str, history))

@@ -1,7 +1,7 @@
-"""Invariants that hold at any moment: kernels compared with what people asked for and were told.
+"""Checks during a simulation that the BPF maps pass no forbidden flow and drop no allowed flow.
 
-Looked at with each write to a map that decides, which is what a packet would meet, and whenever
-people were told something.
+The check runs after each write to a map that affects verdicts, because a packet could see that
+state. It also runs after each step of the scenario.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,10 +18,11 @@ DECIDING: Final = frozenset(
 
 
 class Invariants:
-    """Watches the kernels of all nodes.
+    """Watches the simulated maps of all nodes.
 
     Args:
-        broken: Told in words what doesn't hold; it must not raise, since an agent writes.
+        broken: Called with a description of each violation. It must not raise, because it runs
+            inside an agent's map write.
     """
 
     def __init__(self, model: Model, broken: Callable[[str], None]) -> None:
@@ -29,10 +30,10 @@ class Invariants:
         self._broken = broken
         self._verdicts: dict[str, Verdicts] = {}
         self.looks = 0
-        """Flows that were looked at."""
+        """Number of flows checked."""
 
     def watch(self, name: str, node: MemoryNode) -> None:
-        """Look at a node with each write to its maps."""
+        """Check a node after each write to its maps."""
         verdicts = self._verdicts[name] = Verdicts(node)
 
         def written(map_name: str) -> None:
@@ -48,7 +49,7 @@ class Invariants:
             self._broken(wrong)
 
     def differences(self, node: str = "") -> Iterator[str]:
-        """Yield in words what is let pass or cut against all that may be in force."""
+        """Describe each flow whose verdict matches none of the policies that may be enforced."""
         pods = [(name, pod) for name, pod in self._model.pods.items() if pod.address and not pod.is_going]
         for source_name, source in pods:
             for name, pod in pods:
@@ -60,7 +61,7 @@ class Invariants:
                         yield f"{source_name} -> {name}:{port} {wrong}"
 
     def _compare(self, source: Pod, pod: Pod, port: int) -> str:
-        """Say what is wrong: nothing forbidden passes, and nothing is cut that all allow."""
+        """Describe a flow's wrong verdict, or return an empty string if it is acceptable."""
         self.looks += 1
         here, there = self._verdicts[source.node], self._verdicts[pod.node]
         sender = here.endpoint(source.address)

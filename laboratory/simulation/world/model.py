@@ -1,8 +1,9 @@
-"""Model of a cluster: pods of apps, and policies that name apps. Pure, and simple on purpose.
+"""A deliberately simple model of pods and policies, which gives a simulation's expected verdicts.
 
-A policy selects the pods of one app, which then hear the apps that any policy of theirs names, on
-port 80, and nobody else. Where requests are under way a thing may be any of several; a flow may
-pass if some choice lets it, and must pass if every choice does.
+A policy selects the pods of one app. They then accept traffic only on port 80, and only from apps
+that one of their policies lists. While requests are in flight, a policy or label has several
+possible values. A flow *may* pass if some combination of values allows it, and *must* pass if all
+do.
 """
 
 import json
@@ -19,7 +20,7 @@ OTHER_PORT: Final = 81
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A policy: who may talk to the pods of ``target``."""
+    """A policy that allows ingress to the app ``target`` from the apps in ``peers``."""
 
     target: str
     peers: tuple[str, ...]
@@ -31,11 +32,11 @@ class Rule:
         return cls(target, tuple(filter(None, peers.split(","))))
 
     def names(self, peer: str, port: int) -> bool:
-        """Tell whether it lets an app talk to a port of its pods."""
+        """Return True if the rule allows the app ``peer`` to reach this port."""
         return port == PORT and peer in self.peers
 
     def document(self, name: str) -> str:
-        """Return it as a user writes it; a rule that names nobody lets nobody in."""
+        """Return the policy's manifest. A rule without peers denies all ingress."""
         peers = [{"matchLabels": {"app": peer}} for peer in self.peers]
         ports = [{"ports": [{"port": str(PORT), "protocol": "TCP"}]}]
         policy = {
@@ -52,14 +53,14 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """A service, named ``s1`` and so on, of the pods of an app; its port tells name and app."""
+    """A Service (``s1``, ``s2``, ...) for an app's pods. Its port encodes its name and app."""
 
     app: str
     is_local: bool
 
     @classmethod
     def at(cls, port: int, *, is_local: bool) -> tuple[str, Self]:
-        """Return name and service of a port."""
+        """Decode a port into a Service's name and definition."""
         return f"s{port // 1000}", cls(chr(port % 1000), is_local)
 
     def port(self, name: str) -> int:
@@ -67,7 +68,7 @@ class Exposure:
         return int(name.removeprefix("s")) * 1000 + ord(self.app)
 
     def document(self, name: str) -> str:
-        """Return it as a user writes it."""
+        """Return the Service's manifest."""
         spec = {
             "selector": {"app": self.app},
             "ports": [{"port": self.port(name), "targetPort": PORT}],
@@ -78,18 +79,18 @@ class Exposure:
 
 @dataclass(slots=True)
 class Pod:
-    """A pod, as who asked for it knows it."""
+    """A pod's state, as far as the client that created it can know."""
 
     node: str
     app: Register[str]
     address: str = ""
     """Empty until its creation was answered."""
     is_known: bool = False
-    """Its caller was told that all nodes know it, and no node lagged behind."""
+    """The response confirmed that all nodes know the pod, and no node was lagging."""
     is_outside: bool = False
-    """Its node was removed since it began: whoever waits for a policy doesn't wait for that."""
+    """The pod's node was removed at some point, so policy changes may not have waited for it."""
     is_going: bool = False
-    """Somebody asked for its end."""
+    """The pod's deletion was requested, or the outcome of its creation is unknown."""
     is_lost: bool = False
     """Its address has been in another node's block, or was its own node's gateway. The agent
     disconnects such a pod.
@@ -111,11 +112,11 @@ class Model:
         return self.services.setdefault(name, Register.of(None))
 
     def stored(self) -> dict[str, list[Any]]:
-        """Return what each policy and service may be in etcd."""
+        """Return the possible values in etcd of each policy and Service."""
         return {name: each.stored() for name, each in (self.policies | self.services).items()}
 
     def restore(self, stored: Mapping[str, list[Any]]) -> None:
-        """Go back to what :meth:`stored` gave once."""
+        """Roll back to an earlier result of :meth:`stored`."""
         self.policies = {name: each.restored(stored.get(name, [None])) for name, each in self.policies.items()}
         self.services = {name: each.restored(stored.get(name, [None])) for name, each in self.services.items()}
 
@@ -124,18 +125,20 @@ class Model:
         return self.policies.setdefault(name, Register.of(None))
 
     def is_settled(self) -> bool:
-        """Tell whether each policy is the same everywhere. A node that lags behind may have one in
-        force that lets a pod's app in, and not know the identity of its first pod.
+        """Return True if all nodes enforce the same version of each policy.
+
+        A lagging node may enforce a version that allows an app, without knowing the identity of
+        that app's first pod.
         """
         return all(len(each.in_force()) == 1 for each in self.policies.values())
 
     def may_pass(self, source: Pod, destination: Pod, port: int) -> bool:
-        """Tell whether some choice of what is possible lets a flow pass."""
+        """Return True if some possible combination of policies and labels allows a flow."""
         policies = [each.in_force() for each in self.policies.values()]
         return any(_may_pass(policies, *ends, port) for ends in _ends(source, destination))
 
     def must_pass(self, source: Pod, destination: Pod, port: int) -> bool:
-        """Tell whether every choice lets it."""
+        """Return True if every possible combination of policies and labels allows a flow."""
         policies = [each.in_force() for each in self.policies.values()]
         return not any(_may_be_denied(policies, *ends, port) for ends in _ends(source, destination))
 
@@ -145,14 +148,14 @@ def _ends(source: Pod, destination: Pod) -> Iterable[tuple[str, str]]:
 
 
 def _may_pass(policies: list[list[Rule | None]], peer: str, app: str, port: int) -> bool:
-    """Tell whether nobody may select the app, or somebody may let the peer in."""
+    """Return True if possibly no policy selects ``app``, or possibly one allows ``peer``."""
     return all(any(rule is None or rule.target != app for rule in choice) for choice in policies) or any(
         rule is not None and rule.target == app and rule.names(peer, port) for choice in policies for rule in choice
     )
 
 
 def _may_be_denied(policies: list[list[Rule | None]], peer: str, app: str, port: int) -> bool:
-    """Tell whether somebody may select the app while nobody lets the peer in."""
+    """Return True if a policy may select ``app`` while no policy allows ``peer``."""
     silent = [
         [rule for rule in choice if rule is None or rule.target != app or not rule.names(peer, port)]
         for choice in policies

@@ -1,4 +1,4 @@
-"""Recomputation: what the kernels should hold, from etcd's keys alone, and how they differ."""
+"""Checks that a simulation has converged: recomputes the expected maps from etcd, and compares."""
 
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network
@@ -25,7 +25,7 @@ KEYS = Keys(CLUSTER)
 
 
 def resolve(keys: Keys, values: Mapping[str, bytes]) -> Resolved:
-    """Resolve policy anew, from nothing but etcd's keys."""
+    """Resolve all policies from scratch, using only etcd's contents."""
     events = [read_event(keys, key, value) for key, value in values.items()]
     resolver = EngineResolver(ParseCache(), Options(dual_stack=True))
     resolver.load([event for event in events if event is not None])
@@ -35,7 +35,7 @@ def resolve(keys: Keys, values: Mapping[str, bytes]) -> Resolved:
 
 
 def differences(cluster: Cluster, model: Model) -> Iterator[str]:
-    """Yield in words in what kernels, etcd and requests differ."""
+    """Describe each difference between the nodes' maps, etcd and the users' requests."""
     values = cluster.keys()
     rows = [
         msgspec.json.decode(value, type=Endpoint) for key, value in values.items() if key.startswith(KEYS.endpoints)
@@ -47,7 +47,7 @@ def differences(cluster: Cluster, model: Model) -> Iterator[str]:
     resolved = resolve(KEYS, values)
     for name, node in cluster.nodes.items():
         if cluster.processes[name].is_held:
-            continue  # it heard nothing, and nobody was told that it did
+            continue  # a frozen agent receives and acknowledges nothing
         own = {row.ipv4: row for row in rows if row.node == name}
         held = {text(unpacked(key.address)): entry for key, entry in node.objects.map(maps.ENDPOINTS).items()}
         yield from (f"{name} has no {address} of etcd's" for address in own.keys() - held.keys())
@@ -73,7 +73,7 @@ def _shared_addresses(cluster: Cluster) -> Iterator[str]:
 
 
 def _policies(values: Mapping[str, bytes], model: Model) -> Iterator[str]:
-    """Compare stored policies with what was asked for, and answered."""
+    """Compare the policies in etcd with the requests and their responses."""
     prefix = f"{KEYS.policies}CiliumNetworkPolicy/default/"
     for name, register in model.policies.items():
         value = values.get(prefix + name)
@@ -95,9 +95,9 @@ def _blocks(values: Mapping[str, bytes]) -> dict[IPv4Network, str]:
 
 
 def _pods(rows: list[Endpoint], model: Model, blocks: Mapping[IPv4Network, str]) -> Iterator[str]:
-    """Compare endpoints' rows with the pods that were asked for, and no address twice.
+    """Compare the endpoints in etcd with the requested pods, and find duplicate addresses.
 
-    A pod whose address became another node's has no row any more.
+    A pod whose address was reassigned to another node needs no row.
     """
     addresses = [row.ipv4 for row in rows]
     yield from (f"{address} is there twice" for address in sorted({a for a in addresses if addresses.count(a) > 1}))

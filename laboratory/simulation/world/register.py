@@ -1,7 +1,7 @@
-"""Register: one thing that is changed by requests, such as a policy or the labels of a pod.
+"""Tracks the possible values of an object, such as a policy, under concurrent and failed requests.
 
-Pure. Who asked and heard nothing doesn't know whether it happened; but once a later request has
-been answered, an earlier one that was given up must not happen any more.
+A request that timed out may or may not have taken effect. However, it must not take effect after a
+later request has succeeded. The simulation's model uses one register per object.
 """
 
 from dataclasses import dataclass, field
@@ -25,16 +25,16 @@ class Request(Generic[V]):
     """Revision at which it is stored; 0: not known."""
     is_refused: bool = False
     is_in_force: bool = False
-    """Its caller was told that it holds everywhere."""
+    """The caller received confirmation that all nodes have applied the value."""
 
 
 @dataclass(slots=True)
 class Register(Generic[V]):
-    """Requests for one thing, the oldest first.
+    """The requests for one object, oldest first.
 
     Attributes:
-        stored_first: What it may have been when it began.
-        forced_first: What may have been in force then.
+        stored_first: The values that may have been stored before the first request.
+        forced_first: The values that nodes may have enforced before the first request.
     """
 
     stored_first: list[V]
@@ -44,15 +44,17 @@ class Register(Generic[V]):
 
     @classmethod
     def of(cls, value: V) -> Self:
-        """Return the register of something that is in force everywhere."""
+        """Return a register whose value is stored, and applied on all nodes."""
         return cls([value], [value])
 
     def restored(self, then: list[V]) -> "Register[V]":
-        """Return it as it is after the restore of a backup, at which it was one of ``then``."""
+        """Return the register after the restore of a backup that held one of the values
+        ``then``.
+        """
         return Register(then, self.in_force() + then)
 
     def begin(self, value: V) -> Request[V]:
-        """Note that somebody asks for a value."""
+        """Record the start of a request."""
         request = Request(value, next(self._steps))
         self.requests.append(request)
         return request
@@ -63,9 +65,7 @@ class Register(Generic[V]):
         request.ended = min(request.ended, next(self._steps))
 
     def follow(self, request: Request[V]) -> None:
-        """Note that a request is stored by somebody who takes one after the other, without a
-        revision of its own.
-        """
+        """Record a success at a server that handles requests in order and returns no revision."""
         self.accept(request, next(self._steps))
 
     def refuse(self, request: Request[V]) -> None:
@@ -73,11 +73,11 @@ class Register(Generic[V]):
         request.is_refused, request.ended = True, next(self._steps)
 
     def give_up(self, request: Request[V]) -> None:
-        """Note that a request's caller doesn't know what became of it."""
+        """Record that a request ended with an unknown outcome."""
         request.ended = next(self._steps)
 
     def hold(self, request: Request[V]) -> None:
-        """Note that a request's caller was told that it is in force everywhere."""
+        """Record that all nodes have acknowledged a request."""
         request.is_in_force = True
 
     def stored(self) -> list[V]:
@@ -85,11 +85,11 @@ class Register(Generic[V]):
         return self._since([each for each in self.requests if each.revision], self.stored_first)
 
     def in_force(self) -> list[V]:
-        """Return the values of which any may be in force somewhere now."""
+        """Return the values that some node may be enforcing now."""
         return self._since([each for each in self.requests if each.is_in_force], self.forced_first)
 
     def _since(self, settled: list[Request[V]], first: list[V]) -> list[V]:
-        """Return what may have followed the newest of ``settled``, and that itself."""
+        """Return the newest value of ``settled``, and the values that may have replaced it."""
         last = max(settled, key=lambda each: each.revision, default=None)
         if last is None:
             return [*first, *(each.value for each in self.requests if not each.is_refused)]

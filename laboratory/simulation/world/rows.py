@@ -1,4 +1,4 @@
-"""Invariants of what services write in etcd, looked at with each write."""
+"""Checks the address blocks and the operator's warnings in the simulated etcd after each write."""
 
 from collections.abc import Callable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network
@@ -21,14 +21,14 @@ T = TypeVar("T")
 KEYS: Final = Keys(CLUSTER)
 BLOCKS: Final = (KEYS.nodes, KEYS.pools)
 POOL_SHARE: Final = 0.1
-"""Part of a pool above which the operator tells of each block: so it always has something to do."""
+"""Pool usage above which the operator warns. It is low, so that the operator keeps writing."""
 
 
 class Rows:
-    """Watches etcd: blocks are one node's and of a pool, findings the elected operator's.
+    """Checks that each block has one node and a pool, and that only the leader writes warnings.
 
     Args:
-        broken: Told in words what doesn't hold.
+        broken: Called with a description of each violation.
     """
 
     def __init__(self, cluster: Cluster, model: Model, broken: Callable[[str], None]) -> None:
@@ -38,7 +38,7 @@ class Rows:
         cluster.etcd.written = self.look
 
     def look(self, writer: str, revision: int) -> None:
-        """Look at what a process has written since a revision."""
+        """Check the keys that a process has written since a revision."""
         root = KEYS.root
         events = self._cluster.disk.store.events(revision, root.encode(), prefix_end(root))
         keys = [event.kv.key.decode() for event in events]
@@ -62,7 +62,7 @@ def _takes_address(node: Node, pod: Pod) -> bool:
 
 
 def contradictions(cluster: Cluster) -> Iterator[str]:
-    """Yield in words in what etcd's rows contradict each other, or the operator's findings."""
+    """Describe how etcd's rows contradict each other or the operator's warnings."""
     values = cluster.keys()
     pools, nodes = _rows(values, KEYS.pools, Pool), _rows(values, KEYS.nodes, Node).values()
     for wrong in check_endpoints(pools, nodes, _rows(values, KEYS.endpoints, Endpoint).values()):

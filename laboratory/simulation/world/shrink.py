@@ -1,4 +1,4 @@
-"""Shrinking of a failing history: what the failure doesn't need goes, halves first, then lines."""
+"""Minimises a failing simulation scenario by removing steps: first halves, finally single lines."""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
@@ -6,18 +6,19 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def shrink(lines: Sequence[T], fails: Callable[[Sequence[T]], bool], most_tries: int) -> list[T]:
-    """Return some of ``lines``, in their order, that still fail; none of them can go alone, unless
-    tries ran out.
+def shrink(lines: Sequence[T], fails: Callable[[Sequence[T]], bool], max_tries: int) -> list[T]:
+    """Return a subsequence of ``lines`` that still fails.
+
+    No single line can be removed from the result, unless the limit on attempts was reached.
 
     Args:
-        fails: Tells whether a part of them fails as the whole does.
+        fails: Returns True if a subsequence reproduces the failure.
     """
     kept, size, tries = list(lines), max(len(lines) // 2, 1), 0
     while kept:
         at, before = 0, len(kept)
         while at < len(kept):
-            if tries == most_tries:
+            if tries == max_tries:
                 return kept
             tries += 1
             fewer = kept[:at] + kept[at + size :]

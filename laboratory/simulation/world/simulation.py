@@ -1,7 +1,7 @@
-"""One simulation: a history carried out on a cluster, then proof that all heals.
+"""Runs one scenario of user actions and faults on a simulated cluster, and checks the result.
 
-Safety first: while the history runs, anything may be broken, and invariants hold all the time.
-Then faults end, and within a bound of virtual time everything equals a recomputation from etcd.
+The safety invariants must hold throughout, whatever the faults. Then all faults end, and within a
+limit of virtual time, every node must converge to the state that follows from etcd.
 """
 
 import asyncio
@@ -30,20 +30,20 @@ from laboratory.simulation.world.rows import POOL_SHARE, Rows, contradictions
 NODES: Final = 3
 REPLICAS: Final = 2
 BEGIN_SECONDS: Final = 5.0
-"""Time until the cluster stands."""
+"""Time allowed for the cluster to start."""
 HEAL_SECONDS: Final = 120.0
-"""Most time from the end of all faults until everything is as it should be."""
+"""Maximum time from the end of all faults until the cluster has converged."""
 LAST_LINES: Final = 60
 LEADER: Final = "leader:"
 POOL: Final = "default=10.0.0.0/27+10.0.9.0/26+10.0.1.0/27/29"
-"""Pool of the pods' addresses: blocks of five, so that nodes need several, and that it grows."""
+"""The pod address pool. A block fits five pods, so nodes need several and the pool must grow."""
 OPERATOR_SECONDS: Final = 5.0
-"""Pause between two looks of the operator."""
+"""Interval between the operator's checks."""
 
 
 @dataclass
 class Trace:
-    """Lines of what happened: the last ones, and a checksum of all."""
+    """The event log of a run: its last lines, and a checksum of all lines."""
 
     lines: deque[str] = field(default_factory=lambda: deque(maxlen=LAST_LINES))
     checksum: int = 0
@@ -69,11 +69,11 @@ class Outcome:
 
 
 class Violation(AssertionError):
-    """Something doesn't hold that must."""
+    """An invariant was violated."""
 
 
 class Simulation:
-    """A cluster, its model, and what watches both."""
+    """A simulated cluster, its model, and the checks that compare them."""
 
     def __init__(self, seed: int, directory: Path, pool: str, nodes: int, heal_seconds: float) -> None:
         self.cluster = Cluster(seed, directory)
@@ -95,10 +95,10 @@ class Simulation:
             self._broken.set_exception(Violation(wrong))
 
     async def run(self, history: Sequence[Act]) -> None:
-        """Carry a history out, to its end or until something doesn't hold.
+        """Run a history to its end.
 
         Raises:
-            Violation: Something didn't hold, or not in the end.
+            Violation: An invariant was violated, or the cluster did not converge.
         """
         whole = asyncio.create_task(self._run(history))
         for done in (await asyncio.wait((whole, self._broken), return_when=asyncio.FIRST_COMPLETED))[0]:
@@ -143,11 +143,11 @@ class Simulation:
             self._break(wrong)
 
     def _named(self, word: str) -> str:
-        """Return a word with the name of the process that ``leader:<service>`` means now."""
+        """Replace an argument ``leader:<component>`` with the name of the current leader."""
         return self.cluster.leader(word.removeprefix(LEADER)) if word.startswith(LEADER) else word
 
     async def _converge(self, seconds: float, *others: Callable[[Cluster], Iterable[str]]) -> None:
-        """Wait until nothing differs any more, nor what ``others`` find; for so long at most."""
+        """Wait up to ``seconds`` until no check, including ``others``, finds a difference."""
         deadline = self.cluster.loop.time() + seconds
         while wrong := [
             *self.invariants.differences(),
@@ -171,7 +171,7 @@ class _Log(logging.Handler):
         self._simulation = simulation
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Note it, under the name of its process."""
+        """Add a log record to the trace, under the name of its process."""
         here = self._simulation
         who = getattr(OWNER.get(here.cluster.world), "name", "")
         error = f": {record.exc_info[1]!r}" if record.exc_info else ""
@@ -200,7 +200,7 @@ def simulate(
                 simulation.cluster.run(simulation.run(tuple(history)))
             except Violation as violation:
                 failure = str(violation)
-            except Exception as error:  # the simulation's own, or one that passed through all of ours
+            except Exception as error:  # a bug in the simulation, or an unhandled error in Cilia
                 failure = "".join(traceback.format_exception(error))
         loop = simulation.cluster.loop
         simulation.trace.add(loop.time(), "end", f"{loop.steps} steps, {simulation.cluster.nats.messages} messages")

@@ -1,7 +1,7 @@
-"""Verdicts of a node in memory: its maps, read as the programs read them.
+"""Computes a simulated node's verdicts by reading its maps as the BPF programs would.
 
-A packet carries its sender's identity to another node; there the policy of the receiver's slot
-decides about it (bpf/lib/lookup/policy.h), in the version that is in force.
+A packet carries its sender's identity to the destination node. That node evaluates the currently
+active version of the receiver's policy (bpf/lib/lookup/policy.h).
 """
 
 from typing import Final
@@ -28,16 +28,16 @@ class Verdicts:
         self._found: dict[str, bool] = {}
 
     def renew(self) -> None:
-        """Note that maps of the node have changed."""
+        """Clear the caches after the node's maps have changed."""
         self._lookups.clear()
         self._found.clear()
 
     def endpoint(self, address: str) -> Endpoint | None:
-        """Return what the programs know of a pod of the node."""
+        """Return the endpoint map's entry for a local pod."""
         return self._endpoints.lookup(EndpointKey(packed(number(address))))
 
     def finds(self, address: str) -> bool:
-        """Tell whether the node knows where a pod is: here, or behind a tunnel."""
+        """Return True if an address is a local pod's, or has a tunnel endpoint in the ipcache."""
         if address not in self._found:
             self._found[address] = self.endpoint(address) is not None or self._is_behind_tunnel(address)
         return self._found[address]
@@ -49,7 +49,7 @@ class Verdicts:
         return bool(matching and entries[max(matching, key=lambda prefix: prefix.length)].tunnel)
 
     def lets_in(self, identity: int, address: str, port: int) -> bool:
-        """Tell whether a pod hears a peer on a port."""
+        """Return True if the pod at ``address`` accepts TCP from an identity on a port."""
         endpoint = self.endpoint(address)
         if endpoint is None or not endpoint.policy_slot:
             return False
@@ -59,7 +59,7 @@ class Verdicts:
         return lookup.decide(Identity(identity), egress=False, protocol=TCP, port=port).allowed
 
     def _lookup(self, slot: int) -> StateLookup | None:
-        """Return the policy in force in a slot; None: none is, which denies all."""
+        """Return a slot's active policy, or None if it has none, which denies everything."""
         if slot not in self._lookups:
             policy, found = self._policy, self._policy.read_slot(slot)
             is_due = found.policy_epoch and policy.policy_epoch >= found.policy_epoch
