@@ -1,5 +1,7 @@
-"""Programs that do nothing but carry two pods' packets through our tunnel (bpf/tests/bare.c), in
-front of ours at the same hooks: what is left of a packet's cost is the kernel's.
+"""A baseline for benchmarks: BPF programs that only forward between two pods over Cilia's tunnel.
+
+The programs (bpf/tests/bare.c) are attached in front of Cilia's, at the same hooks. The cost that
+remains per packet is the kernel's own.
 """
 
 import socket
@@ -23,7 +25,7 @@ UPLINK: Final = "eth0"
 
 
 class Hook(NamedTuple):
-    """Place of a program."""
+    """A program, and where to attach it."""
 
     namespace: Path
     program: Program
@@ -33,7 +35,7 @@ class Hook(NamedTuple):
 
 @contextmanager
 def bare_programs(ours: Ours) -> Iterator[Callable[[], AbstractContextManager[None]]]:
-    """Load them for the client and the remote server; give what attaches them for a block."""
+    """Load the programs for both nodes, and yield a context manager function that attaches them."""
     with ExitStack() as stack:
         file = stack.enter_context(compiled("bare"))
         pairs = (ours.client, ours.remote), (ours.remote, ours.client)

@@ -1,4 +1,4 @@
-"""Measurement of today's BPF programs beside those of another revision, in the same rounds."""
+"""Implements ``--beside``: times the BPF programs of another git revision in the same rounds."""
 
 import argparse
 from collections.abc import Callable, Iterator, Mapping, Sequence

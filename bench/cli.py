@@ -1,8 +1,8 @@
-"""The command line as people wait for it: from the start of its process to its end.
+"""Measures how long ``cilia`` commands take, from process start to exit.
 
-The cluster is that of docs/getting-started.md: three nodes, TLS, the shop's policies; first with a
-dozen real pods, then with 1,000. Commands take turns with an empty Python, and with the bare import
-of those libraries for command lines that are installed (``pip install click typer``).
+The cluster is that of docs/getting-started.md: three nodes, TLS and the shop's policies. It has 12
+real pods at first, and then 1,000. Each round also times an empty Python program. For comparison,
+the benchmark times importing the CLI libraries that are installed (``pip install click typer``).
 """
 
 import argparse
@@ -28,7 +28,7 @@ WORKLOADS: Final = 100
 
 
 def run(command: Sequence[str]) -> float:
-    """Return the milliseconds of a command that succeeds; bytecode is kept, as pip leaves it."""
+    """Return a command's duration in ms. Bytecode caching is on, as in a pip installation."""
     environment = os.environ | {"CILIA_CLUSTER": NAME, "PYTHONDONTWRITEBYTECODE": ""}
     started = time.perf_counter()
     subprocess.run(command, capture_output=True, check=True, env=environment)
@@ -64,8 +64,8 @@ def measure(rounds: int, many: int) -> Iterator[Figure]:
 def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--json", action="store_true", help="a line of JSON for each figure")
-    parser.add_argument("--quick", action="store_true", help="5 rounds, and 100 pods at most")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
+    parser.add_argument("--quick", action="store_true", help="run 5 rounds, with at most 100 pods")
     arguments = parser.parse_args()
     return report_until_interrupted(measure(5, 100) if arguments.quick else measure(21, 1000), as_json=arguments.json)
 

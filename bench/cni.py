@@ -1,7 +1,7 @@
-"""Containers connected and disconnected by CNI, beside Debian's bridge with host-local, in turns.
+"""Compares the time of CNI ADD and DEL between Cilia and Debian's bridge plugin with host-local.
 
-``python -m bench.cni [--json]``. Both plugins are called as runtimes do, in the same network
-namespace of a node.
+Run ``python -m bench.cni [--json]``. The plugins are called alternately in the same node's network
+namespace, as a container runtime would call them.
 """
 
 import os
@@ -22,10 +22,10 @@ from laboratory.runtimes.plugin import DEBIANS, Plugin, cilia_cni
 
 ROUNDS: Final = 100
 WARM: Final = 5
-"""Rounds that don't count."""
+"""Warm-up rounds, whose samples are discarded."""
 PARALLEL: Final = 8
 SETTLE_SECONDS: Final = 0.05
-"""Pause behind each deletion: ours ends after its answer, and must not cost the other its time."""
+"""Delay after each DEL. Cilia cleans up after it responds, which must not slow the other plugin."""
 NODE: Final = "node1"
 LABELS: Final = {"labels": {"app": "web"}}
 
@@ -54,7 +54,7 @@ def bridge(cluster: LocalCluster, directory: Path) -> Plugin:
 
 @contextmanager
 def namespaces(cluster: LocalCluster) -> Iterator[list[str]]:
-    """Have a network namespace for each container that is there at a time."""
+    """Create the containers' network namespaces, and delete them after the block."""
     names = [cluster.layout.pod_namespace("bench", f"c{number}") for number in range(ROUNDS + 1)]
     try:
         for name in names:
@@ -66,8 +66,8 @@ def namespaces(cluster: LocalCluster) -> Iterator[list[str]]:
 
 
 def measure(plugins: Mapping[str, Plugin], spaces: list[str]) -> Iterator[Figure]:
-    """Yield times of additions and deletions, and rates of many at a time."""
-    # A replica is there already: the first container of an identity waits for its policy.
+    """Yield the latency of ADD and DEL, and the rate of concurrent ADDs."""
+    # Keep one container connected, because the first container of an identity waits for its policy.
     *spaces, resident = spaces
     timed(plugins["cilia"], "ADD", "resident", resident)
     added: dict[str, list[float]] = {name: [] for name in plugins}

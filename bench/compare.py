@@ -1,11 +1,11 @@
-"""Benchmarks of this tree beside those of a former revision, in turns in one run.
+"""Compares this source tree's benchmark results with those of an earlier git revision.
 
-``python -m bench.compare REVISION [BENCHMARK ...] [--rounds N] [--json]``; a benchmark is one of
-:data:`SCRIPTS`, by default all. A round takes up to four minutes for each side.
+Run ``python -m bench.compare REVISION [BENCHMARK ...] [--rounds N] [--json]``. The benchmarks are
+listed in :data:`SCRIPTS`. The two trees alternate, and a round takes up to four minutes per tree.
 
-The former tree is unpacked and built in a scratch folder and runs on this environment's packages.
-What is printed is the quotient, this tree's figure by the former one's, of each round: median,
-least, greatest. For a rate more than 1 is better, for a time or a size less.
+The earlier tree is built in a temporary directory, and uses this environment's packages. Each round
+gives a ratio: this tree's figure divided by the earlier one. The output has the median, minimum and
+maximum. Above 1 is better for a rate, and below 1 is better for a time or a size.
 """
 
 import argparse
@@ -41,11 +41,11 @@ SCRIPTS: Final[Mapping[str, str]] = MappingProxyType(
         "figures = pipeline.measure(False)",
     }
 )
-"""Benchmark -> what runs it in either tree; leaves ``figures``.
+"""For each benchmark, Python code that runs in either tree and sets the variable ``figures``.
 
-``resolution`` is pure computing, so it goes by processor time, which others on the machine disturb
-less. ``flows.drops`` is ``flows.pipeline`` with a subscriber of drops only, which gets one message
-for each packet from every revision.
+``resolution`` does no I/O, so it measures CPU time, which other processes disturb less.
+``flows.drops`` is ``flows.pipeline`` with a subscriber to drops only, which receives one message
+per packet in every revision.
 """
 PRINT: Final = "\nfrom bench.report import report\nreport(figures, as_json=True)"
 
@@ -54,7 +54,7 @@ def run_benchmark(tree: Path, script: str) -> dict[str, float]:
     """Run a benchmark in a tree and return its figures by name.
 
     Raises:
-        subprocess.CalledProcessError: The benchmark failed; what it said is on stderr.
+        subprocess.CalledProcessError: The benchmark failed; its error is on stderr.
     """
     command = [sys.executable, "-c", script + PRINT]
     environment = os.environ | {"PYTHONPATH": str(tree)}
@@ -63,7 +63,7 @@ def run_benchmark(tree: Path, script: str) -> dict[str, float]:
     ) as benchmark:
         try:
             output, _ = benchmark.communicate()
-        except KeyboardInterrupt:  # its session has not heard of it, and has clusters and servers to end
+        except KeyboardInterrupt:  # forward it to the child's session, so that it cleans up
             os.killpg(benchmark.pid, signal.SIGINT)
             benchmark.communicate()
             raise
@@ -74,7 +74,7 @@ def run_benchmark(tree: Path, script: str) -> dict[str, float]:
 
 
 def quotients(ours: Sequence[Mapping[str, float]], former: Sequence[Mapping[str, float]]) -> list[Figure]:
-    """Return the quotient of each figure that both sides have, over rounds run in turns."""
+    """Return the per-round ratios of each figure that both trees report."""
     samples: dict[str, list[float]] = defaultdict(list)
     for one, other in zip(ours, former, strict=False):  # an interrupted round has one side only
         for name in one.keys() & other.keys():
@@ -84,7 +84,7 @@ def quotients(ours: Sequence[Mapping[str, float]], former: Sequence[Mapping[str,
 
 
 def compare(former: Path, names: Sequence[str], rounds: int) -> list[Figure]:
-    """Run the benchmarks in turns; what was measured before an interruption is kept."""
+    """Run the benchmarks in both trees alternately. Ctrl-C returns the results so far."""
     figures: list[Figure] = []
     for name in names:
         sides: dict[Path, list[dict[str, float]]] = {ROOT: [], former: []}
@@ -103,10 +103,10 @@ def compare(former: Path, names: Sequence[str], rounds: int) -> list[Figure]:
 def main() -> None:
     """Compare and print."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("revision", help="the former state, as git names it")
+    parser.add_argument("revision", help="git revision to compare with")
     parser.add_argument("benchmarks", nargs="*", metavar="BENCHMARK", help=", ".join(SCRIPTS))
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each side (default: %(default)s)")
-    parser.add_argument("--json", action="store_true", help="a line per figure")
+    parser.add_argument("--rounds", type=int, default=3, help="runs of each tree (default: %(default)s)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     arguments = parser.parse_args()
     unknown = [name for name in arguments.benchmarks if name not in SCRIPTS]
     if unknown:

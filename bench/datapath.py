@@ -1,9 +1,8 @@
-"""The data plane beside plain routing, nftables with conntrack, plain VXLAN and the minimal
-program, in one run.
+"""Compares Cilia's data plane with plain routing, nftables, plain VXLAN and a minimal BPF program.
 
-``python -m bench.datapath [--quick] [--beside REVISION] [--rounds N] [--json]``. All subjects are
-set up first and then measured in interleaved rounds, so a slow moment of the machine affects all.
-A ratio is the median of the rounds' ratios. Both ends of the traffic are pinned to one CPU, because
+Run ``python -m bench.datapath [--quick] [--beside REVISION] [--rounds N] [--json]``. All variants
+are set up first and then measured in interleaved rounds, so that noise affects them equally. A
+ratio is the median of the rounds' ratios. Both ends of the traffic are pinned to one CPU, because
 wake-ups across CPUs would hide every difference. A rate is per second of that CPU's time, including
 softirqs.
 
@@ -15,21 +14,22 @@ Figures, by name:
 - ``forward``, ``reply``: a packet of an established flow. ``snat``: a masqueraded packet in
   ``to_uplink``.
 - ``new``, ``new_scattered``: a flow's first packet with its event, from ascending or from scattered
-  ports. ``new_alone``: as ``new_scattered``, but a former revision's verdict cache is off.
+  ports. ``new_alone``: as ``new_scattered``, but an earlier revision's verdict cache is off.
 - ``drop``: a denied packet with its event. ``drop_new``: the same from a new port. ``drop_flood``:
-  a denied packet without event budget.
+  a denied packet whose event the rate limit suppresses.
 - ``loopback.*``: client and server in one namespace, which no container network can beat.
-- ``local.*``, ``vxlan.*``: ours, on one node and across two, with a policy of 10 ports at either
-  end; ``local.N.*``: of N ports.
-- ``plain.*``, ``plain_vxlan.*``: the same links, addresses and MTU without programs.
-- ``bare_vxlan.*``: our tunnel and hooks, with programs that only forward (bench/bare.py).
-- ``minimal.*``: the minimal program in place of ours.
-- ``nft.N.*``: plain routing under N rules, established packets accepted first, as firewalls do;
-  ``nft_rules_first.N.*``: the rules before that.
-- ``*.rr.*``, ``*.crr.*``, ``*.stream.*``: request and response; with a connection each; throughput.
-- ``*.ratio``: rate of ours to that of plain routing or plain VXLAN (``local``, ``vxlan``), of
-  nftables (``nft*``), of ours with 10 ports (``flat``): above 1, ours (with more ports) is faster;
-  of ``minimal`` to ours as it is.
+- ``local.*``, ``vxlan.*``: Cilia on one node and across two, with policy at both ends. The server's
+  policy lists 10 ports, or N ports for ``local.N.*``.
+- ``plain.*``, ``plain_vxlan.*``: the same links, addresses and MTU without BPF programs.
+- ``bare_vxlan.*``: Cilia's tunnel and hooks, with programs that only forward (bench/bare.py).
+- ``minimal.*``: the minimal program (bpf/tests/minimal.c) in place of Cilia's.
+- ``nft.N.*``: plain routing with conntrack and N nftables rules, which accepts established packets
+  first, as firewalls do. ``nft_rules_first.N.*``: the N rules come first.
+- ``*.rr.*``: request and response. ``*.crr.*``: the same with a new connection each time.
+  ``*.stream.*``: throughput.
+- ``*.ratio``: Cilia's rate divided by that of plain routing (``local``), plain VXLAN (``vxlan``),
+  nftables (``nft*``) or Cilia with 10 ports (``flat``). Higher is better. For ``minimal``, it is
+  the minimal program's rate divided by Cilia's.
 """
 
 import argparse
@@ -57,7 +57,7 @@ from laboratory.turns import Turns, ratios
 PROGRAM_ROUNDS: Final = 60
 ROUNDS: Final = 15
 STREAMS: Final = 4
-"""Runs of throughput in a round: they scatter by tenths."""
+"""Multiplier for the rounds of throughput, whose results vary by tens of percent."""
 SECONDS: Final = 0.3
 GB: Final = 1e9
 Runs = dict[str, Callable[[], Sample]]
@@ -66,10 +66,10 @@ Samples = Mapping[str, Sequence[Sample]]
 
 def main() -> int:
     """Measure and print."""
-    parser = argparse.ArgumentParser(description="Measure the data plane beside its rivals.")
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="of each kind of traffic (default: %(default)s)")
-    parser.add_argument("--quick", action="store_true", help="only the programs, without traffic: some ten seconds")
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser = argparse.ArgumentParser(description="Compare the data plane with plain routing, nftables and VXLAN.")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="rounds per kind of traffic (default: %(default)s)")
+    parser.add_argument("--quick", action="store_true", help="time only the BPF programs (about 10 s)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     add_beside_flag(parser)
     arguments = parser.parse_args()
     turns = Turns()
@@ -81,7 +81,7 @@ def main() -> int:
 
 
 def measure_traffic(turns: Turns, rounds: int) -> Iterator[Figure]:
-    """Measure real packets, on one node, between two, and by the programs' own time."""
+    """Measure real traffic on one node and across two, and the time spent in the BPF programs."""
     with ExitStack() as stack:
         generator = stack.enter_context(compiled_generator())
         ours = stack.enter_context(our_cluster())
@@ -92,7 +92,7 @@ def measure_traffic(turns: Turns, rounds: int) -> Iterator[Figure]:
 
 
 def measure_one_node(ours: Ours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
-    """Put ours beside plain routing, nftables and the minimal program."""
+    """Compare Cilia with plain routing, nftables and the minimal program."""
     first = ENTRIES[0]
     ways = {"local" if count == first else f"local.{count}": ours.way(pod) for count, pod in ours.local.items()}
     layout = Layout(f"bench-{os.getpid()}-plain")
@@ -119,9 +119,7 @@ def measure_one_node(ours: Ours, generator: Generator, turns: Turns, rounds: int
 
 
 def ratios_on_one_node(kind: str, samples: Samples) -> Iterator[Figure]:
-    """Return ours beside plain routing, and with each number of ports beside nftables and ours with
-    the fewest.
-    """
+    """Yield Cilia's ratios to plain routing, to nftables, and to Cilia with the smallest policy."""
     yield ratio(f"local.{kind}.ratio", samples["local"], samples["plain"])
     for count in ENTRIES:
         same_size = samples["local" if count == ENTRIES[0] else f"local.{count}"]
@@ -132,7 +130,7 @@ def ratios_on_one_node(kind: str, samples: Samples) -> Iterator[Figure]:
 
 
 def measure_two_nodes(ours: Ours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
-    """Put ours beside plain VXLAN."""
+    """Compare Cilia with plain VXLAN."""
     with plain_vxlan(Layout(f"bench-{os.getpid()}-vxlan")) as plain, bare_programs(ours) as bare:
         ways = {"vxlan": ours.way(ours.remote), "plain_vxlan": plain}
 
@@ -153,7 +151,7 @@ def measure_two_nodes(ours: Ours, generator: Generator, turns: Turns, rounds: in
 
 
 def replaced(generator: Generator, ours: Ours, program: Program) -> Sample:
-    """Run requests and responses over a program in front of what the agent has at the pods."""
+    """Measure request-response traffic with another program attached in front of Cilia's."""
     with in_front(program, ours):
         return generator.run("rr", ours.way(ours.local[ENTRIES[0]]), SECONDS)
 

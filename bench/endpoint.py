@@ -1,7 +1,7 @@
-"""Times that users see: a pod connected, a policy in force, an agent restarted.
+"""Measures the time to connect a pod, to enforce a policy change, and to restart an agent.
 
-``python -m bench.endpoint [--json]``. The services' own rates come from bench.identity and
-bench.table.
+Run ``python -m bench.endpoint [--json]``. It also runs bench.identity and bench.table, and reports
+one figure of each.
 """
 
 import subprocess
@@ -60,9 +60,7 @@ def own_cluster() -> Iterator[LocalCluster]:
 
 
 def measure_policy(cluster: LocalCluster) -> list[Figure]:
-    """Change a policy that concerns pods on all nodes: until the last kernel holds it, counted as
-    bench.policy does.
-    """
+    """Time a policy change until all three nodes enforce it, by the method of bench.policy."""
     for number in range(1, 4):
         cluster.pod(f"node{number}", "bench", f"web{number}", {"app": "web"})
         cluster.pod(f"node{number}", "bench", f"client{number}", {"app": "client"})

@@ -42,8 +42,8 @@ table ip nat {
 def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description="Measure traffic through an uplink beside plain Linux.")
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="of each kind of traffic (default: %(default)s)")
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="rounds per kind of traffic (default: %(default)s)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     arguments = parser.parse_args()
     return report_until_interrupted(measure(arguments.rounds), as_json=arguments.json)
 

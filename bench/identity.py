@@ -1,9 +1,10 @@
-"""Rates of identities and of endpoints' rows written over the bus, each durable in etcd before the
-answer, and the time of a Deployment whose pods come all at once.
+"""Measures how fast the identity component allocates identities and stores endpoints.
 
-``cpu_us`` is the processor time of the service for each, whatever else runs here. One replica of
-each service, one broker and one etcd, all on this machine. Run: ``python -m bench.identity
-[--json]``.
+Requests go over NATS, and each write is durable in etcd before the response. The benchmark also
+times a Deployment whose pods all start together. ``cpu_us`` is the component's CPU time per
+request. NATS, etcd and one replica of each component run on this machine.
+
+Run ``python -m bench.identity [--json]``.
 """
 
 import asyncio
@@ -24,12 +25,12 @@ from laboratory.programs.services import Service, Stage
 from tests.services.ask import address_of, allocate, publish, register
 
 REQUESTERS: Final = 512
-"""Callers that each wait for an answer before they ask again."""
+"""Concurrent callers, each with one request in flight."""
 ROUNDS: Final = 5
 REQUESTS: Final = 4_000
 """Requests of one round."""
 BURST: Final = 2_000
-"""Pods of a Deployment that nobody knows yet."""
+"""Number of pods in a new Deployment."""
 NODES: Final = 10
 
 
@@ -68,8 +69,9 @@ async def measure(stage: Stage, nodes: Sequence[NodeName], identity: Service) ->
 
 
 async def create_pods(bus: Bus, members: Sequence[tuple[NodeName, Incarnation]], label: str) -> float:
-    """Create the pods of a Deployment that nobody knows yet, all at once, and return the time until
-    all have their rows; a refusal ends the run.
+    """Publish a new Deployment's pods concurrently, and return the seconds until all are stored.
+
+    A rejected request ends the benchmark.
     """
     subject = bus.subjects.request("identity", "publish")
 

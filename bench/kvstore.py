@@ -1,6 +1,6 @@
-"""Rates of the kvstore client on a real etcd on this disk: a write is an fsync, or a share of one.
+"""Measures the write, read and watch rates of Cilia's etcd client, against a real etcd with fsync.
 
-Run: ``python -m bench.kvstore [--json]``. Values have 200 bytes.
+Run ``python -m bench.kvstore [--json]``. Values are 200 bytes long.
 """
 
 import asyncio
@@ -34,9 +34,7 @@ def _new_key() -> str:
 
 
 async def _rate(work: Callable[[], Awaitable[object]], callers: int, times: int) -> float:
-    """Return how often ``work`` is done each second by ``callers``, who each wait for one before
-    the next.
-    """
+    """Return the calls of ``work`` per second, with ``callers`` calls in flight."""
 
     async def call() -> None:
         for _ in range(times):
@@ -48,7 +46,7 @@ async def _rate(work: Callable[[], Awaitable[object]], callers: int, times: int)
 
 
 async def measure_writes(etcd: Etcd, channel: Channel) -> list[Figure]:
-    """Measure puts one by one and by many callers, with group commit and past it, and creations."""
+    """Measure sequential puts, concurrent puts with and without group commit, and creations."""
 
     async def write() -> None:
         await etcd.put(_new_key(), VALUE)

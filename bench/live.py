@@ -1,7 +1,7 @@
-"""Cost of the programs under traffic, by kernel.bpf_stats, beside the minimal program.
+"""Measures the BPF run time per packet under real traffic, using kernel.bpf_stats.
 
-The minimal program is put in front of ours at the same pods' links, and learns the flows that ours
-have entered; what it doesn't know goes on to ours.
+The baseline is the minimal program (bpf/tests/minimal.c), attached in front of Cilia's on the same
+pods' links. It learns flows from Cilia's conntrack map, and passes unknown packets on to Cilia.
 """
 
 import json
@@ -30,9 +30,7 @@ SECONDS: Final = 0.5
 
 
 def measure_live(ours: Ours, generator: Generator, minimal: Program, turns: Turns, rounds: int) -> list[Figure]:
-    """Measure the mean of our program and of the minimal one, on one flow and among FLOWS in random
-    order.
-    """
+    """Time Cilia's program and the minimal one, with one flow and with FLOWS in random order."""
     way = ours.way(ours.local[ENTRIES[0]])
 
     def mean(program: Program, mode: str, flows: int) -> float:
@@ -74,7 +72,7 @@ def measure_live(ours: Ours, generator: Generator, minimal: Program, turns: Turn
 
 @contextmanager
 def minimal_program(ours: Ours) -> Iterator[Program]:
-    """Load the minimal program over the flows of the client's node, for the block."""
+    """Load the minimal program, sharing the conntrack maps of the client's node."""
     with ExitStack() as stack:
         sizes = dict.fromkeys((maps.CT4.name, maps.CT6.name, "minimal_flows"), FLOW_ENTRIES)
         loading = LoadOptions(max_entries=sizes, pin_directory=ours.cluster.layout.pins / NODE)
@@ -83,7 +81,7 @@ def minimal_program(ours: Ours) -> Iterator[Program]:
 
 @contextmanager
 def in_front(program: Program, ours: Ours) -> Iterator[None]:
-    """Have a program see first what the pods of the client's node send, for the block."""
+    """Attach a program ahead of Cilia's on the pods of the client's node, during the block."""
     pods = [ours.client, *ours.local.values()]
     with ExitStack() as stack:
         with inside(netns_path(ours.cluster.layout.namespace(NODE))):
@@ -95,7 +93,7 @@ def in_front(program: Program, ours: Ours) -> Iterator[None]:
 
 @contextmanager
 def statistics() -> Iterator[None]:
-    """Have the kernel take the time of every program for the block."""
+    """Enable kernel.bpf_stats_enabled during the block."""
     former = SWITCH.read_text()
     SWITCH.write_text("1")
     try:
@@ -106,9 +104,7 @@ def statistics() -> Iterator[None]:
 
 @contextmanager
 def from_pod(ours: Ours) -> Iterator[Program]:
-    """Open the program behind the pods of the client's node, for the block: the latest over that
-    node's flows.
-    """
+    """Open the newest ``from_pod`` program that uses the conntrack map of the client's node."""
     flows = open_map_info(ours.cluster.layout.pins / NODE / "cilia_ct4").id
     run = subprocess.run(["bpftool", "-j", "prog", "show"], stdout=subprocess.PIPE, check=True)
     found = [each for each in json.loads(run.stdout) if each.get("name") == "from_pod" and flows in each["map_ids"]]
@@ -123,12 +119,12 @@ class Spent(NamedTuple):
     runs: int
 
     def mean_since(self, former: "Spent") -> float:
-        """Return the ns of a run since then."""
+        """Return the mean ns per run since an earlier reading."""
         return (self.ns - former.ns) / (self.runs - former.runs)
 
 
 def spent(program: Program) -> Spent:
-    """Ask the kernel."""
+    """Read a program's statistics from its fdinfo."""
     lines = Path(f"/proc/self/fdinfo/{program.fileno()}").read_text().splitlines()
     said = dict(line.split(":", 1) for line in lines)
     return Spent(int(said["run_time_ns"]), int(said["run_cnt"]))

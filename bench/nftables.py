@@ -1,6 +1,4 @@
-"""Plain routing under an nftables rule set that allows what the policy does: so many ports, one
-rule each, and no more.
-"""
+"""The nftables baseline: plain routing, with one accept rule per port of Cilia's test policy."""
 
 import subprocess
 from collections.abc import Iterator
@@ -17,9 +15,9 @@ class Order(StrEnum):
     """Position of the rule that accepts what conntrack calls established."""
 
     STATE_FIRST = "state_first"
-    """Rule about state first, as firewalls have it: an established packet meets one rule."""
+    """The conntrack rule comes first, as is usual, so an established packet evaluates one rule."""
     RULES_FIRST = "rules_first"
-    """Rule about state last: an established packet meets as many as a new one."""
+    """The conntrack rule comes last, so every packet goes through the port rules."""
 
 
 @contextmanager

@@ -1,8 +1,7 @@
-"""Cost of many nodes to ipam: registrations all at once, heartbeats, and those after a pause of the
-bus.
+"""Measures ipam with many nodes: concurrent registration, heartbeats, recovery from a NATS stall.
 
-The nodes are the agents' own registration loops, 100 to a connection, against a real broker, etcd
-and ipam on this machine. Run: ``python -m bench.nodes [--quick] [--json]``.
+Each node is the agent's real registration loop, and 100 nodes share a connection. NATS, etcd and
+ipam are real. Run ``python -m bench.nodes [--quick] [--json]``.
 """
 
 import asyncio
@@ -37,7 +36,7 @@ PAUSE_SECONDS: Final = 15.0
 
 
 class Beats:
-    """Heartbeats on the bus: how many in each second, and whose."""
+    """Counts heartbeats per second, and records which nodes sent them."""
 
     def __init__(self) -> None:
         self.by_second: Counter[int] = Counter()
@@ -46,14 +45,14 @@ class Beats:
         self._decode = msgspec.json.Decoder(Heartbeat).decode
 
     async def hear(self, message: Msg) -> None:
-        """Count one."""
+        """Count a heartbeat."""
         self.by_second[int(time.monotonic())] += 1
         self.nodes.add(self._decode(message.data).node)
         if len(self.nodes) == NODES:
             self.complete.set()
 
     def forget(self) -> None:
-        """Begin anew."""
+        """Reset the counts."""
         self.by_second.clear()
         self.nodes.clear()
         self.complete.clear()

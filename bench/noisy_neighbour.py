@@ -1,26 +1,27 @@
-"""Floods of one pod, and what a neighbour on the same node notices: its rate of requests, its loss,
-and how long a change of policy takes.
+"""Measures how one pod's UDP flood affects its node: other pods' rate and loss, and policy changes.
 
-``python -m bench.noisy_neighbour [--quick] [--rounds N] [--json]``. Quiet moments and floods take
-turns within a round. Where requests are counted, the flood and both ends of them are pinned to one
-CPU, and the scheduler weighs the three alike, as it does three pods. Only one end runs at a time,
-so that a fair share gives them little more than half of the CPU.
+Run ``python -m bench.noisy_neighbour [--quick] [--rounds N] [--json]``. Each round has a quiet
+period and every flood. For request rates, the flood, client and server are pinned to one CPU with
+equal priority, like three pods. The client and server never run together, so their fair share is
+little more than half of the CPU.
 
-Floods: ``flows``, datagrams that each begin a flow; ``drops``, datagrams that policy denies;
-``dns``, queries from fresh ports to the resolver that the neighbour asks, through the node's
-address. ``loopback`` is the control: as ``flows``, but to the pod's own loopback device, where no
-program of ours sees it. It shows what the scheduler and the caches take, and is no worst flood.
+Floods:
 
-Figures, by name:
+- ``flows``: each datagram starts a new flow.
+- ``drops``: policy denies each datagram.
+- ``dns``: masqueraded queries from new ports, to the resolver that the other pod also uses.
+- ``loopback``: the control. It is like ``flows``, but stays on the pod's loopback device, where
+  Cilia does not see it. It shows the cost of sharing the CPU and its caches.
 
-- ``neighbour.FLOOD.rr.per_s``, ``neighbour.quiet.rr.per_s``: requests and responses in a second;
-  ``neighbour.FLOOD.rr.ratio``: beside the quiet rate.
-- ``neighbour.FLOOD.policy_realised.ms``: a change of policy from the request until the kernel holds
-  it, without what storing it takes; ``.ratio``: beside the quiet time.
-- ``neighbour.FLOOD.loss``: packets of an established flow, and queries from fresh ports, that were
-  not answered.
-- ``neighbour.rr.ratio``, ``neighbour.policy_realised.ratio``, ``neighbour.loss``: the worst of the
-  floods.
+Figures:
+
+- ``neighbour.FLOOD.rr.per_s``, ``neighbour.quiet.rr.per_s``: request-response rate.
+- ``neighbour.FLOOD.policy_realised.ms``: time until a policy change is enforced, excluding the
+  write to etcd.
+- ``neighbour.FLOOD.*.ratio``: either of these, divided by its quiet value.
+- ``neighbour.FLOOD.loss``: packets without a reply, on an established flow and from new ports.
+- ``neighbour.rr.ratio``, ``neighbour.policy_realised.ratio``: the worst flood's ratio.
+  ``neighbour.loss``: the sum over the floods. All three exclude the control.
 """
 
 import argparse
@@ -57,7 +58,7 @@ ROUNDS: Final = 8
 QUICK_ROUNDS: Final = 2
 SECONDS: Final = 0.5
 LOSS_SECONDS: Final = 20.0
-"""Time of a flood in which loss is counted: ``dns`` asks for more ports than a node has."""
+"""Duration of a loss measurement. In this time, ``dns`` needs more NAT ports than a node has."""
 QUICK_LOSS_SECONDS: Final = 4.0
 ADVANCE_SECONDS: Final = 0.5
 """Time for which a flood goes on before anything is measured."""
@@ -65,7 +66,7 @@ CHANGES: Final = 3
 """Changes of policy in a round."""
 ECHO, RESOLVER, CLOSED = 7, 53, 9
 OPEN: Final = (10_000, 60_000)
-"""Ports of the sink that are open, though nobody listens."""
+"""The ports of the sink pod that policy allows. No process listens on them."""
 QUERIES_PER_SECOND: Final = 4000
 POLICIES: Final = """
 apiVersion: cilium.io/v2
@@ -89,7 +90,7 @@ Flood = Callable[[], AbstractContextManager[None]]
 
 @dataclass(frozen=True, slots=True)
 class Neighbours:
-    """A node with a pod that floods, one that asks, and whom they ask."""
+    """A node with a flooding pod, a normal client, and the destinations of both."""
 
     cluster: LocalCluster
     noisy: Pod
@@ -99,10 +100,10 @@ class Neighbours:
     resolver: Machine
 
     def floods(self, cpu: int | None = None) -> dict[str, Flood]:
-        """Return what the noisy pod does, by name; nothing, to begin with.
+        """Return the floods by name, starting with the quiet baseline.
 
         Args:
-            cpu: Processor to do it on, with the priority that traffic has; None: as any process.
+            cpu: Pin the flood to this CPU, with the priority of the measured traffic.
         """
         return {
             QUIET: nullcontext,
@@ -123,10 +124,10 @@ class Neighbours:
 
 def main() -> int:
     """Measure and print."""
-    parser = argparse.ArgumentParser(description="Measure what a pod notices of its neighbour's flood.")
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="of each measurement (default: %(default)s)")
-    parser.add_argument("--quick", action="store_true", help="less of everything: under a minute")
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser = argparse.ArgumentParser(description="Measure how one pod's flood affects other pods on its node.")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="rounds per measurement (default: %(default)s)")
+    parser.add_argument("--quick", action="store_true", help="measure briefly (under a minute)")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     arguments = parser.parse_args()
     rounds = QUICK_ROUNDS if arguments.quick else arguments.rounds
     seconds = QUICK_LOSS_SECONDS if arguments.quick else LOSS_SECONDS
@@ -145,7 +146,7 @@ def measure(turns: Turns, rounds: int, loss_seconds: float) -> Iterator[Figure]:
 
 @contextmanager
 def neighbours() -> Iterator[Neighbours]:
-    """One node with all of them, policy in force, for the block."""
+    """Run one node with all the pods and their policies during the block."""
     cluster = LocalCluster.up(f"neighbour-{os.getpid()}", nodes=1, external_host=True)
     try:
         noisy, user, server, sink = (
@@ -160,7 +161,7 @@ def neighbours() -> Iterator[Neighbours]:
 
 
 def measure_requests(here: Neighbours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
-    """Measure the user's requests and responses in a second of time, whoever has the CPU."""
+    """Measure the client's transactions per wall-clock second."""
     way = Way(netns_path(here.user.network), netns_path(here.server.network), here.server.ipv4, PORT)
 
     def rate() -> float:
@@ -173,7 +174,7 @@ def measure_requests(here: Neighbours, generator: Generator, turns: Turns, round
 
 
 def measure_policy(here: Neighbours, turns: Turns, rounds: int) -> Iterator[Figure]:
-    """Measure changes of a policy that concerns neither of them."""
+    """Time changes of a policy that selects neither the flooding pod nor the client."""
     ports = count(1000)
 
     def realise() -> float:
@@ -189,7 +190,7 @@ def measure_policy(here: Neighbours, turns: Turns, rounds: int) -> Iterator[Figu
 
 
 def measure_loss(here: Neighbours, turns: Turns, seconds: float) -> Iterator[Figure]:
-    """Count what the user misses while the other pod floods."""
+    """Count the client's lost packets during each flood."""
     lost = turns.take("loss", during(here.floods(), lambda: asyncio.run(count_lost(here, seconds))), 1)
     yield from (summarize(f"neighbour.{name}.loss", "packets", each) for name, each in lost.items())
     yield summarize(
@@ -224,7 +225,7 @@ def during(floods: Mapping[str, Flood], measurement: Callable[[], S]) -> dict[st
 
 
 def beside_quiet(what: str, samples: Mapping[str, list[float]], *, is_rate: bool) -> Iterator[Figure]:
-    """Return each flood's figures beside the quiet ones, and the worst of them."""
+    """Yield each flood's ratio to the quiet baseline, and the worst ratio."""
     found = {
         name: summarize(f"neighbour.{name}.{what}.ratio", "ratio", ratios(each, samples[QUIET]))
         for name, each in samples.items()

@@ -1,6 +1,4 @@
-"""The data plane as it is shipped, under traffic: a local cluster whose agents wire the pods and
-fill the maps.
-"""
+"""Sets up Cilia's side of the traffic benchmarks: two nodes with real agents, pods and policies."""
 
 import os
 from collections.abc import Iterator, Sequence
@@ -18,9 +16,9 @@ from laboratory.policies import Policies
 ENTRIES: Final = (10, 1000, 10000)
 """Ports in a server's policy, of which traffic uses one; nftables gets as many rules."""
 FLOW_ENTRIES: Final = 1 << 19
-"""Room for the flows of ``flows`` within the client's share."""
+"""Conntrack capacity, large enough for the ``flows`` benchmark to fit in the client's quota."""
 PORTS_OF_A_RULE: Final = 40
-"""The language allows no more."""
+"""The maximum that one ``toPorts`` entry may list."""
 CLIENT_POLICY: Final = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
@@ -50,7 +48,7 @@ spec:
 
 @dataclass(frozen=True, slots=True)
 class Ours:
-    """Cluster with a client and servers: one for each of ENTRIES beside it, one on another node."""
+    """A client, a server on its node for each policy size in ENTRIES, and one on another node."""
 
     cluster: LocalCluster
     client: Pod
@@ -63,7 +61,7 @@ class Ours:
 
 
 class WrongPolicy(Exception):
-    """The kernel doesn't hold as many entries as the benchmark says."""
+    """The policy map does not have the number of entries that the benchmark expects."""
 
     def __init__(self, pod: Pod, wanted: int, found: int) -> None:
         super().__init__(f"{pod.name} has {found} entries for TCP in force instead of {wanted}")
@@ -71,7 +69,7 @@ class WrongPolicy(Exception):
 
 @contextmanager
 def our_cluster() -> Iterator[Ours]:
-    """Two nodes, with policy in force at both ends, for the block."""
+    """Run two nodes during the block, with policies on the client and the servers."""
     cluster = LocalCluster.up(f"bench-{os.getpid()}", nodes=2, agent_settings={"maps-conntrack": str(FLOW_ENTRIES)})
     try:
         client = cluster.pod("node1", "bench", "client", {"app": "client"})
@@ -88,12 +86,12 @@ def our_cluster() -> Iterator[Ours]:
 
 
 def ports(count: int) -> Sequence[int]:
-    """Return as many ports, none beside another; the servers' is in the middle."""
+    """Return ``count`` non-adjacent ports, with the servers' port in the middle."""
     return range(PORT - 3 * (count // 2), PORT + 3 * (count - count // 2), 3)
 
 
 def server_policy(count: int) -> str:
-    """Allow so many TCP ports, one by one."""
+    """Return a policy that lists ``count`` separate TCP ports."""
     lines = [SERVER_POLICY.format(count=count, port=PORT, last=PORT + FLOW_PORTS - 1)]
     for number, port in enumerate(ports(count)):
         if number % PORTS_OF_A_RULE == 0:

@@ -1,7 +1,8 @@
-"""Time to the web page's first picture, and its longest frame, on a cluster with 200 workloads.
+"""Measures the web page's time to first render and its longest frame, with 200 workloads.
 
-It needs Chromium (``tools/bootstrap browser``), which draws without a graphics card here. The relay
-sorts flows 20 times a second; a script in the page deals their updates out again over 60 times.
+It needs Chromium (``tools/bootstrap browser``), which runs without a GPU here. The relay sorts
+flows 20 times per second. An injected script splits these batches into more than 60 updates per
+second.
 """
 
 import argparse
@@ -93,8 +94,8 @@ def measure(rounds: int) -> Iterator[Figure]:
 def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--json", action="store_true", help="a line of JSON for each figure")
-    parser.add_argument("--quick", action="store_true", help="3 rounds in place of 9")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
+    parser.add_argument("--quick", action="store_true", help="run 3 rounds instead of 9")
     arguments = parser.parse_args()
     return report_until_interrupted(measure(3 if arguments.quick else 9), as_json=arguments.json)
 

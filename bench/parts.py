@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from bench.report import Figure, report_until_interrupted
 
 Parts = Mapping[str, Callable[[bool], Iterator[Figure]]]
-"""Name -> measurement, which is told whether it is to be quick."""
+"""The measurement of each part, by name. Its argument is True for ``--quick``."""
 
 
 def measure_parts(description: str, parts: Parts, *, quick: str) -> int:
@@ -19,7 +19,7 @@ def measure_parts(description: str, parts: Parts, *, quick: str) -> int:
     parser = argparse.ArgumentParser(description=description.partition("\n")[0])
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(parts)} (default: all)")
     parser.add_argument("--quick", action="store_true", help=quick)
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     arguments = parser.parse_args()
     for unknown in set(arguments.parts) - parts.keys():
         parser.error(f"no part {unknown!r}; there are: {', '.join(parts)}")

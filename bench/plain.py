@@ -7,8 +7,8 @@
 
     pod a --- node1 --- vxlan --- eth0 --- bridge --- eth0 --- vxlan --- node2 --- pod b      VXLAN
 
-Namespaces and underlay are made by what makes those of a local cluster; neighbours are known in
-advance, as there.
+The namespaces and the underlay are created by the same code as a local cluster's. Neighbour entries
+are static, as they are there.
 """
 
 import subprocess
@@ -48,7 +48,7 @@ class PlainNode:
         return self.layout.namespace(self.name)
 
     def add_pod(self, number: int) -> None:
-        """Connect a pod the way the agent does, but for programs."""
+        """Connect a pod as the agent does, but without BPF programs."""
         pod, device = self.pod(number), f"lxc{number}"
         create_namespace(pod)
         ip(
@@ -68,7 +68,7 @@ class PlainNode:
         )
 
     def add_vxlan(self, number: int, underlay: str, peer: int, peer_underlay: str) -> None:
-        """Lead to a pod of another node by VXLAN; without a UDP checksum, as the agent's."""
+        """Route to a remote pod over VXLAN, without UDP checksums, as the agent does."""
         ip(
             self.namespace,
             f"link add vxlan mtu {self.mtu_bytes} address {mac(number)} type vxlan id {VNI} dstport {VXLAN_PORT} "
@@ -144,5 +144,5 @@ def removed_after(layout: Layout, name: str) -> Iterator[None]:
 
 
 def ip(namespace: str, *commands: str) -> None:
-    """Have iproute2 carry commands out in a namespace."""
+    """Run a batch of ``ip`` commands in a namespace."""
     subprocess.run(["ip", "-n", namespace, "-batch", "-"], input="\n".join(commands), text=True, check=True)

@@ -1,7 +1,7 @@
-"""Cost of policy: in the service at scale, until kernels hold it, for packets, for 1,000 agents.
+"""Runs all policy benchmarks: resolution at scale, time to enforcement, fan-out to 1,000 agents.
 
-``python -m bench.policy [--json] [--quick]``; some three minutes. ``--quick``: only the
-service, its replicas with fewer policies.
+``python -m bench.policy [--json] [--quick]`` takes about three minutes. ``--quick`` measures only
+the policy component, and gives its replicas fewer policies.
 """
 
 import sys

@@ -1,9 +1,8 @@
-"""A change that concerns 1,000 agents: real service, kvstore and broker, agents that mirror and
-acknowledge without a kernel.
+"""Measures how fast a policy change reaches 1,000 simulated agents.
 
-The agents live in a process of their own, with a connection each. What a node takes comes from the
-service's own record of the acknowledgements: from the acceptance of the change to the moment when
-the agent has it.
+The components, etcd and NATS are real. The agents only receive and acknowledge changes, without a
+kernel. They run in a separate process, with one connection each. The times come from the policy
+component's record of acknowledgements, and run from accepting a change until an agent has it.
 """
 
 import asyncio
@@ -41,7 +40,7 @@ Subscriber = TableSubscriber[SubjectKey, PolicyEntry]
 
 
 async def _acknowledge(bus: Bus, node: NodeName, subscriber: Subscriber) -> None:
-    """Tell of each change at once, until cancelled."""
+    """Acknowledge each change immediately, until cancelled."""
     async for changes in subscriber.changes():
         subjects = {Identity(int(each.shard)): Revision(each.sequence) for each in changes}
         message = Acknowledgement(node, subjects, 1, time.time_ns())
@@ -68,7 +67,7 @@ async def _run_agents(url: str, shard: str, pipe: Connection) -> None:
 
 
 def run_agents(url: str, shard: str, pipe: Connection) -> None:
-    """Entry of the agents' process."""
+    """Entry point of the agents' process."""
     uvloop.run(_run_agents(url, shard, pipe))
 
 

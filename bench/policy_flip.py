@@ -1,5 +1,6 @@
-"""From denied to allowed, as packets see it: a datagram every 0.2 ms from a pod on one node to a
-pod on another.
+"""Measures the time from applying an allow rule until the first packet gets through.
+
+A pod sends a datagram every 0.2 ms to a pod on another node.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ FLIPS: Final = 50
 UDP_PORT: Final = 5353
 SEND_SECONDS: Final = 0.0002
 QUIET_SECONDS: Final = 0.05
-"""Silence after a denial, for what was under way then."""
+"""Delay after a denial, so that packets in flight can arrive."""
 
 
 @contextmanager
@@ -64,11 +65,11 @@ def _drain(incoming: socket.socket) -> None:
 async def measure_flip(
     client: Pod, server: Pod, *, deny: Callable[[], Awaitable[None]], allow: Callable[[], Awaitable[None]]
 ) -> Figure:
-    """Measure from the start of the request that allows until the first datagram has come through.
+    """Measure from the start of the allowing request until the first datagram arrives.
 
     Args:
-        deny: Returns when it is in force.
-        allow: The request; what it waits for is no part of the figure.
+        deny: Denies the traffic, and returns once that is enforced.
+        allow: Sends the request. The time at which it returns does not affect the figure.
     """
     incoming = server.listen(UDP_PORT, socket.SOCK_DGRAM)
     times = []
@@ -77,12 +78,12 @@ async def measure_flip(
             await deny()
             await asyncio.sleep(QUIET_SECONDS)
             _drain(incoming)
-            assert await asyncio.to_thread(_first_arrival, incoming, QUIET_SECONDS) is None, "denied, and yet it came"
+            assert await asyncio.to_thread(_first_arrival, incoming, QUIET_SECONDS) is None, "a denied packet arrived"
             arrival = asyncio.create_task(asyncio.to_thread(_first_arrival, incoming, 5.0))
             await asyncio.sleep(0.005)
             started = time.monotonic()
             await allow()
             arrived = await arrival
-            assert arrived is not None, "allowed, and nothing came"
+            assert arrived is not None, "no packet arrived after the policy allowed it"
             times.append((arrived - started) * 1e3)
     return summarize("policy.flip.udp.ms", "ms", times)

@@ -1,6 +1,4 @@
-"""Policy on real nodes: from the acceptance of a change until kernels hold it, and until a packet
-notices.
-"""
+"""Times policy changes on three real nodes, until the maps are written and a packet passes."""
 
 import asyncio
 import time
@@ -25,8 +23,8 @@ PODS: Final = 100
 """Number of pods on one node, each with an identity of its own."""
 CHANGES: Final = 100
 PAUSE_SECONDS: Final = 0.05
-"""Between two changes: what the last one replaced is cleaned up by then, after one or two grace
-periods of RCU.
+"""Delay between changes, in which replaced entries are removed after one or two RCU grace
+periods.
 """
 POLICY: Final = """
 apiVersion: cilium.io/v2
@@ -61,7 +59,7 @@ def measure_nodes() -> list[Figure]:
         for node in ("node1", "node2", "node3"):
             cluster.pod(node, "bench", f"client-{node}", {"app": "client"})
             cluster.pod(node, "bench", f"spread-{node}", {"app": "spread", "spread": "yes"})
-        with ThreadPoolExecutor(1) as thread:  # it stays beside etcd and NATS, where the bus may connect again
+        with ThreadPoolExecutor(1) as thread:  # it stays in NATS's network namespace, for reconnects
             return thread.submit(lambda: asyncio.run(_measure(cluster))).result()
 
 
@@ -81,11 +79,11 @@ async def _measure(cluster: LocalCluster) -> list[Figure]:
 async def measure_realised(
     bus: Bus, label: str, endpoints: int, name: str, pause_seconds: float = PAUSE_SECONDS
 ) -> list[Figure]:
-    """Change the one rule of pods with a label: until the last kernel holds it, and until the
-    caller is told so.
+    """Time changes to the policy of pods with a label, until the last node enforces them.
 
-    Counted from when the kvstore has the change, as Cilium's figures begin with the policy's
-    import; and as well from the request's acceptance, which includes storing it.
+    ``ms`` starts when etcd has stored the change, because Cilium's figures start at policy import.
+    ``accepted_ms`` starts when the request is accepted, so it includes the write to etcd.
+    ``told_ms`` is the total time that the caller waits.
     """
     realised, accepted, told = [], [], []
     for _ in range(CHANGES):
@@ -113,7 +111,7 @@ async def apply(bus: Bus, label: str, port: int) -> PoliciesChanged:
 
 
 async def change(bus: Bus, label: str, port: int) -> Realised:
-    """Do so, and wait until it is in force."""
+    """Call :func:`apply`, and wait until all nodes enforce the change."""
     changed = await apply(bus, label, port)
     wait = WaitRealised(changed.revision, 5.0)
     return await bus.request(bus.subjects.request("policy", "wait"), wait, Realised, timeout=10.0)

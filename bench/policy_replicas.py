@@ -1,8 +1,8 @@
-"""Two replicas of the policy service under many distinct policies: real servers, no kernels.
+"""Measures two replicas of the policy component with many distinct policies, without agents.
 
-Each of N identities has a policy of its own that lets all N in, at a port of its own: N x N entries
-in all. What is measured is how long a replica kept its health endpoint waiting, and when the last
-subject's change had reached a subscriber.
+etcd and NATS are real. Each of N identities has a policy that allows all N identities on a
+different port, which gives N x N entries. The figures are the time until a change has reached all
+subscribers, and the slowest response of each replica's health endpoint meanwhile.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ T = TypeVar("T")
 
 
 def document(name: str, app: str, port: int) -> str:
-    """Let everybody of the namespace reach a port of an application; empty: of all."""
+    """Return a policy that opens a port to the namespace. An empty ``app`` selects all pods."""
     labels = {"matchLabels": {"app": app}} if app else {}
     rule = {"fromEndpoints": [{}], "toPorts": [{"ports": [{"port": str(port), "protocol": "TCP"}]}]}
     body = {
@@ -64,9 +64,7 @@ def document(name: str, app: str, port: int) -> str:
 
 
 class Health:
-    """Longest time for which a replica's health endpoint let somebody wait, who has nothing else to
-    do: a process of its own.
-    """
+    """Polls a replica's health endpoint from a separate process, to find its slowest response."""
 
     def __init__(self, port: int) -> None:
         self._pipe, there = multiprocessing.Pipe()
@@ -75,7 +73,7 @@ class Health:
         self._process.start()
 
     async def wait_ready(self) -> None:
-        """Wait until the replica says that it can do its work."""
+        """Wait until the replica reports that it is healthy."""
         await asyncio.to_thread(self._pipe.recv)
 
     def take(self) -> float:
@@ -84,13 +82,13 @@ class Health:
         return float(self._pipe.recv()) * 1e3
 
     def close(self) -> None:
-        """Cease to ask."""
+        """Stop polling."""
         self._process.terminate()
         self._process.join()
 
 
 def watch_health(port: int, pipe: Connection) -> None:
-    """Entry of the process that asks a replica time and again."""
+    """Entry point of the polling process."""
     longest, is_ready = 0.0, False
     while True:
         if pipe.poll(0.005):
@@ -101,9 +99,9 @@ def watch_health(port: int, pipe: Connection) -> None:
         try:
             with urlopen(f"http://127.0.0.1:{port}/healthz", timeout=MAX_SECONDS):
                 pass
-        except HTTPError:  # it has begun, and can't do its work yet
+        except HTTPError:  # listening, but not ready yet
             pass
-        except OSError:  # it starts
+        except OSError:  # not listening yet
             continue
         else:
             if not is_ready:
@@ -113,7 +111,7 @@ def watch_health(port: int, pipe: Connection) -> None:
 
 
 class Arrivals:
-    """Sequences of subjects' shards, as they reach subscribers."""
+    """The latest sequence number that subscribers have received for each identity's policy."""
 
     def __init__(self) -> None:
         self._sequences: dict[str, int] = {}
@@ -207,9 +205,7 @@ async def measure_replicas(*, quick: bool) -> list[Figure]:
 
 @asynccontextmanager
 async def _subscribe(url: str, size: int) -> AsyncIterator[Arrivals]:
-    """Hear all subjects over several connections, as nodes do: one alone would be too slow for the
-    server.
-    """
+    """Subscribe to all identities over several connections, since one would be a slow consumer."""
     arrivals = Arrivals()
     async with AsyncExitStack() as stack:
         for first in range(CONNECTIONS):
@@ -281,7 +277,7 @@ async def _measure_beside_pods(stage: Stage, change: Callable[[], Awaitable[None
 
 
 def fill_nodes(url: str, pipe: Connection) -> None:
-    """Entry of the process that creates the pods."""
+    """Entry point of the process that creates the pods."""
     uvloop.run(_fill_nodes(url, pipe))
 
 

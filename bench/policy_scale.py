@@ -1,8 +1,8 @@
-"""Policy service at 1,000 policies, 10,000 identities and 200 ports: engine and table, no bus.
+"""Measures policy resolution with 1,000 policies, 10,000 identities and 200 ports, without NATS.
 
-Each policy selects an application (10 identities) and lets a team (100 identities) reach 200 ports
-that have no common prefix. Written out that is 20,000 entries for each of 10,000 subjects, 200
-million in all. A process of its own, so that its memory is that of this alone.
+Each policy selects an application (10 identities), and allows a team (100 identities) on 200 ports
+that share no prefix. Fully expanded, that is 20,000 entries for each of 10,000 identities, or 200
+million. It runs in a separate process, so that the memory figures include nothing else.
 """
 
 import json
@@ -60,20 +60,20 @@ def everybody(number: int, ports: Sequence[int]) -> PolicyEvent:
 
 
 def identity(number: int) -> IdentityEvent:
-    """A version of an application; teams go across."""
+    """Return the identity of one version of an application. A team spans several applications."""
     texts = (f"k8s:app=a{number % POLICIES}", f"k8s:team=t{number // 10 % TEAMS}", f"k8s:version=v{number}", NAMESPACE)
     return IdentityEvent(Identity(256 + number), parse_labels(texts))
 
 
 def endpoint(number: int) -> EndpointEvent:
-    """A pod of it, on one of 100 nodes."""
+    """Return a pod with the identity of the same number, on one of 100 nodes."""
     key = EndpointKey(NodeName(f"n{number % 100}"), EndpointId(number // 100 + 1))
     address = f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
     return EndpointEvent(key, Endpoint(key.node, key.id, Identity(256 + number), address))
 
 
 class Service:
-    """The resolver and the table behind it, as the mirror drives them."""
+    """The policy component's resolver and change log, without I/O."""
 
     def __init__(self) -> None:
         self.resolver = EngineResolver(ParseCache(), Options())
@@ -87,7 +87,7 @@ class Service:
         self.changelog.lead(0)
 
     def change(self, *events: Event) -> float:
-        """Take a revision up to the encoded messages; returns its milliseconds."""
+        """Resolve one revision and encode its messages; return the duration in ms."""
         started = time.perf_counter()
         difference = self.resolver.take(events)
         upserts = {key: row for key, row in difference.rows.items() if row is not None}
@@ -104,7 +104,7 @@ def _rss_mb() -> float:
 
 
 def measure(pipe: Connection) -> None:
-    """Entry of the process."""
+    """Entry point of the process."""
     picked = random.Random(1)
     ports = sorted(picked.sample(range(1024, 65_536), PORTS))
     others = sorted(picked.sample(range(1024, 65_536), PORTS))

@@ -1,8 +1,8 @@
-"""Cost of a packet in the programs, by BPF_PROG_TEST_RUN, beside an empty and a minimal one.
+"""Times the BPF programs per packet with BPF_PROG_TEST_RUN, against an empty and a minimal program.
 
-Reports have the budgets that agents give them, but for those figures that are to have one for each
-packet. Masquerading is measured on a mapping that maps a pod's address and port to themselves, so
-that a repeated run finds the packet as it was.
+Only ``drop_flood`` uses the agent's default event rate limits; in the other figures, no event is
+suppressed. Masquerading uses two NAT entries that swap two ports of a pod, so that each repetition
+finds a packet to rewrite.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -32,11 +32,11 @@ SYN, ACK = 0x02, 0x10
 CLIENT_PORT: Final = 40_000
 OTHER_PORT: Final = CLIENT_PORT + 1
 PORTS: Final = (80, 81)
-"""Ports of the server; the second takes the flows that the first has no port for."""
+"""The server's ports. Two are needed because FLOWS exceeds the number of source ports."""
 DENIED: Final = 82
 UNLIMITED: Final = 1_000_000
 LIMITS: Final = {"event_rate": 500, "event_burst": 2000, "node_event_rate": 4000, "node_event_burst": 16000}
-"""Budgets of reports as agents set them by default."""
+"""The agent's default rate limits for events."""
 SHIPPED: Final = {
     "ticks_per_second": TICKS_PER_SECOND,
     "trace_ticks": 5 * TICKS_PER_SECOND,
@@ -47,7 +47,7 @@ SHIPPED: Final = {
     "node_event_rate": UNLIMITED,
     "node_event_burst": 4 * UNLIMITED,
 }
-"""Configuration as agents set it, but for budgets that no run exceeds."""
+"""The agent's configuration, but with event rate limits that no run reaches."""
 BESIDE_MINIMAL: Final = (
     "forward",
     "reply",
@@ -59,7 +59,7 @@ BESIDE_MINIMAL: Final = (
     "drop_flood",
     "snat",
 )
-"""Figures that are told as ratios to the minimal program, too."""
+"""Figures that are also reported as a ratio to the minimal program."""
 
 
 def tcp(source: Pod, destination: Pod, source_port: int, destination_port: int, flags: int = ACK) -> bytes:
@@ -92,9 +92,7 @@ def prepare(here: Node) -> None:
 
 
 def map_to_itself(here: Node) -> bytes:
-    """Have two of A's flows to the world masqueraded, each as the other, so that a frame that was
-    rewritten is one to be rewritten; return a packet of one.
-    """
+    """Add NAT entries that turn two of pod A's flows into each other; return a packet of one."""
     ports = CLIENT_PORT, OTHER_PORT
     for own, outside in (ports, ports[::-1]):
         key = NatKey(mapped(W.address), mapped(A.address), PORTS[0], own, TCP, 0)
@@ -152,7 +150,7 @@ def floors(here: Node, stack: ExitStack) -> Subjects:
 
 
 def among_many(here: Node) -> Subjects:
-    """Make FLOWS flows, and return what is measured among them in random order."""
+    """Create FLOWS flows, and return measurements that visit them in random order."""
     packet = tcp(A, B, CLIENT_PORT, PORTS[0])
     here.run("scattered_from_pod", tcp(A, B, CLIENT_PORT, PORTS[0], SYN), "lxc1", FLOWS)
     here.run("random_minimal", packet, "lxc1", 10 * FLOWS)  # it learns them
@@ -163,7 +161,7 @@ def among_many(here: Node) -> Subjects:
 
 
 def runs(here: Node, program: str, device: str, packet: bytes, repeat: int = REPEAT) -> Callable[[], float]:
-    """Return the measurement of a program on a packet; it takes the events off the ring, too."""
+    """Return a function that times a program on a packet, and then drains the event ring."""
 
     def measure() -> float:
         duration_ns = here.run(program, packet, device, repeat).duration_ns

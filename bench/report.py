@@ -1,4 +1,4 @@
-"""Figures of a benchmark: a table for people, one JSON object a line for machines (``--json``)."""
+"""Prints benchmark results as a table, or as one JSON object per line with ``--json``."""
 
 import signal
 import sys
@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Struct
 
 WIDTH: Final = 56
-"""Columns of a name."""
+"""Width of the name column."""
 
 
 class Figure(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -25,7 +25,7 @@ class Figure(Struct, frozen=True, kw_only=True, omit_defaults=True):
     unit: str
     low: float
     high: float
-    """Spread of the samples: least and greatest."""
+    """Minimum and maximum of the samples."""
     n: int
     """Number of samples."""
     note: str = ""
@@ -33,12 +33,12 @@ class Figure(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def summarize(name: str, unit: str, samples: Sequence[float]) -> Figure:
-    """Return the figure of some samples: median, least, greatest."""
+    """Return the median, minimum and maximum of some samples."""
     return Figure(name=name, value=median(samples), unit=unit, low=min(samples), high=max(samples), n=len(samples))
 
 
 def report(figures: Iterable[Figure], *, as_json: bool = "--json" in sys.argv) -> None:
-    """Print each figure as soon as it is there."""
+    """Print each figure as soon as it is measured."""
     for each in figures:
         if as_json:
             print(msgspec.json.encode(each).decode(), flush=True)
@@ -49,16 +49,11 @@ def report(figures: Iterable[Figure], *, as_json: bool = "--json" in sys.argv) -
 
 
 def report_until_interrupted(figures: Iterable[Figure], *, as_json: bool) -> int:
-    """Print each figure as soon as it is there; ^C and SIGTERM end the run and keep what was
-    measured.
-
-    Returns:
-        The exit code.
-    """
+    """Print figures as they are measured, until done, Ctrl-C or SIGTERM. Return the exit code."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         report(figures, as_json=as_json)
     except KeyboardInterrupt:
-        print("interrupted; what was measured stands above", file=sys.stderr)
+        print("interrupted; the figures so far are above", file=sys.stderr)
         return 128 + signal.SIGINT
     return 0

@@ -1,7 +1,7 @@
-"""Deterministic simulation: the real services and agents through random histories, with faults.
+"""Runs the real control plane and agents through random fault scenarios, on a virtual clock.
 
-Run: ``python -m bench.simulation [--seeds N] [--minutes M] [--json] [--quick]``. A seed that fails
-is told with its history, made short, and the end of its trace; ``--seed S`` replays it exactly.
+Run ``python -m bench.simulation [--seeds N] [--minutes M] [--json] [--quick]``. For a failing seed,
+it prints a minimised scenario and the end of the trace. ``--seed S`` replays a seed exactly.
 """
 
 import argparse
@@ -27,9 +27,9 @@ QUICK_SEEDS, QUICK_MINUTES = 200, 1.0
 PROGRESS_SECONDS: Final = 30.0
 SHRINKING_TRIES: Final = 40
 SHRINKING_HEAL_SECONDS: Final = 15.0
-"""Time to heal while a history is made short; what is left is tried with all of it."""
+"""Convergence timeout while a scenario is minimised. The result is rerun with the full timeout."""
 SEEDS_OF_A_PROCESS: Final = 20
-"""Seeds after which a process is replaced, with what its simulations left in memory."""
+"""A worker process is replaced after this many seeds, to free the memory that they leave behind."""
 
 
 def run_seed(seed: int, minutes: float, until: float = math.inf) -> tuple[int, Outcome | None]:
@@ -38,7 +38,7 @@ def run_seed(seed: int, minutes: float, until: float = math.inf) -> tuple[int, O
 
 
 def explain(seed: int, outcome: Outcome, history: tuple[Act, ...]) -> str:
-    """Return by which acts a seed fails, and what was last."""
+    """Return a failing seed's minimised scenario and the end of its trace."""
 
     def fails(acts: Sequence[Act]) -> bool:
         return bool(simulate(seed, acts, heal_seconds=SHRINKING_HEAL_SECONDS).failure)
@@ -51,10 +51,10 @@ def explain(seed: int, outcome: Outcome, history: tuple[Act, ...]) -> str:
 
 
 def measure(seeds: range, minutes: float, limit_seconds: float = math.inf) -> Iterator[Figure]:
-    """Simulate seeds on all processors, tell those that fail, and yield the figures.
+    """Simulate seeds on all CPUs, print the failures, and yield the figures.
 
     Args:
-        limit_seconds: Time after which no other seed is begun.
+        limit_seconds: No further seed starts after this time.
     """
     began, seconds, done, failed = time.monotonic(), 0.0, 0, 0
     told, interrupted = began, False
@@ -87,7 +87,7 @@ def measure(seeds: range, minutes: float, limit_seconds: float = math.inf) -> It
 
 
 def _pool() -> Pool:
-    # no ProcessPoolExecutor: of Python 3.11 it hangs when it replaces a process
+    # ProcessPoolExecutor hangs in Python 3.11 when it replaces a worker.
     return get_context("spawn").Pool(
         os.cpu_count(), signal.signal, (signal.SIGINT, signal.SIG_IGN), maxtasksperchild=SEEDS_OF_A_PROCESS
     )
@@ -106,12 +106,12 @@ def main() -> int:
     """Run the benchmark; returns the exit code: 1 if a seed failed."""
     parser = argparse.ArgumentParser(prog="bench.simulation", description=__doc__)
     parser.add_argument("--quick", action="store_true", help=f"{QUICK_SEEDS} seeds of {QUICK_MINUTES:g} minute")
-    parser.add_argument("--seeds", type=int, help="how many")
-    parser.add_argument("--first", type=int, default=0, help="the first of them")
-    parser.add_argument("--minutes", type=float, help="virtual time of each")
-    parser.add_argument("--seed", type=int, help="replay this one, with its trace")
-    parser.add_argument("--seconds", type=float, default=math.inf, help="time after which no other seed is begun")
-    parser.add_argument("--json", action="store_true", help="one figure a line, as JSON")
+    parser.add_argument("--seeds", type=int, help="number of seeds to run")
+    parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
+    parser.add_argument("--minutes", type=float, help="virtual minutes per seed")
+    parser.add_argument("--seed", type=int, help="replay this seed, and print its trace")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="start no new seed after this many seconds")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     arguments = parser.parse_args()
     minutes = arguments.minutes or (QUICK_MINUTES if arguments.quick else MINUTES)
     if arguments.seed is not None:

@@ -1,4 +1,4 @@
-"""Servers for the benchmarks of services: a durable etcd and a broker, and connections to both."""
+"""Starts NATS and an etcd with fsync for the control-plane benchmarks, and connects to both."""
 
 import tempfile
 from collections.abc import AsyncIterator

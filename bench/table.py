@@ -1,7 +1,7 @@
-"""Times until a table's change, and a whole table, have reached many agents.
+"""Measures how fast a replicated table's deltas and snapshots reach many subscribers over NATS.
 
-The agents live in a process of their own, with a connection each; the owner and the clock that both
-read (CLOCK_MONOTONIC, one machine) in this one. Run: ``python -m bench.table [--json]``.
+For deltas, the subscribers run in a second process, with one connection each. Both processes read
+the same CLOCK_MONOTONIC. Run ``python -m bench.table [--json]``.
 """
 
 import asyncio
@@ -45,9 +45,7 @@ def endpoint(number: int, version: int = 0) -> tuple[EndpointKey, Endpoint]:
 
 
 async def _run_agents(url: str, pipe: Connection) -> None:
-    """Run the agents; after ``sequence`` from the pipe, answer when the last of them has it in its
-    rows.
-    """
+    """Run the agents. For each sequence number from the pipe, reply once all have applied it."""
     shard = ENDPOINTS.shard(endpoint(0)[0])
     async with AsyncExitStack() as stack:
         agents: list[Subscriber] = []
@@ -77,7 +75,7 @@ async def _applied(agent: Subscriber, shard: str, sequence: int) -> None:
 
 
 def run_agents(url: str, pipe: Connection) -> None:
-    """Entry of the agents' process."""
+    """Entry point of the agents' process."""
     uvloop.run(_run_agents(url, pipe))
 
 
@@ -136,9 +134,7 @@ async def _once(
 
 
 async def measure_snapshot(url: str) -> list[Figure]:
-    """Measure a whole table to one subscriber, rows already encoded (the second to ask), both ends
-    in this process.
-    """
+    """Time a snapshot to one subscriber in this process, with the rows already encoded."""
     rates = []
     async with connect_bus(BusConfig(urls=(url,)), cluster="bench2", name="owner") as bus:
         publisher = TablePublisher(bus, ENDPOINTS)
@@ -161,9 +157,7 @@ async def measure_snapshot(url: str) -> list[Figure]:
 
 
 async def measure_cold_start(url: str) -> list[Figure]:
-    """Measure until 5,000 agents that ask at once have the table of 5,000 nodes, 500 at a time, and
-    what that sends.
-    """
+    """Measure the time and bytes to send a table of 5,000 nodes to 5,000 agents, 500 at a time."""
     async with (
         connect_bus(BusConfig(urls=(url,)), cluster="bench3", name="owner") as bus,
         connect_bus(BusConfig(urls=(url,)), cluster="bench3", name="agents") as mine,

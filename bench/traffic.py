@@ -1,5 +1,6 @@
-"""Traffic between network namespaces, made and measured by bench/native/traffic.c: nothing of it
-waits for Python.
+"""Compiles and runs bench/native/traffic.c, the traffic generator between network namespaces.
+
+The C program also takes the measurements, so that Python's speed does not affect them.
 """
 
 import os
@@ -18,10 +19,10 @@ from tools.build import CC_FLAGS
 
 SOURCE: Final = Path(__file__).parent / "native" / "traffic.c"
 PORT: Final = 20000
-"""Port of servers; ``flows`` takes the 99 behind it, too."""
+"""The servers' port. Mode ``flows`` also uses the next 99."""
 FLOW_PORTS: Final = 100
 CPU: Final = 0
-"""Processor of both ends, and of all between them."""
+"""The CPU that runs the client, the server and all packet processing."""
 HIGHEST: Final = -20
 UNDISTURBED: Final = 0.97
 """Share of the CPU that traffic must have had; a run that had less is repeated."""
@@ -32,19 +33,17 @@ class Sample(Struct, frozen=True):
     """Sample of one run."""
 
     count: int
-    """Transactions; of a stream, bytes that arrived."""
+    """Number of transactions, or for a stream, bytes received."""
     seconds: float
     cpu_seconds: float
-    """Time of client, server and ksoftirqd; others took the rest of ``seconds``."""
+    """CPU time of the client, the server and ksoftirqd."""
     p50_ns: int
     """Latency of a transaction; 0 for a stream."""
     p99_ns: int
 
     @property
     def per_second(self) -> float:
-        """Transactions, or bytes, in a second of the CPU's time: what others take of it is left
-        out.
-        """
+        """Transactions or bytes per second of ``cpu_seconds``, which excludes other processes."""
         return self.count / self.cpu_seconds
 
 
@@ -70,7 +69,7 @@ class Generator:
 
     program: Path
     softirqs: int
-    """Process number of the kernel thread that handles the interrupts of CPU which pile up."""
+    """PID of the CPU's ksoftirqd thread."""
 
     def run(
         self,
@@ -82,16 +81,16 @@ class Generator:
         at_start: Callable[[], None] = lambda: None,
         shares_cpu: bool = False,
     ) -> Sample:
-        """Run traffic one way.
+        """Run traffic over one path.
 
         Args:
-            mode: ``rr``, ``apart``, ``crr``, ``many``, ``stream`` or ``flows``; see the program.
-            flows: For ``flows``, how many.
-            at_start: Called once the measured time has begun, of each try.
-            shares_cpu: Others are meant to have a part of the CPU.
+            mode: ``rr``, ``apart``, ``crr``, ``many``, ``stream`` or ``flows``; see traffic.c.
+            flows: Number of flows in mode ``flows``.
+            at_start: Called in each attempt, when the measurement starts.
+            shares_cpu: Accept a run in which other processes used the CPU, instead of repeating it.
 
         Raises:
-            TrafficFailed: It didn't run to its end; the program says why on stderr.
+            TrafficFailed: The generator failed, and printed the reason to stderr.
         """
         numbers = (way.port, seconds, CPU, self.softirqs, flows)
         command = [str(part) for part in (self.program, mode, way.client, way.server, way.address, *numbers)]
@@ -114,7 +113,7 @@ def _run(command: list[str], at_start: Callable[[], None]) -> Sample:
 
 
 class TrafficFailed(Exception):
-    """Traffic didn't run to its end."""
+    """The traffic generator exited with an error."""
 
     def __init__(self, command: list[str]) -> None:
         super().__init__(f"failed: {' '.join(command)}")
@@ -122,11 +121,9 @@ class TrafficFailed(Exception):
 
 @contextmanager
 def compiled_generator() -> Iterator[Generator]:
-    """Compile the program for the block, in which its CPU's ksoftirqd has the priority that traffic
-    has.
+    """Compile the generator, and raise ksoftirqd to the traffic's priority during the block.
 
-    Else whatever else the machine does would come between a packet and its receiver, for
-    milliseconds.
+    Otherwise, unrelated processes could delay a packet by milliseconds.
     """
     (softirqs,) = (int(path.parent.name) for path in Path("/proc").glob("[0-9]*/comm") if _is_ksoftirqd(path))
     former = os.getpriority(os.PRIO_PROCESS, softirqs)

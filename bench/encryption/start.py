@@ -1,7 +1,8 @@
-"""An agent's restart among thousands of nodes, with its peers in place and without encryption.
+"""Measures an agent's restart time among thousands of nodes, with and without encryption.
 
-The cluster has one real node. The others are rows in etcd, whose addresses have no route. They are
-removed while encryption is switched, because they cannot acknowledge a step.
+With encryption, the WireGuard peers are already configured. The cluster has one real node. The
+others are rows in etcd, whose addresses have no route. They are removed while encryption is
+switched on or off, because they cannot acknowledge a step.
 """
 
 import asyncio

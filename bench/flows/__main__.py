@@ -1,4 +1,4 @@
-"""Flows from the kernel to a subscriber: how many, at what cost, and how fast they are found."""
+"""Benchmarks flow observability: event throughput, overhead on traffic, and history searches."""
 
 import argparse
 import sys
@@ -13,9 +13,9 @@ PARTS = {"pipeline": pipeline.measure, "overhead": overhead.measure, "history": 
 def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--json", action="store_true", help="a line of JSON for each figure")
-    parser.add_argument("--quick", action="store_true", help="few rounds, and a tenth of the history")
-    parser.add_argument("--only", choices=PARTS, help="one part")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
+    parser.add_argument("--quick", action="store_true", help="use fewer rounds, and a tenth of the flow history")
+    parser.add_argument("--only", choices=PARTS, help="run only this part")
     arguments = parser.parse_args()
     parts = (measure(arguments.quick) for name, measure in PARTS.items() if arguments.only in (None, name))
     return report_until_interrupted(chain.from_iterable(parts), as_json=arguments.json)

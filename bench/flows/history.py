@@ -1,7 +1,8 @@
-"""Search of a day's million flows in hubble's archive, for a few, so that all are gone through.
+"""Measures searches in hubble's flow history, which holds a million flows from one day.
 
-600 pods on 20 nodes talk to 20 others each and to 2,000 addresses outside, from ephemeral ports
-and with replies. Each search opens the file anew; the kernel may have it cached.
+Few flows match, so each search covers the entire history. In the generated data, 600 pods on 20
+nodes connect to 20 other pods each and to 2,000 external addresses, with ephemeral ports and
+replies. Each search reopens the file, which may be in the page cache.
 """
 
 import asyncio
@@ -38,7 +39,7 @@ MILLION: Final = 1_000_000
 DAY_NS: Final = 86_400 * 10**9
 PODS: Final = 600
 RARE_EVERY: Final = 5000
-"""Connections among which one is the rare pod's; each has five flows."""
+"""One connection in this many matches the queries. Each connection has five flows."""
 RETENTION: Final = HistoryConfig().retention(1024)
 QUERIES: Final = {
     "pod": FlowFilter(either=PeerFilter(pods=("team0/app200-*",))),

@@ -1,8 +1,9 @@
-"""Cost of observation to traffic: three nodes, each with two pods, take short turns.
+"""Measures how much flow observability slows traffic, on three nodes in short interleaved rounds.
 
-On the first observation is off, as far as it can be: no traces, and events are only counted. The
-others have the default settings, and the third has a subscriber. Rates are per second of the
-traffic's own processor; what agents take beside it is ``flows.*.agent.percent``.
+Each node has two pods. The first node has observability off as far as possible: it emits no traces,
+and only counts events. The other two use the defaults, and the third also has a subscriber. Rates
+are per second of the traffic's own CPU time. ``flows.*.agent.percent`` is the agents' additional
+CPU use.
 """
 
 import sys
@@ -46,7 +47,7 @@ def measure(quick: bool) -> Iterator[Figure]:
                     yield summarize(
                         f"flows.{mode}.{name.removeprefix('off_')}.agent.percent", "% of core", [100 * share]
                     )
-            assert heard.flows, "the subscriber has heard nothing"
+            assert heard.flows, "the subscriber received no flows"
     finally:
         cluster.down()
 

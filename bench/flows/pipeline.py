@@ -1,10 +1,13 @@
-"""The way of events through a real agent, the bus and the relay, with the agent's limits lifted.
+"""Measures flow event throughput through an agent, NATS and the Hubble relay, without rate limits.
 
-``drain``: taken from the ring, decoded, named and kept; ``handled``: also added up for the recorder
-and for metrics, as by default. Both are per second of the agent's processor time. A pod sends
-denied packets to 100 addresses; in a ``scan`` each has another, so that no name is used twice.
-``grpc`` is per second of the clock, of 40,000 that are offered, with sender, agent, bus, relay and
-subscriber on this machine's processors.
+A pod sends denied packets to 100 addresses. In ``scan`` figures, each packet has a new address, so
+that cached names do not help.
+
+- ``drain``: events read from the ring buffer, decoded, named and stored, per CPU second of the
+  agent.
+- ``handled``: as ``drain``, but also aggregated for the recorder and for metrics, as by default.
+- ``grpc``: flows per wall-clock second at a subscriber, out of 40,000 offered. The sender, agent,
+  NATS, relay and subscriber share this machine's CPUs.
 """
 
 import asyncio
@@ -86,7 +89,7 @@ def _stream(cluster: LocalCluster, pod: Pod, seconds: float) -> dict[tuple[str, 
     }
     with subscribed(cluster) as heard:
         before, began, sent, marks = {name: cpu_seconds(pid) for name, pid in pids.items()}, time.monotonic(), 0, []
-        for until in (1, 1 + seconds):  # the first second fills the way
+        for until in (1, 1 + seconds):  # the first second is a warm-up
             while (elapsed := time.monotonic() - began) < until:
                 _send(pod, 1000, PEERS)
                 sent += 1000

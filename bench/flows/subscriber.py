@@ -1,4 +1,4 @@
-"""Subscriber of Hubble's API that decodes and counts; grpcio's client couldn't keep up."""
+"""A Hubble API client that decodes and counts flows. It uses grpclib because grpcio is too slow."""
 
 import asyncio
 import threading
@@ -57,7 +57,7 @@ def subscribed(cluster: LocalCluster, **filters: Any) -> Iterator[Heard]:
 
 
 async def seen_flows(cluster: LocalCluster) -> int:
-    """Return how many flows the agents have named."""
+    """Return the ``seen_flows`` counter of Hubble's ServerStatus."""
     async with _channel(cluster) as channel:
         method = _method(UnaryUnaryMethod, channel, "ServerStatus")
         return int((await method(method.request_type())).seen_flows)

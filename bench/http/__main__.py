@@ -59,7 +59,7 @@ def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, metavar="PART", help="default: all")
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     add_beside_flag(parser)
     arguments = parser.parse_args()
     return report_until_interrupted(measure(arguments.only, arguments.beside or BEFORE_HTTP), as_json=arguments.json)

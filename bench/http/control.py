@@ -1,4 +1,4 @@
-"""What changes of rules and pods cost the proxy."""
+"""Measures the control plane of HTTP rules: time to enforce, updates to Envoy, extra processes."""
 
 import asyncio
 import socket

@@ -79,7 +79,7 @@ def _agent_rss(roles: Mapping[str, Usage]) -> float:
 def main() -> int:
     """Measure and print. Return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("--json", action="store_true", help="a line per figure")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     return report_until_interrupted(measure(), as_json=parser.parse_args().json)
 
 

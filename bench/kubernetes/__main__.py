@@ -1,7 +1,7 @@
-"""Cost of Kubernetes' watcher, to itself and to the API server.
+"""Measures the kubernetes component's latency and memory, and its load on the API server.
 
-``python -m bench.kubernetes [PART ...] [--quick] [--json]``; docs/performance.md says what each
-figure is.
+Run ``python -m bench.kubernetes [PART ...] [--quick] [--json]``. docs/performance.md describes the
+figures.
 """
 
 import sys
@@ -17,4 +17,4 @@ PARTS: Final[Parts] = {
 }
 
 if __name__ == "__main__":
-    sys.exit(measure_parts(__doc__, PARTS, quick="a tenth of the pods, policies and changes"))
+    sys.exit(measure_parts(__doc__, PARTS, quick="use a tenth of the pods, policies and changes"))

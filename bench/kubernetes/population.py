@@ -1,4 +1,4 @@
-"""Objects of a large cluster: workloads of ten pods with a policy each, 100 to a namespace."""
+"""Generates Kubernetes objects: 100 workloads per namespace, each with ten pods and a policy."""
 
 import json
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ REPLICAS: Final = 10
 WORKLOADS: Final = 100
 PODS_OF_NODE: Final = 20
 RECORDED: Final = Path(__file__).parents[2] / "tests/unit/kubernetes/api/recorded/page2.json"
-"""Page with a pod as a real server gave it; twice its managed fields stand for a kubelet's."""
+"""A pod recorded from a real API server. Its managedFields are tripled to imitate a kubelet's."""
 
 
 def policy(space: str, name: str, selected: dict[str, str], port: int) -> Json:
@@ -42,6 +42,6 @@ def pods(count: int) -> Iterator[Json]:
 
 
 def policies(count: int) -> Iterator[Json]:
-    """Yield the policies of so many workloads."""
+    """Yield the policies of ``count`` workloads."""
     for number in range(count):
         yield policy(f"team-{number // WORKLOADS}", f"app-{number}", {"app": f"app-{number}"}, 1000 + number % 1000)

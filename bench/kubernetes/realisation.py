@@ -1,4 +1,7 @@
-"""A policy from a real API server to the kernels of three nodes, beside the same by a call."""
+"""Measures the time from a NetworkPolicy change in a real API server until three nodes enforce it.
+
+The baseline is the same change, sent directly to the policy component.
+"""
 
 import asyncio
 import sys
@@ -39,7 +42,7 @@ SELECTED: Final = {"app": "server"}
 
 
 def measure_realisation(changes: int) -> Iterator[Figure]:
-    """Measure so many changes each way, in turns."""
+    """Alternate between changes through the API server and direct ones, ``changes`` of each."""
     try:
         find_binaries()
     except NoKubernetes as reason:
@@ -54,7 +57,7 @@ def measure_realisation(changes: int) -> Iterator[Figure]:
 
 
 def _beside(cluster: LocalCluster, directory: Path, changes: int) -> list[Figure]:
-    """Measure where etcd and NATS are; the thread stays there."""
+    """Move this thread to the control plane's network namespace for good, and measure there."""
     enter(netns_path(cluster.layout.hub))
     with start_apiserver(directory, audit=True) as server:
         server.apply(namespace("bench"))
@@ -115,7 +118,7 @@ async def _next_revision(watch: AsyncIterator[Batch]) -> Revision:
 
 
 async def _realised(bus: Bus, revision: Revision, began: float) -> float:
-    """Return the milliseconds until all nodes have said that a revision is in force."""
+    """Return the milliseconds until all nodes have acknowledged a revision."""
     answer = await bus.request(
         bus.subjects.request("policy", "wait"), WaitRealised(revision, 5.0), Realised, timeout=10
     )

@@ -1,5 +1,7 @@
-"""The watcher in a large cluster. The API server is the double, in this process: a real one takes
-longer to be given so many pods than a benchmark may.
+"""Measures the kubernetes component's throughput, memory and API requests in a large cluster.
+
+It uses the fake API server in this process, because loading the pods into a real one takes too
+long.
 """
 
 import asyncio
@@ -29,7 +31,7 @@ JOINING: Final = 20
 
 
 def measure_scale(count: int, idle_seconds: float) -> Iterator[Figure]:
-    """Measure with so many pods, a tenth as many policies and a twentieth as many nodes."""
+    """Measure with ``count`` pods, one policy per 10 pods, and one node per 20 pods."""
     with asyncio.Runner() as runner:
         figures = _measure(count, idle_seconds)
 
@@ -74,7 +76,7 @@ async def _measure(count: int, idle_seconds: float) -> AsyncGenerator[Figure, No
 
 
 async def _join(stage: Stage, api: Double) -> float:
-    """Return the requests for each node that joins with the taint, until that is gone."""
+    """Return the number of API requests per joining node, until its taint is removed."""
     names = [f"new{number}" for number in range(JOINING)]
     api.apply(*(node(name) | {"spec": {"taints": [{"key": TAINT, "effect": "NoSchedule"}]}} for name in names))
     async with AsyncExitStack() as stack:
@@ -92,7 +94,7 @@ async def _seconds(work: Awaitable[None]) -> float:
 
 
 async def _published(stage: Stage) -> None:
-    """Wait until an agent has its pods, which is when the watcher has all."""
+    """Wait until one node's pods are published, which happens after all pods have been listed."""
     table = TableSubscriber(stage.bus, WORKLOADS, ("node0",))
     running = asyncio.create_task(table.run())
     try:

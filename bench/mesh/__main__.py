@@ -1,7 +1,7 @@
-"""Cost of a mesh of clusters: in time, to a cluster's services and agents, and on the data path.
+"""Benchmarks a cluster mesh: propagation delay, load on components and agents, and the data path.
 
-``python -m bench.mesh [PART ...] [--quick] [--json]``; docs/mesh/measurements.md says what each
-figure is.
+Run ``python -m bench.mesh [PART ...] [--quick] [--json]``. docs/mesh/measurements.md describes the
+figures.
 """
 
 import sys
@@ -24,4 +24,4 @@ PARTS: Final[Parts] = {
 }
 
 if __name__ == "__main__":
-    sys.exit(measure_parts(__doc__, PARTS, quick="five small clusters, and a tenth of the changes"))
+    sys.exit(measure_parts(__doc__, PARTS, quick="use five small clusters, and a tenth of the changes"))

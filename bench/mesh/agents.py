@@ -1,11 +1,11 @@
-"""Process of real agents, each over a kernel in memory and with a connection of its own.
+"""Runs real agents in a child process, each with an in-memory kernel and its own NATS connection.
 
-Another process drives it by a pipe: it sends a :class:`Nodes`, hears when they are prepared, has
-them started, and hears when all have their policy in force.
+The parent passes a :class:`Nodes`, and controls the child through a pipe. It waits until the agents
+are prepared, starts them, and waits until all enforce their policies.
 
-What the kernels' maps take here is no agent's memory, and is subtracted; what a real agent maps of
-them, and libbpf, is missing: 59 MB are 43 here. Processor time has the digests of these maps, which
-take longer than those that a kernel's maps need.
+The reported memory excludes the fake maps. It also lacks libbpf and the memory-mapped BPF maps, so
+an agent that really uses 59 MB shows 43 MB. CPU time includes computing digests of the fake maps,
+which is slower than for real ones.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ from services.agent.subsystem import Subsystem, join_loops
 T = TypeVar("T", bound=Subsystem)
 
 LOOK_SECONDS: Final = 0.05
-"""Pause between two looks at whether an agent has settled."""
+"""Interval between checks of whether an agent has finished starting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,9 +75,7 @@ class SimulatedAgent:
         write_state(directory, self.kernel, number, nodes.incarnations[number], nodes.pods[number])
 
     async def run(self, stop: asyncio.Event, settled: "asyncio.Future[float]") -> None:
-        """Run until told to stop; ``settled`` gets the seconds until all that it keeps was as it
-        should be.
-        """
+        """Run until ``stop`` is set. ``settled`` receives the seconds until the agent synced."""
         began = time.monotonic()
         config = self._config
         async with (
@@ -106,7 +104,7 @@ async def _settle(subsystems: list[Subsystem]) -> None:
             and all(table.complete for table in node.tables.named().values())
         )
 
-    while not is_settled():  # noqa: ASYNC110 - nobody tells of all of it
+    while not is_settled():  # noqa: ASYNC110 - no single event covers all conditions
         await asyncio.sleep(LOOK_SECONDS)
 
 
@@ -128,8 +126,8 @@ def held_bytes(kernel: MemoryNode) -> int:
 
 
 def run_agents(nodes: Nodes, pipe: Connection) -> None:
-    """Entry of the process."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # whoever started it ends it
+    """Entry point of the process."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent stops this process
     open_logs(LogConfig(level="error"), "agents")
     uvloop.run(_run_agents(nodes, pipe))
 
@@ -183,7 +181,7 @@ class AgentProcess:
         return megabytes
 
     async def stop(self) -> None:
-        """End the agents; their nodes keep what they have."""
+        """Stop the agents, without unregistering their nodes."""
         with suppress(OSError):  # it has ended by itself
             self._pipe.send(False)
             await asyncio.to_thread(self._process.join, 10)

@@ -1,8 +1,8 @@
-"""Time from a change in one real cluster until it is in force in another, and in its own.
+"""Measures how long a new pod takes to reach an agent in another cluster, and one in its own.
 
-Both are taken of the same change, from before the request that publishes a pod. The pod's
-identity is known for ``endpoint_known``; for ``policy_realised`` it is new, so that the policy of
-a pod in each cluster gains a peer.
+Both times start just before the same request, which publishes the pod. For ``endpoint_known``, the
+pod's identity already exists. For ``policy_realised``, it is new, so a policy in each cluster gains
+an entry.
 """
 
 import asyncio
@@ -28,12 +28,12 @@ from laboratory.turns import ratios
 
 SIZE: Final = Size(10, 2_000)
 PAUSE_SECONDS: Final = 0.05
-"""Pause before a change: those who wait for it have asked by then, and the last one is over."""
+"""Delay before a change, so that the wait requests have arrived and the previous change is done."""
 SPARE_IDS: Final = range(201, 250)
 
 
 async def measure_changes(changes: int, figures: list[Figure]) -> None:
-    """Connect two clusters, and change the first so many times for each figure."""
+    """Connect two clusters, and make ``changes`` changes in the first for each figure."""
     async with AsyncExitStack() as stack:
         both = [await stack.enter_async_context(real_cluster(Population(number, SIZE))) for number in (1, 2)]
         for cluster in both:
@@ -50,7 +50,7 @@ async def measure_changes(changes: int, figures: list[Figure]) -> None:
 
 
 def beside_local(name: str, samples: Sequence[Sequence[float]]) -> Iterator[Figure]:
-    """Yield the figures of changes, each of which has its ms at home and in the other cluster."""
+    """Summarise samples, each a pair of milliseconds: in the local and in the remote cluster."""
     local, remote = zip(*samples, strict=True)
     tail = quantiles(remote, n=100, method="inclusive")[98]
     yield summarize(f"{name}.ms", "ms", remote)
@@ -76,7 +76,7 @@ async def time_change(change: Callable[[], Awaitable[object]], *waits: Awaitable
 
 
 async def time_new_peer(change: Callable[[], Awaitable[object]], *clusters: RealCluster) -> list[float]:
-    """Return the ms until the policy of each cluster's probe has the peer that a change brings."""
+    """Return the ms until each cluster's probe pod allows the identity that a change adds."""
     tables = [TableSubscriber(each.stage.bus, RESOLVED, [str(each.probe.identity)]) for each in clusters]
     async with AsyncExitStack() as stack:
         for table in tables:
@@ -88,7 +88,7 @@ async def time_new_peer(change: Callable[[], Awaitable[object]], *clusters: Real
 async def _time_endpoints(both: Sequence[RealCluster], changes: int) -> list[list[float]]:
     home, samples = both[0], []
     first = home.population.stranger(PROBES, "client", SPARE_IDS.stop)
-    await time_new_peer(partial(home.publish, first), *both)  # until then, no agent waits for its like
+    await time_new_peer(partial(home.publish, first), *both)  # makes the agents subscribe to its identity
     first = await home.publish(first)
     for number in range(changes):
         turn, place = divmod(number, len(SPARE_IDS))
@@ -107,7 +107,7 @@ async def _time_policy(both: Sequence[RealCluster], changes: int) -> list[list[f
 
 
 async def _realises_peer(cluster: RealCluster, table: TableSubscriber[SubjectKey, PolicyEntry]) -> None:
-    """Wait until the probe's policy has a new peer, and the agent has that in force."""
+    """Wait until the probe pod's policy has a new entry, and the agent enforces it."""
     shard = str(cluster.probe.identity)
     known = set(table.rows(shard))
     await table.wait_until(lambda: not table.rows(shard).keys() <= known)

@@ -1,6 +1,6 @@
-"""A real cluster of a measured mesh: etcd, NATS, a replica of each service, and one agent.
+"""One cluster of the mesh benchmark: real etcd and NATS, a replica of each component, one agent.
 
-The agent's kernel is in memory. The other nodes and their pods exist as rows.
+The agent uses an in-memory kernel. The other nodes and their pods exist only as rows in etcd.
 """
 
 import asyncio
@@ -44,12 +44,12 @@ spec:
   - fromEndpoints:
     - matchExpressions: [{{key: app, operator: Exists}}, {{key: {CLUSTER}, operator: Exists}}]
 """
-"""The only policy that names other clusters: the pods of one namespace, of which they have none."""
+"""The only policy that selects remote pods. Its namespace is initially empty in other clusters."""
 
 
 @dataclass(frozen=True, slots=True)
 class RealCluster:
-    """Cluster whose rows are in etcd; services and the agent come and go."""
+    """A cluster whose state is in etcd. Its components and agent are started on demand."""
 
     population: Population
     servers: Servers
@@ -58,7 +58,7 @@ class RealCluster:
 
     @property
     def probe(self) -> SimulatedPod:
-        """Pod on the agent's node that OF_CLIENTS is about."""
+        """The pod on the agent's node that the policy OF_CLIENTS applies to."""
         return self.population.numbered(probe(self.population.nodes[0]))
 
     @property
@@ -67,7 +67,7 @@ class RealCluster:
         return Remote(self.population.membership, (self.servers.etcd.address,))
 
     def services(self, names: Sequence[str] = SERVICES) -> AbstractAsyncContextManager[Mapping[str, int]]:
-        """Run services for the block, which begins when they are healthy; it gets their pids."""
+        """Run components during the block, and yield their PIDs once they are healthy."""
         (network,) = self.population.membership.pod_networks
         settings = {"ipam": {"pools": f"default={network}/24"}, "identity": {"cluster_id": str(self.population.id)}}
         return run_services(self.stage, names, ("a",), settings)
@@ -87,7 +87,7 @@ class RealCluster:
             await process.stop()
 
     async def ask(self, service: str, call: str, request: Message, answer: type[T]) -> T:
-        """Call a service."""
+        """Send a request to a component."""
         bus = self.stage.bus
         return await bus.request(bus.subjects.request(service, call), request, answer, timeout=MAX_SECONDS)
 
@@ -102,7 +102,7 @@ class RealCluster:
         await self.ask("policy", "apply", ApplyPolicies(text), PoliciesChanged)
 
     async def connect(self, remotes: Sequence[Remote]) -> None:
-        """Connect to remote clusters, and wait until all have been read whole."""
+        """Connect to remote clusters, and wait for the initial sync of each."""
         for remote in remotes:
             await self.ask("mesh", "connect", Connect(remote), Empty)
         async with asyncio.timeout(MAX_SECONDS):
@@ -127,7 +127,7 @@ class RealCluster:
         bus = self.stage.bus
         try:
             report = await bus.request(bus.subjects.request("mesh", "survey"), Empty(), MeshReport)
-        except Unavailable:  # the elected replica alone answers, and there is none just now
+        except Unavailable:  # only the leader responds, and there is none now
             return set()
         assert not any(each.refused for each in report.remotes), report
         return {each.remote.membership.name for each in report.remotes if each.standing.reach is Reach.READY}

@@ -1,7 +1,7 @@
-"""The data path to a pod of another cluster, beside that to a pod on another node of the own.
+"""Compares traffic to a pod in another cluster with traffic to another node of the same cluster.
 
-Real packets cross two local clusters, with policy at both servers. The way to the other cluster has
-one more link and bridge of the laboratory, and the ratio counts them against it.
+Real packets cross two local clusters, and both servers have a policy. In this setup, the path to
+the other cluster has one more link and bridge, whose cost is included in the ratio.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Simulated clusters: their exports in real etcds, with a pulse, and pods that come and go."""
+"""Simulates remote clusters by writing their exported state, heartbeats and pod churn to etcd."""
 
 import asyncio
 import os
@@ -18,10 +18,10 @@ from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd
 
 ETCDS_PER_CORE: Final = 4
-"""More would take the processor from what is measured: an idle etcd needs some of it, too."""
+"""Even an idle etcd uses CPU time, so more servers would disturb the measurement."""
 TIMERS: Final = ("--heartbeat-interval=100", "--election-timeout=500")
 CHANGES_PER_SECOND: Final = 2.0
-"""Changes of a cluster: twice those of 2,000 pods that live for an hour."""
+"""Changes per cluster: about twice the rate of 2,000 pods that each live for an hour."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Export:
         return Remote(self.population.membership, (self.address,))
 
     async def live(self) -> None:
-        """Write its pulse and its changes, until cancelled."""
+        """Write heartbeats and changes until cancelled."""
         changes, pulses = self.population.changes(), count(1)
         await asyncio.sleep(self.population.id % 50 / 50)  # clusters are not in step
         async for number in due(CHANGES_PER_SECOND):
@@ -71,7 +71,7 @@ async def open_exports(populations: Sequence[Population], etcds: int) -> AsyncIt
 
 @asynccontextmanager
 async def living(exports: Sequence[Export]) -> AsyncIterator[None]:
-    """Have clusters live during the block."""
+    """Write the clusters' heartbeats and changes during the block."""
     async with AsyncExitStack() as stack:
         for export in exports:
             await stack.enter_async_context(running(export.live()))

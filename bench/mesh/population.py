@@ -1,6 +1,6 @@
-"""Population of a simulated cluster of a mesh, and its export as the mesh service writes it. Pure.
+"""Generates a simulated cluster's nodes and pods, and the etcd rows that it exports to a mesh.
 
-It is that of :mod:`bench.scale.population`. The nodes of cluster N have the numbers from 256 N on,
+The pods come from :mod:`bench.scale.population`. Cluster N numbers its nodes from 256 * N + 1,
 which puts its pods into 10.N.0.0/16 and its nodes into 172.16.N.0/24.
 """
 
@@ -23,7 +23,7 @@ from cilia.contracts.tables import Node
 
 ROUTING: Final = "vxlan:8472"
 RARELY: Final = 20
-"""One in so many changes of a cluster is a node's, and one an identity's."""
+"""Out of this many changes, one affects a node and one an identity. The rest affect pods."""
 Row = tuple[str, bytes]
 
 
@@ -51,7 +51,7 @@ class Population:
 
     @property
     def membership(self) -> Membership:
-        """Its claims."""
+        """The name, identity range, networks and routing mode that the cluster declares."""
         return Membership(self.name, Numbering(self.id), (f"10.{self.id}.0.0/16",), ("172.16.0.0/16",), ROUTING)
 
     @cached_property
@@ -69,14 +69,14 @@ class Population:
         return self.numbered(SimulatedPod(self.nodes[-1], EndpointId(endpoint), app, namespace, labels, identity))
 
     def export(self) -> Rows:
-        """Yield its export, but for the pulse."""
+        """Yield all exported rows except the heartbeat."""
         yield self.keys.membership, encode(self.membership)
         yield from map(self._node, self.nodes)
         yield from map(self.identity, {pod.identity: pod for pod in self.pods}.values())
         yield from map(self.endpoint, self.pods)
 
     def pulse(self, count: int) -> Row:
-        """Return the mark that its export is whole."""
+        """Return the heartbeat row, which also marks the export as complete."""
         return self.keys.pulse, encode(Pulse(1, count))
 
     def identity(self, pod: SimulatedPod) -> Row:
@@ -102,5 +102,5 @@ class Population:
 
 
 def routed_node(number: int) -> Node:
-    """Return the row of a node that has told its routing, too."""
+    """Return a node's row, including its routing mode."""
     return replace(node_row(number), routing=ROUTING)

@@ -1,4 +1,4 @@
-"""Progress of a run, which may be cut short."""
+"""Prints the mesh benchmark's progress, and keeps its partial results if it is interrupted."""
 
 import asyncio
 import sys
@@ -8,7 +8,7 @@ from bench.report import Figure
 
 
 def tell(line: str) -> None:
-    """Say what is being done."""
+    """Print a progress line to stderr."""
     print(line, file=sys.stderr, flush=True)
 
 

@@ -1,7 +1,7 @@
-"""Cost of a large mesh to one real cluster and its agent, which has no use for any of the others.
+"""Measures the load of a large mesh on one real cluster, whose policies select no remote pod.
 
-The cluster is measured alone, with one remote cluster, and with all. Then the remote ones end, and
-its services start again without them.
+The cluster and its agent are measured alone, with one remote cluster, and with all. Then the remote
+clusters stop, and the components restart without them.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from cilia.contracts.messages import Empty
 from cilia.localcluster.procfs import cpu_seconds, resident_bytes
 
 GROWING: Final = ("mesh", "identity", "policy")
-"""Services that keep something of every remote cluster."""
+"""The components whose state grows with each remote cluster."""
 WINDOWS: Final = 5
 
 
@@ -95,7 +95,7 @@ class Measurement:
         self._note(name, "s", time.monotonic() - began)
 
     async def _count(self, state: str, agent: AgentProcess, services: Mapping[str, int]) -> list[float]:
-        """Take what the agent hears and holds, and what services spend; return its messages."""
+        """Record the agent's traffic and memory, and components' CPU use; return message rates."""
         tell(f"counting the agent's messages: {state.removeprefix('.') or 'all clusters'}")
         await asyncio.sleep(self.plan.seconds / 2)  # the effects of the last step are over by then
         began, used = time.monotonic(), {pid: cpu_seconds(pid) for pid in services.values()}
@@ -118,7 +118,7 @@ class Measurement:
         return (after[0] - before[0]) / seconds, (after[1] - before[1]) / seconds / 1e3
 
     async def _time_endpoints(self, export: Export) -> None:
-        """Take the time from a pod's row in an export until the agent has it, amid the churn."""
+        """Time new remote pods from the write in etcd to the agent's ipcache, under churn."""
         population, samples = export.population, list[float]()
         first = population.stranger(PROBES, "client", SPARE_IDS.stop)
         rows = population.identity(first), population.endpoint(first)

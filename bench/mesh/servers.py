@@ -30,12 +30,12 @@ CLUSTER: Final = "scale"
 REPLICAS: Final = ("a", "b")
 ETCD_OPTIONS: Final = (f"--max-txn-ops={MAX_TXN_OPS}", f"--max-request-bytes={MAX_REQUEST_BYTES}")
 ETCD_SECONDS: Final = 30
-"""Longest wait for etcd: whoever shares the disk delays a change, and fails none."""
+"""Timeout of etcd requests. It is long, so that a busy disk delays changes without failing them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Servers:
-    """etcd and NATS; services come and go."""
+    """One cluster's etcd and NATS."""
 
     etcd: Server
     nats: Server
@@ -80,11 +80,7 @@ async def run_services(
     replicas: Sequence[str] = REPLICAS,
     own_settings: ServiceSettings = NO_SERVICE_SETTINGS,
 ) -> AsyncIterator[Mapping[str, int]]:
-    """Run services for the block, which begins when all replicas are healthy.
-
-    Yields:
-        The pid of each replica.
-    """
+    """Run components during the block, and yield each replica's PID once all are healthy."""
     pids, urls = dict[str, int](), list[str]()
     settings = {
         "log_level": "error",

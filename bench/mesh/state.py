@@ -1,4 +1,4 @@
-"""State of a node whose agent starts again: records on its disk, and its pods' links."""
+"""Creates the state files and pod links that a restarted agent finds, for simulated nodes."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -41,9 +41,7 @@ def record_of(pod: SimulatedPod) -> Pod:
 def write_state(
     directory: Path, kernel: MemoryNode, node: int, incarnation: Incarnation, pods: Iterable[SimulatedPod]
 ) -> None:
-    """Leave what a former agent of a node leaves, but for its maps: these are empty, as after a
-    reboot.
-    """
+    """Write the state that a previous agent would leave. The maps stay empty, as after a reboot."""
     records = PodRecords(directory / "endpoints")
     for pod in map(record_of, pods):
         ifindex = kernel.devices.links.connect(link_of(pod, MTU_BYTES))

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-/* Traffic between two network namespaces, measured: both ends in one program, each in a process of
- * its own, on one CPU.
+/* Generates and measures traffic between two network namespaces. The client and the server are
+ * separate processes on one CPU.
  *
  *	traffic MODE CLIENT_NETNS SERVER_NETNS ADDRESS PORT SECONDS CPU KSOFTIRQD [FLOWS]
  *
@@ -98,7 +98,7 @@ static uint64_t now_ns(void)
 	return read_clock(CLOCK_MONOTONIC);
 }
 
-/* CPU time of all that works for the traffic. */
+/* Total CPU time of the client, the server and ksoftirqd. */
 static uint64_t cpu_ns(const struct run *run)
 {
 	return read_clock(run->workers[0]) + read_clock(run->workers[1]) + read_clock(run->workers[2]);
@@ -169,7 +169,7 @@ static int tcp_connect(const struct run *run)
 	return fd;
 }
 
-/* Begin to count once the warm-up is over; tells whether to go on. */
+/* Start counting after the warm-up. Returns whether the run should continue. */
 static int goes_on(struct run *run, uint64_t now)
 {
 	if (!run->started_ns) {

@@ -1,4 +1,4 @@
-"""Acknowledges resolved policy for the simulated nodes, when the deltas of their pods arrive."""
+"""Sends policy acknowledgements for the simulated nodes whenever their pods' policies change."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""Summarises the loop probes' files: the longest block of each program, and where it happened."""
+"""Reports the longest event-loop stall of each component, from the files of :mod:`.loop_probe`."""
 
 from collections import defaultdict
 from collections.abc import Sequence

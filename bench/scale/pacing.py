@@ -21,11 +21,7 @@ async def due(per_second: float) -> AsyncIterator[int]:
 
 @asynccontextmanager
 async def running(work: Coroutine[object, object, None]) -> AsyncIterator[None]:
-    """Have endless work done beside the block.
-
-    Raises:
-        Exception: Whatever ended it.
-    """
+    """Run a coroutine in the background. If it fails, its error is raised after the block."""
     task = asyncio.create_task(work)
     try:
         yield

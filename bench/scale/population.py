@@ -14,7 +14,7 @@ DEPLOYMENTS: Final = {"web": 100, "api": 60, "worker": 40, "cache": 25, "db": 15
 NAMESPACE_PODS: Final = sum(DEPLOYMENTS.values())
 APPS: Final = tuple(app for app, pods in DEPLOYMENTS.items() for _ in range(pods))
 PROBES: Final = "bench"
-"""Namespace of the pods by which times are taken."""
+"""Namespace of the probe pods, which are used to measure latency."""
 PROBE_ID: Final = EndpointId(250)
 
 
@@ -63,13 +63,13 @@ def pod(number: int, node: int, endpoint: EndpointId) -> SimulatedPod:
 
 
 def probe(node: int) -> SimulatedPod:
-    """Return the pod of a node by which times are taken."""
+    """Return a node's probe pod, which is used to measure latency."""
     labels = workload(PROBES, {"spread": "yes"})
     return SimulatedPod(node, PROBE_ID, f"probe-{node}", PROBES, labels, Identity(Numbering().numbers[-1]))
 
 
 def namespace_name(place: int) -> str:
-    """Return the name of a namespace; the first has the pods that all others ask for names."""
+    """Return a namespace's name. The first is kube-system, which has the DNS servers."""
     return f"team-{place}" if place else "kube-system"
 
 
@@ -79,9 +79,7 @@ def node_name(number: int) -> NodeName:
 
 
 def policies(count: int, pods: int) -> Iterator[str]:
-    """Yield the documents of ``count`` policies, of the namespaces that so many pods have; these
-    have all kinds in turn.
-    """
+    """Yield ``count`` policies, spread over the namespaces of a cluster with ``pods`` pods."""
     namespaces = max(1, pods // NAMESPACE_PODS)
     for number in range(count):
         turn, place = divmod(number, namespaces)
@@ -131,4 +129,4 @@ KINDS: Final = (
     _between("worker", "db", 5432),
     _DENY,
 )
-"""Specifications of policies; a namespace has each in its turn."""
+"""The policy specs through which each namespace cycles."""

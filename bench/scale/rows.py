@@ -1,4 +1,6 @@
-"""Rows of simulated nodes and pods, as the services write them into etcd; tests compare the two."""
+"""Builds the etcd rows of simulated nodes and pods. Tests compare them with real components'
+rows.
+"""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -17,7 +19,7 @@ Rows = Iterator[tuple[str, bytes]]
 
 
 def node_row(number: int) -> Node:
-    """Return the row of a node that has told its addresses."""
+    """Return the row of a registered node."""
     ipv4 = f"172.{16 + (number >> 16)}.{number >> 8 & 255}.{number & 255}"
     return Node(node_name(number), ipv4, pod_cidrs=(block_of(number),), addresses=(ipv4,))
 
@@ -34,7 +36,7 @@ def block_of(node: int) -> str:
 
 
 def address_of(pod: SimulatedPod) -> str:
-    """Return a pod's address: behind its block's own and its gateway."""
+    """Return a pod's address. The block's first two are the network address and the gateway."""
     return f"{_prefix_of(pod.node)}.{pod.id + 1}"
 
 
@@ -53,7 +55,7 @@ def rows_of_node(keys: Keys, number: int) -> Rows:
 
 
 def rows_of_pods(keys: Keys, pods: Iterable[SimulatedPod]) -> Rows:
-    """Yield what the identity service writes for pods whose identities aren't there yet."""
+    """Yield the rows that the identity component writes for pods with new identities."""
     written = set()
     for pod in pods:
         if pod.identity not in written:

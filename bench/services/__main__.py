@@ -1,7 +1,7 @@
-"""Services beside kube-proxy's rules for nftables and iptables, in one run.
+"""Compares Cilia's Service load balancing with kube-proxy's nftables and iptables rules.
 
-``python -m bench.services [PART ...] [--quick] [--json]``; docs/services/measurements.md says what
-each figure is.
+Run ``python -m bench.services [PART ...] [--quick] [--json]``. docs/services/measurements.md
+describes the figures.
 """
 
 import argparse
@@ -50,8 +50,10 @@ def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: all)")
-    parser.add_argument("--quick", action="store_true", help="a tenth of the services, fewer rounds, no failover")
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser.add_argument(
+        "--quick", action="store_true", help="use a tenth of the Services and fewer rounds; skip failover"
+    )
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     add_beside_flag(parser)
     arguments = parser.parse_args()
     for unknown in set(arguments.parts) - PARTS.keys():

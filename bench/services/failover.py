@@ -1,6 +1,7 @@
-"""Fail-over of an announced address: from its holder's fault until the router believes in another.
+"""Measures L2 announcement failover, from a node's failure until the router uses another node.
 
-Nothing is sent meanwhile, so it is the gratuitous ARP or advertisement that moves the router.
+No traffic is sent meanwhile, so only a gratuitous ARP or an unsolicited neighbour advertisement can
+update the router's cache.
 """
 
 import os
@@ -21,7 +22,7 @@ SETTLE_SECONDS: Final = 1.5
 
 
 def measure_failover() -> Iterator[Figure]:
-    """Measure a holder that is killed, one that is frozen, and one that is unplugged."""
+    """Measure three faults of the announcing node: agent killed, agent frozen, and link down."""
     with ExitStack() as stack:
         cluster = LocalCluster.up(f"bench-{os.getpid()}", external_host=True)
         stack.callback(cluster.down)

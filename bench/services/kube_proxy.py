@@ -1,7 +1,7 @@
-"""Plain routing under rules as kube-proxy makes them for ClusterIPs, in both of its modes.
+"""The kube-proxy baseline: generates ClusterIP rules like those of its nftables and iptables modes.
 
-Left out, to the rivals' advantage, are its chains that filter, those for other kinds of frontends,
-and the map of a service that has one backend: loading 10,000 maps takes nftables a minute.
+Three omissions favour kube-proxy: its filter chains, its chains for other Service types, and the
+verdict map of a Service with one backend (nftables needs a minute to load 10,000 maps).
 """
 
 import subprocess
@@ -69,10 +69,10 @@ RIVALS: Final = {"nft": (nftables_rules, ("nft", "-f", "-")), "iptables": (iptab
 
 @contextmanager
 def kube_proxy(layout: Layout, rival: str, services: Sequence[Numbered]) -> Iterator[tuple[Way, float]]:
-    """Have a node with two pods for the block; the middle service draws the server in any case.
+    """Run a node with the rules and two pods. The middle Service's backends are all the server.
 
     Yields:
-        The way by that service, and the seconds that loading the rules took.
+        The path through that Service, and the seconds that loading the rules took.
     """
     middle = services[len(services) // 2]
     used = middle._replace(backends=(address(SERVER),) * max(len(middle.backends), 2))

@@ -1,7 +1,7 @@
-"""Cost of a service's packet in the shipped programs, beside a plain one and the minimal program.
+"""Times Service packets in the BPF programs, against pod-to-pod packets and the minimal program.
 
-Every subject runs behind the replay, whose own median cost is subtracted. The last run of
-each round must have made of the frame what its figure says.
+A wrapper (:mod:`.replay`) restores the frame before each run, and its median cost is subtracted.
+Each round checks that its last run translated the frame as expected.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Services in numbers, the same for us and for our rivals. Pure."""
+"""Generates numbered ClusterIP Services, identical for Cilia and for the kube-proxy baselines."""
 
 from collections.abc import Iterable
 from ipaddress import IPv4Address
@@ -34,7 +34,7 @@ class Numbered(NamedTuple):
         return str(FIRST_FRONTEND + self.number)
 
     def manifest(self) -> Manifest:
-        """Return it as a user applies it."""
+        """Return the Service's manifest."""
         return service(
             self.name,
             type=None,
@@ -46,7 +46,7 @@ class Numbered(NamedTuple):
         )
 
     def view(self) -> ServiceView:
-        """Return it as an agent hears it."""
+        """Return the Service in the form that an agent receives."""
         return service_view(
             self.backends,
             f"{NAMESPACE}/{self.name}",
@@ -59,7 +59,7 @@ class Numbered(NamedTuple):
 
 
 def numbered(numbers: Iterable[int], backends: int) -> list[Numbered]:
-    """Return services with so many backends each, which no other has and nobody runs."""
+    """Return Services that each have ``backends`` unique addresses, at which no server runs."""
     return [
         Numbered(number, tuple(str(FIRST_BACKEND + number * MAX_BACKENDS + each) for each in range(backends)))
         for number in numbers

@@ -1,4 +1,4 @@
-"""Time in which a node programs many services: from their encoded rows until the maps have all."""
+"""Measures how long an agent takes to decode many Services and write them to the BPF maps."""
 
 import asyncio
 import os
@@ -30,7 +30,7 @@ _Rows = tuple[list[tuple[str, Service]], list[tuple[BackendKey, Backend]]]
 
 
 def measure_programming(turns: Turns, rounds: int) -> Iterator[Figure]:
-    """Measure an agent's reconciler on real maps, and the rivals' loading of their rules."""
+    """Time the agent's reconciler on real maps, and the loading of kube-proxy's rules."""
     batches = (numbered(range(each * SERVICES, (each + 1) * SERVICES), BACKENDS) for each in range(rounds))
     with node() as here:
         subjects = {NAME: lambda: asyncio.run(program(here.objects, next(batches)))}  # no cache knows them
@@ -40,7 +40,7 @@ def measure_programming(turns: Turns, rounds: int) -> Iterator[Figure]:
 
 
 async def program(objects: LoadedObject, services: Sequence[Numbered]) -> float:
-    """Write services into empty maps, check and empty these, and return the writing's seconds."""
+    """Return the seconds needed to write Services to empty maps. Then check and clear the maps."""
     heard = _encode(services)
     with closing(ServiceMaps(objects)) as written, objects.map(maps.SLOTS) as slots:
         directory = ServiceDirectory()

@@ -1,4 +1,4 @@
-"""Repeated runs of a program of which each meets the same frame (bpf/tests/replay.c)."""
+"""Runs a BPF program repeatedly, restoring the test frame before each run (bpf/tests/replay.c)."""
 
 import struct
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""A real loadbalancer and a real agent with many services: changes, memory, idleness, start."""
+"""Measures the loadbalancer and an agent with many Services: latency, memory, idle CPU, restart."""
 
 import os
 import time
@@ -36,7 +36,7 @@ class Timing(NamedTuple):
     in_force: float
     """Time from its acceptance until the slowest node's kernel has it."""
     acknowledged: float
-    """Time from the request until the caller knows that."""
+    """Time from the request until the caller receives the nodes' acknowledgement."""
     storing: float
     """Part of ``in_force`` until etcd had it."""
 
@@ -58,13 +58,13 @@ def measure_scale(count: int, idle_seconds: float) -> Iterator[Figure]:
 
 
 def fill(cluster: LocalCluster, services: Sequence[Numbered]) -> float:
-    """Put any number of services in force; return the seconds that it took."""
+    """Apply Services in batches; return the total seconds until they were programmed."""
     parts = (services[first : first + AT_ONCE] for first in range(0, len(services), AT_ONCE))
     return sum(apply(cluster, part).acknowledged for part in parts) / 1e3
 
 
 def apply(cluster: LocalCluster, services: Sequence[Numbered]) -> Timing:
-    """Put services in force by one change."""
+    """Apply Services in one request, and wait until all nodes have programmed them."""
     request = ApplyServices(text_of(*(each.manifest() for each in services)))
 
     async def timed(session: Session) -> Timing:
@@ -110,7 +110,7 @@ def _idleness(cluster: LocalCluster, seconds: float) -> Iterator[Figure]:
 
 
 def _starts(cluster: LocalCluster, count: int) -> Iterator[Figure]:
-    """Kill each process, and take the time until services in every shard are in force anew."""
+    """Restart each process, and time it until a change of Services in every shard is programmed."""
     for backends, (name, process) in enumerate(PROCESSES.items(), 1):
         began = time.perf_counter()
         cluster.restart(process)

@@ -1,4 +1,4 @@
-"""Real traffic from a pod to a service whose backend is beside it, among more and more services."""
+"""Measures real traffic to a Service with a same-node backend, as the number of Services grows."""
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
@@ -25,11 +25,11 @@ from laboratory.turns import Turns
 
 SECONDS: Final = 0.15
 NODES: Final = {"tc": "node1", "sock": "node2"}
-"""Node whose pods are balanced at their links, and the one where they are at their sockets."""
+"""The node that load-balances at the tc hook, and the node that does so at the socket."""
 
 
 def measure_traffic(turns: Turns, rounds: int, counts: Sequence[int]) -> Iterator[Figure]:
-    """Measure all in turns at each number of services; ratios without one are of the last."""
+    """Measure at each Service count. Ratios with no count in their name use the last count."""
     layout = Layout(f"bench-{os.getpid()}-rules")
     with ExitStack() as stack:
         generator = stack.enter_context(compiled_generator())
@@ -51,7 +51,7 @@ def measure_traffic(turns: Turns, rounds: int, counts: Sequence[int]) -> Iterato
 
 
 def figures_of(samples: Samples, mode: str, count: int, *, is_last: bool) -> Iterator[Figure]:
-    """Yield the figures of one kind of traffic among so many services."""
+    """Yield the figures of one kind of traffic with ``count`` Services."""
     yield from transactions(mode, {f"services.{name}.{count}": each for name, each in samples.items()})
     if mode == "rr":
         for name, each in samples.items():
@@ -76,7 +76,7 @@ def _our_ways(cluster: LocalCluster) -> dict[str, Way]:
 
 
 def _check_hooks(cluster: LocalCluster, generator: Generator, ways: Mapping[str, Way]) -> None:
-    """Assert that a link meets a frontend's address unless sockets are balanced."""
+    """Assert that conntrack sees the ClusterIP on the tc node, but not on the socket node."""
     for name, node in NODES.items():
         generator.run("rr", ways[name], SECONDS, shares_cpu=True)
         with Table.open_pinned(cluster.layout.pins / node, maps.CT4) as flows:
