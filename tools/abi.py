@@ -1,7 +1,7 @@
-"""Write cilia/abi from the headers of the data plane, through BTF: C is the source of every layout.
+"""Generates cilia/abi, the Python view of the data plane's C structs, from their BTF.
 
-``python -m tools.abi`` writes, ``--check`` compares with what is there and exits 1 on a difference.
-Needs clang and ruff; nobody else does.
+``python -m tools.abi`` writes the files. ``--check`` only compares them, and exits 1 if they
+differ. The generator needs clang and ruff, but the generated code does not.
 """
 
 import argparse
@@ -21,11 +21,11 @@ from tools.build import ROOT, compile_bpf
 ABI: Final = Path("cilia/abi")
 ANCHOR: Final = "anchor_"
 SHARED: Final = re.compile(r"^enum \w+ \{|^const volatile ", re.MULTILINE)
-"""Headers of bpf/lib that Python shares have enums with names, or configuration."""
+"""Matches the headers of bpf/lib that Python needs: those with named enums or configuration."""
 
 
 def anchor_source(headers: Sequence[Path], root: Path) -> str:
-    """Give a C source whose BTF has every named struct and enum of ``headers``: it uses them."""
+    """Return C code that uses each named struct and enum of ``headers``, so that all get BTF."""
     lines = [f'#include "{header.relative_to(root / "bpf")}"' for header in headers]
     names = [
         found
@@ -47,7 +47,7 @@ def read_btf(root: Path) -> ObjectBtf:
 
 
 def render(btf: ObjectBtf) -> dict[str, str]:
-    """Give file name -> formatted source."""
+    """Return the formatted source of each file, by name."""
     sources = {
         "enums.py": render_enums(sorted(btf.enums(), key=lambda enum: enum.name)),
         "structs.py": render_structs(btf.structs()),

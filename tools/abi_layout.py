@@ -1,8 +1,7 @@
-"""From a C struct to the source of a Python class: a format for :mod:`struct`, and what to pack and
-unpack.
+"""Derives a :mod:`struct` format, and Python code to pack and unpack it, from a C struct.
 
-One format packs a struct with everything nested in it. Formats are in host order; network-order
-fields are turned by htons and htonl, which cost less than a second format.
+One format covers a struct and everything nested in it. Formats use host byte order. Network-order
+fields are converted with htons and htonl, which is faster than a second format.
 """
 
 import keyword
@@ -20,18 +19,17 @@ PADDING = ("pad", "unused")
 
 
 class UnsupportedLayout(Exception):
-    """A struct that this generator has no words for."""
+    """A struct has a layout that the generator cannot express."""
 
 
 @dataclass(slots=True)
 class Flat:
-    """A struct without its nesting.
+    """A flattened struct, built up member by member.
 
     Attributes:
-        format: Of :mod:`struct`, growing.
-        end: Bytes that the format covers so far.
-        values: Expressions that give the values to pack, in order.
-        imports: Functions that the expressions use.
+        format: The :mod:`struct` format so far.
+        end: Number of bytes that the format covers.
+        values: Expressions for the values to pack, in order.
     """
 
     format: str = "="
@@ -61,7 +59,7 @@ def class_name(name: str) -> str:
 
 
 def field_name(name: str) -> str:
-    """Give the C name, with an underscore behind it where Python has another use for it."""
+    """Return the C name, with a trailing underscore if it is a keyword or in TAKEN."""
     return f"{name}_" if keyword.iskeyword(name) or name in TAKEN else name
 
 
@@ -82,9 +80,7 @@ def python_members(struct: Struct) -> list[Member]:
 
 
 def is_bytes(kind: Type) -> bool:
-    """Tell whether a type is plain bytes in Python: an array of __u8, or a struct around nothing
-    else.
-    """
+    """Return True for types that become ``bytes``: a __u8 array, or a struct with only that."""
     match kind:
         case Array(element=Integer(size=1, is_signed=False, is_bool=False, enum=None)):
             return True
@@ -94,7 +90,7 @@ def is_bytes(kind: Type) -> bool:
 
 
 def annotation(kind: Type) -> str:
-    """Give the Python type of a C type."""
+    """Return the Python type of a C type."""
     if is_bytes(kind):
         return "bytes"
     match kind:
@@ -110,7 +106,7 @@ def annotation(kind: Type) -> str:
 
 
 def c_name(kind: Type) -> str:
-    """Give a C type as its source has it."""
+    """Return a type's spelling in C."""
     match kind:
         case Integer(name=name):
             return name
@@ -173,10 +169,9 @@ def _flatten_integer(kind: Integer, offset: int, access: str, flat: Flat) -> str
 
 
 def _flatten_bitfields(run: list[Member], offset: int, access: str, flat: Flat) -> list[str]:
-    """Pack neighbouring bitfields as one integer, the first in the lowest bits (little-endian
-    hosts).
+    """Pack adjacent bitfields into one integer, the first in the lowest bits (little-endian).
 
-    They are cut where the unit of their declared type ends, as compilers cut them.
+    A new integer starts at each storage unit of the declared type, as in the compiler's layout.
     """
     expressions: list[str] = []
     for _, unit in groupby(run, key=lambda member: member.bit_offset // (8 * member.type.size)):

@@ -1,4 +1,4 @@
-"""Python sources of cilia/abi, rendered from the types of an object."""
+"""Renders the Python modules of cilia/abi from the BTF types of a BPF object."""
 
 import sys
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ REMARK = "Generated from BTF by tools/abi.py (make abi); don't edit."
 
 
 def render_enums(enums: Iterable[Enum]) -> str:
-    """Give the source of enums.py."""
+    """Return the source of enums.py."""
     parts = [f'"""Closed choices of the data plane. {REMARK}"""\n\nfrom enum import IntEnum\n']
     for enum in enums:
         members = "\n".join(f"    {_member_name(enum, name)} = {value}" for name, value in enum.values)
@@ -45,7 +45,7 @@ def _member_name(enum: Enum, name: str) -> str:
 
 
 def render_structs(structs: Iterable[Struct]) -> str:
-    """Give the source of structs.py."""
+    """Return the source of structs.py."""
     ordered = _dependencies_first(structs)
     body = "\n\n".join(_render_struct(struct) for struct in ordered)
     enums = sorted({name for struct in ordered for name in _enum_names(struct)})
@@ -121,7 +121,7 @@ def _enum_names(struct: Struct) -> Iterable[str]:
 
 
 def _dependencies_first(structs: Iterable[Struct]) -> list[Struct]:
-    """Order by name, but after what a struct contains; plain bytes need no class."""
+    """Sort structs by name, but nested structs first. Omit those that become ``bytes``."""
     ordered: list[Struct] = []
 
     def visit(struct: Struct) -> None:
@@ -138,7 +138,7 @@ def _dependencies_first(structs: Iterable[Struct]) -> list[Struct]:
 
 
 def render_maps(maps: Iterable[MapDefinition]) -> str:
-    """Give the source of maps.py."""
+    """Return the source of maps.py."""
     lines = []
     named = {one.name: one for one in maps}
     for _, one in sorted(named.items()):
@@ -176,7 +176,7 @@ def _codec(kind: Type) -> str:
 
 
 def render_offsets(structs: Iterable[Struct]) -> str:
-    """Give the source of offsets.py."""
+    """Return the source of offsets.py."""
     parts = [
         f'"""Offsets of members in the structs of the data plane, in bytes.\n\n{REMARK}\n"""\n\nfrom enum import IntEnum\n'
     ]
@@ -193,7 +193,7 @@ def render_offsets(structs: Iterable[Struct]) -> str:
 
 
 def render_defaults(variables: Iterable[Variable]) -> str:
-    """Give the source of defaults.py."""
+    """Return the source of defaults.py."""
     lines = [f"{one.name.upper()}: Final = {_default(one)}" for one in variables]
     lines += [f"{name}: Final = {value}" for name, value in RETIRED_DEFAULTS.items()]
     head = f'"""Configuration of the data plane as long as nobody sets it (bpf/lib/base/config.h).\n\n{REMARK}\n"""\n'

@@ -1,9 +1,8 @@
-"""Lint of one rule: only cilia/datapath calls bpf(2).
+"""Checks that only cilia/datapath calls bpf(2).
 
-``python -m tools.bpf_access`` names what in cilia/ and services/ could reach the kernel's BPF by
-another way than cilia/datapath, and exits 1 if anything does: the binding, a foreign function
-interface, a raw system call, bpftool. import-linter can't see most of these ways: the binding is no
-Python, and a command is a string.
+``python -m tools.bpf_access`` exits 1 if other code in cilia/ or services/ uses the libbpf binding,
+a foreign function interface, a raw system call or bpftool. import-linter cannot detect most of
+these, because the binding is a C extension and a command is only a string.
 """
 
 import ast
@@ -16,7 +15,7 @@ from typing import Final
 from tools.tree import ROOT, Source, parse, read_tree
 
 OWNER: Final = "cilia/datapath/"
-"""Directory that may do it all."""
+"""The only directory that is exempt."""
 LINTED: Final = ("cilia/", "services/")
 MODULES: Final = frozenset({"cilia.datapath._libbpf", "ctypes", "_ctypes", "cffi", "_cffi_backend", "bcc"})
 """Modules through which functions of C are called."""
@@ -31,13 +30,13 @@ ALLOWED: Final[Mapping[str, frozenset[str]]] = {
 SYSTEM_CALL: Final = "syscall"
 """Attribute of a C library that makes any system call."""
 _SUSPECT: Final = re.compile(r"ctypes|cffi|libbpf|bcc|syscall|bpftool")
-"""Words without one of which a file needs no closer look."""
+"""A file that contains none of these strings is not parsed."""
 _PROGRAM: Final = re.compile(r"\b(?:bpftool|libbpf)\b")
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Access:
-    """One way to bpf(2) past its owner."""
+    """A line outside cilia/datapath that could call bpf(2)."""
 
     path: str
     line: int
@@ -48,7 +47,7 @@ class Access:
 
 
 def accesses(source: Source) -> Iterator[Access]:
-    """Yield the ways to bpf(2) that a file outside of cilia/datapath opens."""
+    """Yield a file's violations of the rule."""
     if not source.is_python or not source.path.startswith(LINTED) or source.path.startswith(OWNER):
         return
     if not _SUSPECT.search(source.text):

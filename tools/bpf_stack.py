@@ -23,16 +23,16 @@ LIMIT: Final = 384
 ALIGNMENT: Final = 32
 FRAMES: Final = 6
 SUBPROGRAMS: Final = ".text"
-"""Section of the functions that are no programs."""
+"""The ELF section of subprograms."""
 INSTRUCTION_BYTES: Final = 8
 
 _SECTION: Final = re.compile(r"^Disassembly of section (\S+):$", re.MULTILINE)
 _FUNCTION: Final = re.compile(r"^([0-9a-f]+) <(?!LBB)(\w+)>:$", re.MULTILINE)
 _ACCESS: Final = re.compile(r"\(r10 - (\w+)\)")
 _POINTER: Final = re.compile(r"(r\d) = r10\n(?:(?!.*\t\1 ).*\n)*.*\t\1 \+= -(\w+)")
-"""Register that is made to point into the stack, and how far."""
+"""Matches a register that is set to a stack address, and captures the offset."""
 _CALL: Final = re.compile(r"^ +(\d+):\t85 10 .*\tcall (-?\w+)(?:\n.*R_BPF_64_32\s+(\S+))?", re.MULTILINE)
-"""Call of a function, not of a helper: its place, its distance, and the symbol that it is from."""
+"""Matches a BPF-to-BPF call: its instruction index, offset and relocation symbol."""
 _CALLBACK: Final = re.compile(r"\tr\d = (\w+) ll\n.*R_BPF_64_64\s+\.text$", re.MULTILINE)
 """Address of a function that a helper such as bpf_loop() calls, in bytes."""
 
@@ -58,7 +58,7 @@ def depth(chain: Chain) -> int:
 
 
 def deepest_chains(file: Path, by: Callable[[Chain], int] = depth) -> list[Chain]:
-    """Return the deepest chain of calls of each program of an object, in bytes or ``by`` else."""
+    """Return each program's deepest call chain, measured with ``by`` (default: stack bytes)."""
     listing = subprocess.run(["llvm-objdump", "-dr", str(file)], capture_output=True, text=True, check=True).stdout
     functions = _functions(listing)
 

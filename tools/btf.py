@@ -1,4 +1,4 @@
-"""Structs, enums, maps and configuration of an object file, by its BTF."""
+"""Reads the structs, enums, maps and configuration variables of a BPF object file from its BTF."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -45,15 +45,15 @@ class ObjectBtf:
         return cls(btf_of_file(file), read_variables(file))
 
     def structs(self) -> Iterator[Struct]:
-        """Give the named structs."""
+        """Return the named structs."""
         return (self._btf.struct(one) for one in self._named(Kind.STRUCT))
 
     def enums(self) -> Iterator[Enum]:
-        """Give the named enums."""
+        """Return the named enums."""
         return (self._btf.enum(one) for one in self._named(Kind.ENUM))
 
     def maps(self) -> Iterator[MapDefinition]:
-        """Give the maps."""
+        """Yield the maps."""
         records = self._btf.records
         for section in self._named(Kind.SECTION):
             if section.name == ".maps":
@@ -62,7 +62,7 @@ class ObjectBtf:
                     yield self._map(variable.name, records[variable.size])
 
     def variables(self) -> Iterator[Variable]:
-        """Give the configuration."""
+        """Return the configuration variables."""
         variables = (one for one in self._named(Kind.VARIABLE) if one.name in self._initial)
         return (Variable(one.name, self._btf.type(one.size), self._initial[one.name]) for one in variables)
 
@@ -70,8 +70,10 @@ class ObjectBtf:
         return (one for one in self._btf.records.values() if one.kind is kind and one.name)
 
     def _map(self, name: str, definition: Record) -> MapDefinition:
-        """Undo bpf_helpers.h: ``__uint`` makes a pointer to an array of that length, ``__type`` one
-        to the type.
+        """Decode a map definition that was written with the macros of bpf_helpers.h.
+
+        ``__uint`` encodes a number as a pointer to an array of that length, and ``__type`` encodes
+        a type as a pointer to it.
         """
         records = self._btf.records
         numbers: dict[str, int] = {}

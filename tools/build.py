@@ -1,7 +1,7 @@
-"""Compile what isn't Python: the data plane, the binding over libbpf, the CNI plugin, the page.
+"""Compiles the BPF programs, the libbpf binding, the CNI plugin, the web page and Envoy's API.
 
-``python tools/build.py`` builds what is older than its sources; tools/wheel_hook.py does the
-same for wheels. Nodes need neither compiler nor headers.
+``python tools/build.py`` rebuilds each target that is older than its sources. tools/wheel_hook.py
+does the same for wheels, so nodes need neither a compiler nor headers.
 """
 
 import argparse
@@ -31,11 +31,11 @@ CC_FLAGS = ("-O2", "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter", "-Wno
 
 MACHINE = os.uname().machine
 TARGETS = {"x86_64": "-D__TARGET_ARCH_x86", "aarch64": "-D__TARGET_ARCH_arm64"}
-"""Machine -> its name for the programs. Only x86 drops the barriers of bpf/lib/base/barrier.h."""
+"""Compiler define for each architecture. Only x86 omits the barriers of bpf/lib/base/barrier.h."""
 
 
 def is_stale(target: Path, sources: Iterable[Path]) -> bool:
-    """Tell whether ``target`` is missing or older than any of ``sources``."""
+    """Return True if ``target`` is missing or older than any of ``sources``."""
     if not target.exists():
         return True
     built = target.stat().st_mtime_ns
@@ -43,7 +43,7 @@ def is_stale(target: Path, sources: Iterable[Path]) -> bool:
 
 
 def include_flags(root: Path) -> list[str]:
-    """Return include paths: ours, and Debian's of asm/, which clang omits for ``-target bpf``."""
+    """Return include flags for bpf/ and for Debian's asm/, which ``-target bpf`` omits."""
     cc = shutil.which("cc") or shutil.which("gcc")
     multiarch = subprocess.run([cc, "-print-multiarch"], capture_output=True, text=True, check=True) if cc else None
     asm = f"/usr/include/{multiarch.stdout.strip()}" if multiarch and multiarch.stdout.strip() else None
@@ -57,8 +57,7 @@ def compile_bpf(source: Path, target: Path, root: Path = ROOT, *, machine: str =
         machine: The processor that will run it, as ``uname -m`` names it.
 
     Raises:
-        subprocess.CalledProcessError: The compiler refused it, for a warning too; its words are on
-            stderr.
+        subprocess.CalledProcessError: The compiler printed an error or a warning to stderr.
     """
     target.parent.mkdir(parents=True, exist_ok=True)
     fresh = target.with_suffix(".o.new")
@@ -109,7 +108,7 @@ def build_extension(root: Path = ROOT, *, force: bool = False) -> list[Path]:
 
 
 def build_plugin(root: Path = ROOT, *, force: bool = False) -> list[Path]:
-    """Bring the CNI plugin up to date: static, since it runs in whatever a runtime's host is."""
+    """Rebuild the CNI plugin if needed. It is linked statically, so that it runs on any host."""
     target, source = root / PLUGIN, root / PLUGIN.with_suffix(".c")
     if not force and not is_stale(target, [source]):
         return []
@@ -149,7 +148,7 @@ def build_envoy_api(root: Path = ROOT, *, force: bool = False) -> list[Path]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("--force", action="store_true", help="compile everything, however new it is")
+    parser.add_argument("--force", action="store_true", help="rebuild targets that are up to date, too")
     parser.add_argument("--npm", metavar="SCRIPT", help="first run a script of web/package.json: check, format")
     arguments = parser.parse_args()
     try:

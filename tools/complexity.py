@@ -1,9 +1,9 @@
-"""Cost of each program for the verifier and the instruction cache, recorded so that growth is seen.
+"""Records each BPF program's size and verifier complexity, so that growth is noticed.
 
-``python -m tools.complexity`` measures on this kernel and prints, ``--record`` writes
-bpf/complexity.txt, ``--check`` exits 1 if a program has grown by more than the tolerance, or isn't
-recorded. Numbers depend on the kernel, so they are recorded for each of its versions (6.18, say);
-on one without records a check only reports.
+``python -m tools.complexity`` prints the numbers for this kernel. ``--record`` writes them to
+bpf/complexity.txt. ``--check`` exits 1 if a program is not recorded or has grown beyond the
+tolerance. The numbers depend on the kernel, so each version, such as 6.18, has its own records. On
+a version without records, the check prints a notice and passes.
 """
 
 import argparse
@@ -25,7 +25,7 @@ HEAD: Final = (
 )
 TOLERANCE: Final = 0.05
 SLACK: Final = 16
-"""Growth that is no fault: some processors need a few bytes more per program than others."""
+"""Absolute growth that is always allowed, because some CPUs need a few more bytes per program."""
 VARIABLES: Final = {
     "masquerades": 1,
     "wireguard_port": 51871,
@@ -35,7 +35,7 @@ VARIABLES: Final = {
     "overlay_ifindex": 7,
     "reads_offload": reads_kernel_context(),
 }
-"""A node that has everything switched on; values that prune nothing."""
+"""A configuration that enables the features, so that the verifier does not prune them."""
 
 
 class Complexity(NamedTuple):
@@ -54,7 +54,7 @@ class Row(NamedTuple):
 
 
 class BadRecord(Exception):
-    """A line is no record."""
+    """A line of bpf/complexity.txt is malformed."""
 
 
 Records = Mapping[Row, Complexity]
@@ -124,7 +124,9 @@ def _order(row: Row) -> tuple[Sequence[int], str]:
 
 
 def faults(recorded: Records, measured: Records) -> Iterator[str]:
-    """Yield what has grown beyond the tolerance, came or went, on the kernel that was measured."""
+    """Describe each program that grew too much, was added or was removed, on the measured
+    kernel.
+    """
     kernels = {row.kernel for row in measured}
     for row in sorted({row for row in recorded if row.kernel in kernels} | measured.keys()):
         before, now = recorded.get(row), measured.get(row)
@@ -140,21 +142,21 @@ def check(records: Records, measured: Records) -> int:
     """Compare, print, and return the exit status."""
     kernel = kernel_version()
     if not any(row.kernel == kernel for row in records):
-        print(f"complexity: nothing is recorded for Linux {kernel}; `make complexity` would")
+        print(f"complexity: nothing is recorded for Linux {kernel}; run `make complexity` to record it")
         return 0
     found = list(faults(records, measured))
     for fault in found:
         print(f"complexity: {fault}")
     if found:
         print(
-            "complexity: if that is what it should cost, accept it with `make complexity`, on another kernel with "
+            "complexity: if the growth is intended, accept it with `make complexity`, on another kernel with "
             "`python -m tools.kernels --steps load --record`, and commit bpf/complexity.txt"
         )
     return int(bool(found))
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Cost of the data plane's programs for the verifier and the CPU.")
+    parser = argparse.ArgumentParser(description="Measure the BPF programs' size and verifier complexity.")
     parser.add_argument("--check", action="store_true", help=f"exit 1 on growth beyond {TOLERANCE:.0%}% of the records")
     parser.add_argument("--record", action="store_true", help=f"write {RECORDS.relative_to(ROOT)}")
     options = parser.parse_args()

@@ -1,7 +1,7 @@
-"""OSV's question "what is known about this version?", answered from a downloaded database.
+"""Serves OSV's vulnerability query API from a downloaded database, so pip-audit can run offline.
 
-A database is what osv.dev exports for an ecosystem: a zip of one JSON document for each
-vulnerability (``PyPI/all.zip``). pip-audit asks for Python's packages, as it would ask osv.dev.
+The database is osv.dev's export for one ecosystem (``PyPI/all.zip``): a zip file with a JSON
+document per vulnerability.
 """
 
 import json
@@ -25,10 +25,10 @@ Database = Mapping[str, Sequence[Any]]
 
 
 def read_database(file: Path) -> Database:
-    """Read an export.
+    """Read an OSV export.
 
     Raises:
-        OSError, ValueError, zipfile.BadZipFile: It is none.
+        OSError, ValueError, zipfile.BadZipFile: The file is not a readable export for PyPI.
     """
     found: dict[str, list[Any]] = defaultdict(list)
     with zipfile.ZipFile(file) as archive:
@@ -57,7 +57,7 @@ def _name(affected: Any) -> str:
 
 
 def _concerns(affected: Any, version: Version) -> bool:
-    """Tell whether a version is listed, or in a range: from an ``introduced`` to the next end."""
+    """Return True if a version is listed, or in a range: from an ``introduced`` to the next end."""
     if any(_read(each) == version for each in affected.get("versions", ())):
         return True
     for kept in affected.get("ranges", ()):
@@ -82,7 +82,7 @@ def _read(version: str) -> Version | None:
 
 @contextmanager
 def serve(database: Database) -> Iterator[str]:
-    """Answer as osv.dev does, for the block, at the URL that is returned."""
+    """Serve osv.dev's query API during the block, and yield its URL."""
 
     class Answers(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
@@ -95,7 +95,7 @@ def serve(database: Database) -> Iterator[str]:
             self.wfile.write(body)
 
         def log_message(self, format: str, *arguments: object) -> None:
-            """Say nothing."""
+            """Suppress the access log."""
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Answers) as server:
         Thread(target=server.serve_forever, daemon=True).start()

@@ -1,4 +1,4 @@
-"""Names in the papers: files, modules, targets of make and links that must lead somewhere."""
+"""Finds references in the documentation to files, modules and make targets that do not exist."""
 
 import re
 import subprocess
@@ -12,7 +12,7 @@ from typing import Final
 
 PAPERS: Final = ("*.md", "docs/*.md", "docs/*/*.md", "bpf/*.md")
 NO_PATHS: Final = frozenset({"services/bad-empty"})
-"""Names of other things that look like paths: a case of a corpus of policies."""
+"""Strings that only look like paths, such as the name of a policy test case."""
 _CODE: Final = re.compile(r"```.*?```|`([^`\n]+)`", re.S)
 _LINK: Final = re.compile(r"\]\(([^)#\s]+)")
 _FILE: Final = re.compile(r"[\w./*-]+\.(?:py|c|h|md|txt|toml|svg|jsonl)")
@@ -50,9 +50,9 @@ def read_names(root: Path) -> Tree:
 
 
 def dead_names(text: str, tree: Tree, directory: str = "") -> Iterator[str]:
-    """Yield what a paper in ``directory`` names and ``tree`` doesn't have.
+    """Yield the broken references of a Markdown page in ``directory``.
 
-    Links are relative to the paper, paths in code start at the root or are the last part of one.
+    Links are relative to the page. A path in code is relative to the root, or is a bare file name.
     """
     for link in _LINK.findall(text):
         path = normpath(Path(directory, link))
@@ -68,7 +68,7 @@ def dead_names(text: str, tree: Tree, directory: str = "") -> Iterator[str]:
 
 
 def expand(word: str) -> list[str]:
-    """Return the words that one with braces stands for, as a shell does."""
+    """Expand braces, as a shell does."""
     found = _BRACES.search(word)
     if not found:
         return [word]

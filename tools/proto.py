@@ -1,4 +1,7 @@
-"""Compile cilia/hubble/proto to the descriptors that are loaded; a test holds the two together."""
+"""Compiles Hubble's .proto files to the descriptor set that Cilia loads at run time.
+
+A test checks that the committed descriptors match the sources.
+"""
 
 import subprocess
 import sys

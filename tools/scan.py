@@ -1,10 +1,9 @@
-"""Packages that the images carry, and which vulnerabilities of them are known: ``python -m
-tools.scan``, or ``make scan``.
+"""Lists the packages in Cilia's images, and checks the Python ones for known vulnerabilities.
 
-pip-audit asks osv.dev about Python's packages, or a database that was downloaded from there. It
-lives in an environment of its own below build. ``--sbom`` writes all packages, Debian's among them
-where the images are built, for other scanners. The exit code is 1 if something is known, and 3 if
-nobody could be asked: then nothing is known either way.
+Run ``python -m tools.scan`` or ``make scan``. It installs pip-audit below build/, which queries
+osv.dev or a database downloaded from there. ``--sbom`` writes all packages for other scanners,
+including Debian's if this machine has the images. The exit code is 1 if there are vulnerabilities,
+and 3 if the lookup failed, so that the result is unknown.
 """
 
 import argparse
@@ -40,11 +39,11 @@ _LIST_DEBIAN: Final = (
 
 
 class CannotAsk(Exception):
-    """Whoever knows vulnerabilities gave no answer about a package."""
+    """The vulnerability lookup failed for at least one package."""
 
 
 class Package(NamedTuple):
-    """A package as everybody names it: a package URL."""
+    """A package, with its package URL (purl)."""
 
     name: str
     version: str
@@ -53,7 +52,7 @@ class Package(NamedTuple):
 
 @cache
 def locked_packages() -> Sequence[Package]:
-    """Return what the Dockerfile installs: what we depend on, in the versions of the lock."""
+    """Return the Python dependencies that the Dockerfile installs, in their locked versions."""
     lock = ROOT / "requirements.lock"
     wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     command = (sys.executable, *_RESOLVE, "-c", str(lock), *wanted)
@@ -63,7 +62,7 @@ def locked_packages() -> Sequence[Package]:
 
 
 def page_packages() -> list[Package]:
-    """Return npm's packages of which the web page is bundled."""
+    """Return the npm packages that are bundled into the web page."""
     locked = json.loads((ROOT / "web/package-lock.json").read_text())["packages"]
     found = [
         (path.rpartition("node_modules/")[2], each) for path, each in locked.items() if path and not each.get("dev")
@@ -82,10 +81,10 @@ def debian_packages() -> list[Package]:
 
 
 def audit(packages: Iterable[Package], service: str) -> list[Any]:
-    """Have pip-audit ask about packages; return its words on each.
+    """Run pip-audit, and return its result for each package.
 
     Raises:
-        CannotAsk: There is no answer, or none about one of them.
+        CannotAsk: pip-audit failed, or skipped a package.
     """
     program = HOME / "bin/pip-audit"
     if not program.exists():
@@ -117,11 +116,11 @@ def bill_of_materials(packages: Iterable[Package]) -> dict[str, Any]:
 def main(words: Sequence[str] | None = None) -> int:
     """List packages and what is known about them."""
     parser = argparse.ArgumentParser(prog="tools.scan", description=__doc__)
-    parser.add_argument("--database", type=Path, metavar="ZIP", help=f"ask this copy of {EXPORT}")
+    parser.add_argument("--database", type=Path, metavar="ZIP", help=f"use this local copy of {EXPORT}")
     parser.add_argument(
-        "--service", default=OSV, metavar="URL", help="ask this mirror of osv.dev (default: %(default)s)"
+        "--service", default=OSV, metavar="URL", help="query this mirror of osv.dev (default: %(default)s)"
     )
-    parser.add_argument("--sbom", type=Path, metavar="FILE", help="write all packages there, as CycloneDX JSON")
+    parser.add_argument("--sbom", type=Path, metavar="FILE", help="write all packages to FILE as CycloneDX JSON")
     arguments = parser.parse_args(words)
     ours, debian = locked_packages(), debian_packages()
     packages = (*ours, *page_packages(), *debian)
@@ -130,7 +129,7 @@ def main(words: Sequence[str] | None = None) -> int:
     for package in packages:
         print(f"{package.name:45} {package.version}")
     if not debian:
-        print("Debian's packages are not listed: Docker has no images of ours here ('docker compose build')")
+        print("Debian's packages are not listed: Cilia's images are missing; run 'docker compose build'")
     asked = [package for package in packages if package.url.startswith(PYPI)]
     try:
         with serve(read_database(arguments.database)) if arguments.database else nullcontext(arguments.service) as url:
@@ -142,9 +141,9 @@ def main(words: Sequence[str] | None = None) -> int:
     known = [(answer, each) for answer in answers for each in answer["vulns"]]
     for answer, each in known:
         better = ", ".join(each["fix_versions"]) or "no version yet"
-        print(f"VULNERABLE {answer['name']} {answer['version']}: {each['id']}, mended in {better}")
+        print(f"VULNERABLE {answer['name']} {answer['version']}: {each['id']}, fixed in {better}")
     print(f"{len(known)} known vulnerabilities in {len(answers)} packages of Python")
-    print("Nobody was asked about npm's and Debian's packages: give what --sbom writes to a scanner")
+    print("npm and Debian packages were not checked; pass the output of --sbom to another scanner")
     return int(bool(known))
 
 

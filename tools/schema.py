@@ -1,7 +1,8 @@
-"""JSON Schema of all that commands print for programs, from the types that they declare.
+"""Generates the JSON Schema of the CLI's ``-o json`` output from the commands' result types.
 
-``python -m tools.schema`` writes docs/cli.schema.json; a test compares. It is made here and not by
-msgspec, since results are not as they travel (:mod:`cilia.client.data`).
+``python -m tools.schema`` writes docs/cli.schema.json, and a test checks that it is current.
+msgspec's generator cannot be used, because the output differs from the messages' wire format
+(:mod:`cilia.client.data`).
 """
 
 import argparse
@@ -19,7 +20,7 @@ from cilia.commands.cli import build_parser
 PATH: Final = Path(__file__).parent.parent / "docs" / "cli.schema.json"
 Schema = dict[str, Any]
 EXACT: Final = 2**53
-"""Greatest integer that jq and JavaScript keep."""
+"""The limit up to which jq and JavaScript represent integers exactly."""
 _PLAIN: Final[dict[type, Schema]] = {
     inspect.AnyType: {},
     inspect.NoneType: {"type": "null"},

@@ -1,7 +1,7 @@
-"""Screens of the command line, taken from a real cluster in terminals of 80 and 200 columns.
+"""Records the CLI's output against a real cluster, in terminals of 80 and 200 columns.
 
-``python -m tools.screens`` writes docs/screens; ``--check`` compares. No line may be wider than its
-terminal. Numbers differ from run to run, and with them the folds; so the words are compared.
+``python -m tools.screens`` writes docs/screens, and ``--check`` compares with it. No line may be
+wider than its terminal. Only words are compared, because numbers and line breaks vary between runs.
 """
 
 import argparse
@@ -26,7 +26,7 @@ WIDTHS: Final = (80, 200)
 _PROGRESS: Final = re.compile(
     r"^(waiting|connecting|stopping|restarting|testing|checking|reading|evaluating)\b.*\n", re.M
 )
-"""Remarks on what takes long, which a busy machine has more of."""
+"""Progress lines, which are removed because a busy machine prints more of them."""
 _RANDOM: Final = re.compile(r"cilia-test-\w+|\S*\d\S*")
 
 
@@ -57,7 +57,7 @@ def _screen(line: str, columns: int, code: int, shown: str) -> str:
 
 
 def faults(kept: str, taken: str, columns: int) -> Iterator[str]:
-    """Yield what is wrong with a page that was taken, beside the one that is kept."""
+    """Describe the lines of a new recording that are too wide or differ from the committed one."""
     yield from (f"too wide: {line}" for line in taken.splitlines() if len(line) > columns)
     for old, new in zip_longest(kept.split("\n$ "), taken.split("\n$ "), fillvalue=""):
         if different := _words(old) ^ _words(new):
@@ -71,7 +71,7 @@ def _words(screen: str) -> set[str]:
 def main() -> int:
     """Write the pages, or compare them."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--check", action="store_true", help="exit 1 if docs/screens is not what is seen")
+    parser.add_argument("--check", action="store_true", help="exit 1 if the output differs from docs/screens")
     checks, found = parser.parse_args().check, list[str]()
     for columns in WIDTHS:
         for name, text in take_screens(columns).items():

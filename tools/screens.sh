@@ -1,5 +1,5 @@
 # Lines that tools/screens.py types into a terminal. "## NAME" begins a page of docs/screens; a line
-# that is indented sets the stage, and isn't shown.
+# that is indented is setup, and is shown only if it fails.
 
 ## help
 cilia --help

@@ -1,4 +1,4 @@
-"""Files of a tree, as the checks read them: what is ours, what is a test, what is generated."""
+"""Reads the repository's Python, C and test-script files for the linters and code metrics."""
 
 import ast
 import subprocess
@@ -12,10 +12,10 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 SOURCE_ROOTS: Final = ("cilia", "services", "bpf", "tools")
-"""Directories whose lines tests should outnumber: what ships, and what builds it."""
+"""The directories that count as source: the shipped code and the tools that build it."""
 ROOTS: Final = (*SOURCE_ROOTS, "laboratory", "bench", "tests")
 GENERATED: Final = frozenset(f"cilia/abi/{name}.py" for name in ("structs", "maps", "enums", "offsets", "defaults"))
-"""Files that `make abi` writes; nobody reads them from top to bottom."""
+"""Files that `make abi` generates, which the checks skip."""
 C_SUFFIXES: Final = (".c", ".h")
 SCRIPT_SUFFIX: Final = ".txt"
 """Suffix of the text scripts below tests/ that drive state machines."""
@@ -23,7 +23,7 @@ SCRIPT_SUFFIX: Final = ".txt"
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """One file with lines of ours."""
+    """One source or test file."""
 
     path: str
     """Path from the tree's root, with slashes."""
@@ -49,7 +49,7 @@ class Source:
 
     @property
     def is_source(self) -> bool:
-        """Tell whether tests should answer for it, as for all but laboratory, bench and tests."""
+        """True for files outside laboratory/, bench/ and tests/."""
         return self.path.split("/")[0] in SOURCE_ROOTS
 
 
@@ -60,9 +60,9 @@ def parse(source: Source) -> ast.Module:
 
 
 def read_tree(root: Path) -> list[Source]:
-    """Read what was written by hand below ``root``, in order of paths.
+    """Read the files below ``root`` that are not generated, sorted by path.
 
-    Changes that aren't committed count; files that git ignores do not.
+    Uncommitted changes are included, and files that git ignores are not.
     """
     found = []
     for path in sorted(_paths(root)):
@@ -82,10 +82,10 @@ def _paths(root: Path) -> Sequence[str]:
 
 @contextmanager
 def checked_out(revision: str, root: Path = ROOT) -> Iterator[Path]:
-    """Lend the tree of a revision, in a directory that goes afterwards; a directory is itself.
+    """Unpack a git revision into a temporary directory. An existing directory is used as it is.
 
     Raises:
-        subprocess.CalledProcessError: Git knows no such revision.
+        subprocess.CalledProcessError: The revision does not exist.
     """
     if Path(revision).is_dir():
         yield Path(revision).resolve()

@@ -1,8 +1,8 @@
-"""Figures of this tree: sizes, layers, prose, ratio of tests, copies.
+"""Reports code metrics: file and function sizes, import layers, test-to-source ratio, duplication.
 
-``python -m tools.figures`` prints them, ``--base`` beside those of a revision or a directory.
-``--check`` prints what breaks a limit instead and exits 1 if anything does; behind it, paths narrow
-what is printed, not what is measured.
+``python -m tools.figures`` prints them, and ``--base`` compares them with a revision or a
+directory. ``--check`` prints only violated limits, and exits 1 if there are any. Paths after
+``--check`` filter the violations, but the entire tree is still measured.
 """
 
 import argparse
@@ -29,10 +29,12 @@ def narrowed(found: Iterable[str], paths: Sequence[str]) -> list[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tools.figures", description="Figures of this tree.")
-    parser.add_argument("--base", metavar="REVISION", help="print those of a revision, or of a directory, too")
-    parser.add_argument("--json", action="store_true", help="print every figure with its places")
-    parser.add_argument("--check", nargs="*", metavar="PATH", help="print what breaks a limit; exit 1 if anything does")
+    parser = argparse.ArgumentParser(
+        prog="python -m tools.figures", description="Report the repository's code metrics."
+    )
+    parser.add_argument("--base", metavar="REVISION", help="compare with a git revision or a directory")
+    parser.add_argument("--json", action="store_true", help="print all metrics as JSON, with file locations")
+    parser.add_argument("--check", nargs="*", metavar="PATH", help="print violated limits; exit 1 if there are any")
     options = parser.parse_args()
     if options.check is not None:
         return check(options.check)

@@ -1,4 +1,4 @@
-"""Pairs of copies: runs of equal lines, wherever they stand."""
+"""Finds duplicated code: runs of identical lines, within one file or across files."""
 
 import ast
 from collections import defaultdict
@@ -11,7 +11,7 @@ from tools.figures.passages import Kind, passages
 from tools.tree import Source, parse
 
 LONGEST: Final = 10
-"""Lines of code that may be equal in a row; more are a piece that wants a name."""
+"""Maximum number of consecutive identical lines. Longer duplicates should become a function."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Figures of one tree, and the places that they are made of."""
+"""Collects all code metrics of a source tree, with the file and line of each finding."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tools.figures.copies import Copy, copies
-from tools.figures.layers import Contracts, contracts, cycles, imports, rooms
+from tools.figures.layers import Contracts, contracts, cycles, imports, packages
 from tools.figures.passages import Kind, passages
 from tools.figures.prose import wide_lines
 from tools.figures.ratio import Area, Lines, count
@@ -29,11 +29,11 @@ class Figures:
     """Measures of one tree."""
 
     files: dict[str, int] = field(default_factory=dict)
-    """Path -> lines, of files that aren't empty, tests apart."""
+    """Line counts of the non-empty files outside tests/, by path."""
     test_files: dict[str, int] = field(default_factory=dict)
     functions: Sequence[Function] = ()
     contracts: Contracts | None = None
-    rooms: Counter[str] = field(default_factory=Counter)
+    packages: Counter[str] = field(default_factory=Counter)
     cycles: Sequence[tuple[str, ...]] = ()
     passages: Counter[Kind] = field(default_factory=Counter)
     wide: Sequence[Place] = ()
@@ -44,7 +44,7 @@ class Figures:
     """Handlers in the source that catch every exception."""
     walks: Sequence[Walk] = ()
     wrong_steps: Sequence[Place] = ()
-    """Steps of walks that name a file that isn't there, or twice."""
+    """Errors in CONTRIBUTING.md's walkthroughs: missing or repeated files, and wrong numbers."""
 
     @property
     def total(self) -> Lines:
@@ -59,7 +59,7 @@ def measure(root: Path) -> Figures:
 
 
 def measure_sources(sources: Sequence[Source], kept: Contracts | None = None, page: str = "") -> Figures:
-    """Measure files, and the page with the walks; pure."""
+    """Compute the metrics of source files and of CONTRIBUTING.md's text, without I/O."""
     paths, ways = {each.path for each in sources}, walks(page)
     prose = {source: list(passages(source)) for source in sources}
     wide = [
@@ -72,7 +72,7 @@ def measure_sources(sources: Sequence[Source], kept: Contracts | None = None, pa
         test_files={each.path: len(each.lines) for each in sources if each.text and each.is_test},
         functions=[function for source in sources for function in functions(source)],
         contracts=kept,
-        rooms=rooms(sources),
+        packages=packages(sources),
         cycles=cycles(imports(sources)),
         passages=Counter(passage.kind for each in prose.values() for passage in each),
         wide=wide,

@@ -1,4 +1,4 @@
-"""Layers: who imports whom, which modules import each other in a circle, how full the rooms are."""
+"""Analyses the import graph: cycles, import-linter's result, and modules per package."""
 
 import ast
 import re
@@ -15,7 +15,7 @@ from tools.tree import Source, parse
 LAYERED: Final = ("cilia", "services", "laboratory")
 """Packages that import-linter's contracts are about."""
 Imports = Mapping[str, frozenset[str]]
-"""Module -> modules of ours that it imports, wherever in its text."""
+"""Module -> the project's modules that it imports, including inside functions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ def imports(sources: Iterable[Source]) -> Imports:
 
 
 def _imported(tree: ast.Module, modules: Set[str]) -> set[str]:
-    """Return the modules that a tree imports; a package only for a name of its own."""
+    """Return the modules that a file imports. ``from package import module`` omits the package."""
     found: set[str] = set()
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
@@ -71,7 +71,7 @@ def _reachable(graph: Imports, start: str) -> frozenset[str]:
     return frozenset(found)
 
 
-def rooms(sources: Iterable[Source]) -> Counter[str]:
+def packages(sources: Iterable[Source]) -> Counter[str]:
     """Count the modules in each directory of the layered packages, its ``__init__`` aside."""
     return Counter(
         each.path.rpartition("/")[0]

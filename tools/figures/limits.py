@@ -1,4 +1,4 @@
-"""Limits that the figures keep, and what breaks them."""
+"""Defines the limits on code metrics, such as function length, and reports violations."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -9,16 +9,16 @@ from tools.figures.prose import COLUMNS
 from tools.figures.sizes import percentile
 
 MEDIAN_FILE: Final = 120
-"""Lines of the file in the middle: two screens, which one sitting keeps in mind."""
+"""Maximum median file length in lines, about two screens."""
 LARGE_FILE: Final = 350
-"""Lines that 95 of 100 files don't exceed; models of this code have a few giants, and so may we."""
+"""Maximum 95th percentile of file length in lines, which allows a few long files."""
 LARGE_SHARE: Final = 0.95
 MAX_FUNCTION_LINES: Final = 60
 """Lines of the longest function: one screen."""
 
 
 def faults(figures: Figures) -> Iterator[str]:
-    """Yield what breaks a limit, with its place where it has one."""
+    """Yield a message for each violation, with its location if it has one."""
     yield from _sizes("files", figures.files.values())
     yield from _sizes("test files", figures.test_files.values())
     for each in figures.functions:

@@ -1,4 +1,4 @@
-"""Prose between code: docstrings, notes on attributes, comments of Python and C."""
+"""Extracts docstrings and comments from Python and C files."""
 
 import ast
 import io
@@ -17,23 +17,23 @@ _PRAGMA: Final = re.compile(r"noqa|type:|pragma|fmt:|SPDX|!")
 
 
 class Kind(StrEnum):
-    """Place of a passage among code."""
+    """The kind of a passage."""
 
     DOCSTRING = "docstring"
     NOTE = "note"
-    """String behind an attribute or a constant."""
+    """The docstring of an attribute or a constant."""
     COMMENT = "comment"
 
 
 @dataclass(frozen=True, slots=True)
 class Passage:
-    """Some sentences that stand together."""
+    """One docstring or comment block."""
 
     path: str
     line: int
     kind: Kind
     text: str
-    """Text without marks, its white space made one blank each."""
+    """The text without quotes or comment markers, with whitespace collapsed."""
     lines: int
     """Lines that it takes in the file."""
 

@@ -1,4 +1,4 @@
-"""Ratio of test lines to source lines, in all and for each area."""
+"""Computes the ratio of test lines to source lines, overall and for each area of the code."""
 
 import ast
 from collections import Counter

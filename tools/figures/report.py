@@ -1,4 +1,4 @@
-"""The figures as rows for people and as JSON for scripts, one tree beside another."""
+"""Formats code metrics as a table or as JSON, optionally beside those of another revision."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -32,8 +32,8 @@ def _rows(figures: Figures) -> Iterator[tuple[str, str, str]]:
     yield "contracts kept", f"{figures.contracts.kept}" if figures.contracts else "?", ""
     yield "contracts broken", f"{figures.contracts.broken}" if figures.contracts else "?", "0"
     yield "import cycles", f"{len(figures.cycles)}", "0"
-    yield "rooms", f"{len(figures.rooms)}", ""
-    yield "modules in the fullest room", f"{max(figures.rooms.values(), default=0)}", ""
+    yield "packages", f"{len(figures.packages)}", ""
+    yield "modules in the largest package", f"{max(figures.packages.values(), default=0)}", ""
     yield f"lines of prose beyond column {COLUMNS}", f"{len(figures.wide)}", "0"
     total = figures.total
     yield "source lines", f"{total.source:,}", ""

@@ -1,4 +1,4 @@
-"""Sizes of files and functions, and how often a handler catches everything."""
+"""Measures the length of Python and C functions, and counts catch-all exception handlers."""
 
 import ast
 import math
@@ -43,9 +43,9 @@ def functions(source: Source) -> Iterator[Function]:
 
 
 def _c_functions(source: Source) -> Iterator[Function]:
-    """Yield what stands between braces in the first column, behind a line with a parenthesis.
+    """Yield the functions of a C file.
 
-    Kernel style puts the braces of functions, and of nothing else, alone into the first column.
+    In kernel style, only the braces of a function are alone in the first column.
     """
     opened = first = 0
     name = ""

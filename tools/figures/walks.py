@@ -1,4 +1,7 @@
-"""Walks: tables of CONTRIBUTING.md that tell through which files something passes."""
+"""Checks CONTRIBUTING.md's walkthroughs, the tables of files that a packet or request passes.
+
+Every file must exist, no file may be in two steps, and steps must be numbered in order.
+"""
 
 import re
 from collections.abc import Callable, Iterator
@@ -18,14 +21,14 @@ class Step:
     line: int
     number: int | None
     files: tuple[str, ...]
-    """Files where it passes; a row has alternatives."""
+    """The files that implement the step. Several files are alternatives."""
     helpers: tuple[str, ...]
     """Files that these call."""
 
 
 @dataclass(frozen=True, slots=True)
 class Walk:
-    """One way, from its title to the next."""
+    """One walkthrough, from its heading to the next."""
 
     name: str
     steps: tuple[Step, ...]
@@ -51,7 +54,7 @@ def walks(page: str) -> list[Walk]:
 
 
 def wrong_steps(walk: Walk, exists: Callable[[str], bool]) -> Iterator[tuple[int, str]]:
-    """Yield line and fault of files that aren't there or are met twice, and of wrong numbers."""
+    """Yield a line number and a message for each missing file, repeated file and wrong number."""
     seen: set[str] = set()
     at = 0
     for step in walk.steps:

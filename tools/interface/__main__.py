@@ -1,4 +1,7 @@
-"""``python -m tools.interface`` lists removals; ``--record REVISION`` adds a release."""
+"""Checks that no command, setting or other interface of an earlier release has been removed.
+
+``python -m tools.interface`` lists removals. ``--record REVISION`` adds a release.
+"""
 
 import argparse
 import os

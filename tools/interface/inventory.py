@@ -1,4 +1,7 @@
-"""Collects, writes and reads inventories. As a program, it prints that of the current directory."""
+"""Collects, writes and reads an inventory: the list of a release's public names and interfaces.
+
+Run as a program, it prints the inventory of the source tree in the current directory.
+"""
 
 from collections.abc import Iterable
 from itertools import chain

@@ -1,4 +1,4 @@
-"""Inventory of the services: programs, settings, calls, subjects, metrics, routes, Helm values."""
+"""Lists the components' interface: programs, settings, calls, subjects, metrics, Helm values."""
 
 import ast
 import inspect
@@ -20,7 +20,7 @@ _RULES: Final = Path("deploy/prometheus/compatibility.yaml")
 
 
 def collect_services() -> Facts:
-    """Yield the whole interface of the services in the current directory's tree."""
+    """Yield the components' interface, including HTTP routes, for the current directory's tree."""
     scripts = tomllib.loads(Path("pyproject.toml").read_text())["project"]["scripts"]
     yield from (("programs", name) for name in scripts)
     sources = {path: path.read_text() for root in ("cilia", "services") for path in sorted(Path(root).rglob("*.py"))}

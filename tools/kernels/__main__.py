@@ -1,9 +1,9 @@
-"""Kernel matrix: the data plane on Debian's kernels in QEMU, over this machine's read-only root.
+"""Tests the data plane on several Debian kernels in QEMU, using this machine's root read-only.
 
-``python -m tools.kernels`` runs all kernels side by side, prints kernel x step and exits 1 if a
-step failed or wasn't reached. Follow a run in build/kernels/*.console.
-``--record`` writes what the programs cost each verifier into bpf/complexity.txt.
-``--arch arm64`` boots arm64 kernels instead, one after the other, over an arm64 root of their own.
+``python -m tools.kernels`` boots all kernels in parallel, and prints the result of each step on
+each. It exits 1 if a step failed or was not reached. build/kernels/*.console shows the progress.
+``--record`` writes each verifier's numbers to bpf/complexity.txt. ``--arch arm64`` boots arm64
+kernels instead, one after another, with a separate arm64 root.
 """
 
 import argparse
@@ -24,7 +24,7 @@ NOT_REACHED: Final = Outcome(False, 0.0, "not reached")
 
 
 def passed(report: Report, steps: Sequence[str]) -> bool:
-    """Tell whether every step was reached and passed."""
+    """Return True if every step was reached and passed."""
     return all(report.steps.get(step, NOT_REACHED).passed for step in steps)
 
 
@@ -67,11 +67,11 @@ def run_arm64(versions: Iterable[str], steps: Sequence[str], *, accept: bool) ->
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="The data plane on Debian's kernels, in QEMU.")
-    parser.add_argument("kernels", nargs="*", metavar="KERNEL", help=f"of {', '.join(PACKAGES)}; all by default")
-    parser.add_argument("--arch", choices=("amd64", "arm64"), default="amd64", help="of the guests; amd64 by default")
-    parser.add_argument("--steps", default=",".join(STEPS), help="separated by commas; all by default")
-    parser.add_argument("--record", action="store_true", help="write what the programs cost to bpf/complexity.txt")
+    parser = argparse.ArgumentParser(description="Test the data plane on Debian's kernels, in QEMU.")
+    parser.add_argument("kernels", nargs="*", metavar="KERNEL", help=f"any of {', '.join(PACKAGES)} (default: all)")
+    parser.add_argument("--arch", choices=("amd64", "arm64"), default="amd64", help="architecture (default: amd64)")
+    parser.add_argument("--steps", default=",".join(STEPS), help="comma-separated steps (default: %(default)s)")
+    parser.add_argument("--record", action="store_true", help="update bpf/complexity.txt for these kernels")
     parser.add_argument("--allow-skip", action="store_true", help="succeed where QEMU cannot run, and say why")
     options = parser.parse_args()
     unknown = set(options.kernels) - PACKAGES.keys()

@@ -1,4 +1,4 @@
-"""Steps inside the guest: each a command, its outcome a line of JSON on the second serial port."""
+"""Runs the test steps inside a QEMU guest, and reports each as a JSON line on a serial port."""
 
 import ctypes
 import json
@@ -28,11 +28,11 @@ STEPS: Final = {
     "fuzz": ("-m", "tests.bpf.fuzz", "--packets", "2000"),
     "agent": (*PYTEST, "tests/cluster/agent/test_agent.py", "-k", "talks or killed or deleted or denied"),
 }
-"""Step -> arguments of Python; in order, the later ones use more."""
+"""Python's arguments for each step, in order. Later steps exercise more of Cilia."""
 
 
 def report(**result: object) -> None:
-    """Tell the host."""
+    """Send a result to the host."""
     with RESULTS.open("a") as out:
         out.write(json.dumps(result) + "\n")
 

@@ -24,14 +24,14 @@ PACKAGES: Final = {"6.1": "linux-image-amd64", "6.12": "linux-image-6.12-amd64"}
 MODULES: Final = (
     *("virtio_pci", "9pnet_virtio", "9p", "overlay"),  # this machine's root
     *("veth", "vxlan", "cls_bpf", "sch_ingress", "tun", "bridge"),  # the data plane and its tests
-    *("tcp_diag", "udp_diag"),  # the end of sockets
+    *("tcp_diag", "udp_diag"),  # destroying sockets
     "wireguard",
 )
 BUSYBOX: Final = Path("/bin/busybox")
 
 
 class CannotPrepare(Exception):
-    """A kernel isn't to be had, or this machine lacks a tool."""
+    """A kernel cannot be downloaded, or this machine lacks a tool."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ PC: Final = Board(
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """Kernel and first root that QEMU boots."""
+    """The kernel and initramfs that QEMU boots."""
 
     release: str
     """Release of the kernel, as ``uname -r`` says it."""
@@ -97,7 +97,7 @@ def fetch(meta_package: str, apt_options: Sequence[str] = ()) -> Image:
 
 
 def _modules(release: str) -> Path:
-    return CACHE / f"{release}.{len(MODULES)}.modules"  # a longer list fills the cache anew
+    return CACHE / f"{release}.{len(MODULES)}.modules"  # adding a module invalidates the cache
 
 
 def run(command: list[str], directory: Path | None = None) -> str:

@@ -1,4 +1,4 @@
-"""One boot of a kernel in QEMU, and its guest's report."""
+"""Boots one kernel in QEMU, and reads the test results that the guest reports."""
 
 import json
 import shutil

@@ -1,8 +1,7 @@
-"""Proof that bcc can't be the loader: features that it can't compile, and its cost for a node.
+"""Shows why Cilia does not load its data plane with bcc: missing features, import time and memory.
 
-``python -m tools.proofs.bcc``. bcc exists as a distribution's package only, outside virtual
-environments, so it runs in the system's interpreter, one child per attempt: a fatal error in LLVM
-ends the process.
+Run ``python -m tools.proofs.bcc``. bcc is only available as a distribution package, so it runs in
+the system's interpreter. Each attempt has its own process, because a fatal LLVM error kills it.
 """
 
 import subprocess

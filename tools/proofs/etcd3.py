@@ -1,8 +1,8 @@
-"""Proof that etcd3 0.12.0 can't be the client: it needs an old protobuf, and loses events.
+"""Shows why Cilia does not use the etcd3 0.12.0 client: it needs an old protobuf and loses events.
 
-``python -m tools.proofs.etcd3``. etcd3 goes into a throwaway virtual environment, and watches the
-same keys of the same etcd as our own client does, while one writer puts up to 300 values a second
-and etcd is killed twice.
+``python -m tools.proofs.etcd3`` installs etcd3 in a temporary virtual environment. It and Cilia's
+client watch the same keys, while a writer puts up to 300 values per second and etcd is killed
+twice.
 """
 
 import asyncio
@@ -88,7 +88,7 @@ async def write(etcd: Etcd, acknowledged: list[str]) -> None:
             await etcd.put("w/key", str(number).encode())
             acknowledged.append(str(number))
         except Unavailable:
-            pass  # nobody was promised anything
+            pass  # an unacknowledged write may be lost
         due = max(due + 1 / PUTS_A_SECOND, loop.time())
         await asyncio.sleep(due - loop.time())
 
@@ -118,7 +118,7 @@ async def watching_with_etcd3(python: Path, address: str, received: list[str]) -
 
 
 async def kill_test(python: Path, server: Server) -> int:
-    """Run both clients through two kills; return the number of events that ours lost."""
+    """Kill etcd twice while both clients watch; return the number of events that Cilia's lost."""
     acknowledged, ours, theirs = list[str](), list[str](), list[str]()
     async with connect_kvstore(EtcdConfig(endpoints=(server.address,), timeout_seconds=1)) as etcd:
         watching = asyncio.create_task(watch_with_ours(etcd, ours))
@@ -128,7 +128,7 @@ async def kill_test(python: Path, server: Server) -> int:
                 await asyncio.sleep(seconds)
                 await server.restart(after_seconds=0.3)
             await writing
-            await asyncio.sleep(3)  # whoever still listens has everything by now
+            await asyncio.sleep(3)  # lets the watches catch up
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
     print(comparison(acknowledged, {"etcd3 0.12.0": theirs, "cilia.kvstore": ours}))

@@ -1,8 +1,8 @@
-"""Proof that pyroute2 is too heavy for the agent's process, and doesn't run on its event loop.
+"""Shows why the agent does not use pyroute2: it is costly to import, and does not run on uvloop.
 
-``python -m tools.proofs.pyroute2``. Each way of importing is measured in interpreters of its own,
-over what the agent has imported anyway; ours is services.agent.netlink, which the agent speaks. The
-last lines say why netlink has a thread, whoever packs its requests.
+``python -m tools.proofs.pyroute2`` compares it with the agent's own services.agent.netlink. Each
+import is measured in fresh interpreters, after the modules that the agent imports anyway. The last
+lines of output show how long netlink calls block, which is why they need a thread with any library.
 """
 
 import os

@@ -47,7 +47,7 @@ def test_lines_of_all_areas_add_up() -> None:
 
 
 def test_modules_are_counted_where_they_stand() -> None:
-    assert dict(measure_sources(TREE).rooms) == {"cilia": 2}
+    assert dict(measure_sources(TREE).packages) == {"cilia": 2}
 
 
 def test_figures_do_not_depend_on_the_order_of_files() -> None:

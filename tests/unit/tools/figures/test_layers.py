@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.unit.tools.figures.trees import python
-from tools.figures.layers import Contracts, contracts, cycles, imports, module_name, read_outcome, rooms
+from tools.figures.layers import Contracts, contracts, cycles, imports, module_name, packages, read_outcome
 
 NAMES = st.sampled_from("abcde")
 
@@ -69,7 +69,7 @@ def test_modules_share_a_cycle_exactly_if_each_reaches_the_other(graph: dict[str
 
 def test_a_room_counts_the_modules_beside_its_init() -> None:
     paths = ("cilia/bus.py", "cilia/table/__init__.py", "cilia/table/shard.py", "cilia/table/wire.py", "tests/a.py")
-    assert rooms(python("", path) for path in paths) == {"cilia": 1, "cilia/table": 2}
+    assert packages(python("", path) for path in paths) == {"cilia": 1, "cilia/table": 2}
 
 
 PROJECT = """
