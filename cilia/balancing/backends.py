@@ -23,6 +23,7 @@ from cilia.policy.language.selectors import read_label_value
 
 SERVICE_NAME: Final = "kubernetes.io/service-name"
 MAX_HINTS: Final = 8
+"""Maximum number of zone hints of a backend, and of its node hints."""
 _STATES: Final = {each.value: each for each in BackendState}
 _ENDPOINT: Final = (
     "addresses",

@@ -25,9 +25,13 @@ T = TypeVar("T")
 
 AFFINITY_SECONDS: Final = 10_800
 MAX_AFFINITY_SECONDS: Final = 86_400
+"""Maximum session affinity timeout in seconds."""
 MAX_RANGES: Final = 8192
-"""Maximum source ranges per Service: an eighth of cilia_source_ranges. Kubernetes has no limit."""
+"""Maximum number of source ranges of a Service. This is an eighth of cilia_source_ranges.
+Kubernetes has no limit.
+"""
 MAX_CLUSTERS: Final = 255
+"""Maximum number of cluster names in one annotation."""
 _AFFINITIES: Final = {each.value: each for each in Affinity}
 _TRUTHS: Final = {"true": True, "false": False}
 _ALGORITHMS: Final = {each.value: each for each in Algorithm}

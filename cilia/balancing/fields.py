@@ -13,6 +13,7 @@ from cilia.policy.language.selectors import kubernetes_key, read_label_value, re
 
 T = TypeVar("T")
 MAX_WEIGHT: Final = 0xFFFF
+"""Maximum weight of a backend."""
 _TERMS: Final = {
     Operator.IN: "{} in ({})",
     Operator.NOT_IN: "{} notin ({})",

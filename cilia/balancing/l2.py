@@ -10,10 +10,12 @@ from cilia.contracts.announcements import L2_CLASS, L2Rule, ServiceChoice
 from cilia.policy.language.documents import Field, Mapping
 
 MAX_PATTERNS: Final = 32
+"""Maximum number of interface patterns in an L2 announcement policy."""
 MAX_PATTERN_LENGTH: Final = 128
+"""Maximum number of characters in an interface pattern."""
 MAX_REPEATS: Final = 6
-"""Maximum repetitions in an interface pattern. Python's regex engine backtracks, so a more complex
-pattern could be slow.
+"""Maximum number of repetition operators, and of groups, in an interface pattern. Python's regex
+engine backtracks, so a more complex pattern could be slow.
 """
 
 

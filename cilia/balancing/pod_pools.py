@@ -13,12 +13,15 @@ from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping
 
 MAX_CIDRS: Final = 32
+"""Maximum number of networks of a CiliumPodIPPool, per IP family."""
 MAX_RESERVED: Final = 256
-"""Maximum number of prefixes for the reserved ranges of one IP family, because agents check each
-address against all of them.
+"""Maximum number of prefixes needed to cover a CiliumPodIPPool's reserved ranges, per IP family.
+Agents check each address against all of them.
 """
 MAX_IPV4_MASK: Final = 30
+"""Maximum IPv4 ``maskSize`` of a CiliumPodIPPool."""
 MAX_IPV6_MASK: Final = 126
+"""Maximum IPv6 ``maskSize`` of a CiliumPodIPPool."""
 MASK_LENGTH_LIMITS: Final = {4: MAX_IPV4_MASK, 6: MAX_IPV6_MASK}
 """IP version -> longest prefix of a block. A smaller block would have no usable address."""
 EDGE_FIELDS: Final = ("allowFirstIP", "allowLastIP")

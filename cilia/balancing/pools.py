@@ -12,6 +12,7 @@ from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping
 
 MAX_BLOCKS: Final = 256
+"""Maximum number of address blocks in a load balancer pool."""
 
 
 def read_pool(body: Mapping, name: str, namespace: str) -> PoolSpec:

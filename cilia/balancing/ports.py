@@ -10,8 +10,8 @@ from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import LAST_PORT, read_port_name
 
 MAX_PORTS: Final = 4096
-"""Maximum ports per Service; Kubernetes has no limit. This is enough for all NodePorts, and allows
-128 characters per port in the largest object that can be stored.
+"""Maximum number of ports of a Service or an EndpointSlice. Kubernetes has no limit. This is enough
+for all NodePorts, and allows 128 characters per port in the largest object that can be stored.
 """
 
 

@@ -19,6 +19,7 @@ from cilia.contracts.redirects import RedirectPort, RedirectSpec
 from cilia.policy.language.documents import Field, Mapping
 
 MAX_PORTS: Final = 64
+"""Maximum number of ports in a local redirect policy."""
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,4}")
 
 

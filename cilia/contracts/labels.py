@@ -33,9 +33,13 @@ numbers therefore get different identities.
 
 
 MAX_LABELS: Final = 256
-"""Maximum labels per set, because each set is an etcd key and is sent to identity subscribers."""
+"""Maximum number of labels in one label set. Each set is an etcd key and is sent to identity
+subscribers.
+"""
 MAX_LABEL_LENGTH: Final = 1024
-"""Maximum length of a label. With its prefixes, the longest Kubernetes label has 420 characters."""
+"""Maximum number of characters in a label. With its prefixes, the longest Kubernetes
+label has 420.
+"""
 
 _OF_CLUSTER: Final = f"{DEFAULT_SOURCE}:{CLUSTER}="
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")

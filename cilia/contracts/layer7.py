@@ -10,8 +10,8 @@ from typing import Final
 from msgspec import Struct
 
 MAX_NAMED_PEERS: Final = 31
-"""Maximum number of distinct ``toFQDNs`` lists among the rules of one policy entry. The data plane
-uses one bit for each list.
+"""Maximum number of distinct ``toFQDNs`` lists with HTTP or TLS rules, for one pod and port. The
+data plane uses one bit for each list.
 """
 
 

@@ -27,8 +27,11 @@ _COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
 """Suffixes that Kubernetes controllers add to pod names."""
 
 MAX_NODE_NAME_LENGTH: Final = 58
-"""Maximum length of a node name, so that ``agent.<name>`` fits a certificate's common name."""
+"""Maximum number of characters in a node name. ``agent.<name>`` must fit into a certificate's
+common name.
+"""
 MAX_TEXT_LENGTH: Final = 1024
+"""Maximum number of characters in the message or the author of a change."""
 TEXT_IN_WORDS: Final = f"one line of at most {MAX_TEXT_LENGTH:,} printable characters"
 POD_OF: Final = "pod of "
 """Prefix of the display name of a remote pod of which only the cluster is known."""

@@ -11,9 +11,13 @@ from cilia.contracts.messages import AuthoredMessage, Message, NodeMessage
 from cilia.contracts.policies import ChangeAction
 
 MAX_SECRET_BYTES: Final = 512 << 10
-"""Maximum total size of a secret's values. In base64, they still fit into one bus message."""
+"""Maximum total size of a secret's values in bytes. In base64, they still fit into one
+bus message.
+"""
 MAX_ITEMS: Final = 32
+"""Maximum number of items in one secret."""
 MAX_SECRETS: Final = 1000
+"""Maximum number of secrets in a cluster, including those from Kubernetes."""
 MAX_LISTED_USERS: Final = 10
 
 

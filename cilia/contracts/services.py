@@ -18,7 +18,7 @@ NODE_PORTS: Final = range(30_000, 32_768)
 MAGLEV_SIZES: Final = (251, 509, 1021, 2039, 4093, 8191, 16_381, 32_749, 65_521, 131_071)
 DEFAULT_WEIGHT: Final = 100
 MAX_BACKENDS: Final = 0xFFFF
-"""Maximum backends per service and IP family, because Maglev tables index them in 16 bits."""
+"""Maximum number of backends per Service and IP family. Maglev tables index them in 16 bits."""
 HOST_PORT_IDS: Final = 0xFFFF_0000
 """Base of the IDs for host ports, which is above the IDs of all Services. A pod's host ports use
 this value plus the pod's endpoint ID.

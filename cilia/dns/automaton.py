@@ -13,9 +13,9 @@ from typing import Final
 from cilia.dns.patterns import EVERY_NAME, LABEL_CHARACTERS, SUBDOMAINS
 
 MAX_STATES: Final = 65_536
-"""Maximum number of states of one automaton, because the data plane numbers them with 16 bits."""
+"""Maximum number of states of one automaton. The data plane numbers them with 16 bits."""
 MAX_STEPS: Final = 4_000_000
-"""Maximum number of steps of one compilation. This limits it to a few seconds."""
+"""Maximum number of steps to compile one automaton. This limits a compilation to a few seconds."""
 START: Final = 1
 
 _SYMBOLS: Final = {character: symbol for symbol, character in enumerate(LABEL_CHARACTERS + ".")}

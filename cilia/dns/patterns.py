@@ -13,7 +13,9 @@ EVERY_NAME: Final = "*"
 SUBDOMAINS: Final = "**."
 LABEL_CHARACTERS: Final = "abcdefghijklmnopqrstuvwxyz0123456789-_"
 MAX_LIST_BYTES: Final = 400_000
-"""Largest size of the patterns for one pod and port; see :func:`count_bytes`."""
+"""Maximum size of one pattern list, counted as its characters plus 8 bytes per pattern. See
+:func:`count_bytes`.
+"""
 _STARS: Final = re.compile(r"\*+")
 _LEADING_STARS: Final = re.compile(r"\*{2,}\.")
 _PLAIN_NAME: Final = re.compile(r"[-_a-z0-9.]*")

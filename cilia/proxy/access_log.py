@@ -34,6 +34,7 @@ MAX_HOST: Final = 262
 MAX_PATH: Final = 512
 MAX_HEADER_VALUE: Final = 128
 MAX_HEADERS: Final = 8
+"""Maximum number of header names in the setting ``proxy.flow_headers``."""
 MAX_LINE: Final = 4096
 SEPARATOR: Final = b"\r"
 

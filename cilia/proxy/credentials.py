@@ -14,7 +14,9 @@ from cilia.contracts.layer7 import HeaderMatch, SecretRef, TlsContext
 from cilia.proxy.files import Secrets
 
 MAX_VALUE_BYTES: Final = 8192
-"""Maximum size of a header value. Envoy accepts twice as much, but each ``%`` must be doubled."""
+"""Maximum size of a header value in bytes. Envoy accepts twice as much, but each ``%`` must be
+doubled.
+"""
 _HEADER_VALUE: Final = re.compile(r"(?! )[^\x00-\x1f\x7f\udc80-\udcff]+(?<! )")
 _CURVES: Final = ("secp256r1", "secp384r1", "secp521r1")
 _MIN_RSA_BITS: Final = 2048

@@ -12,6 +12,7 @@ from cilia.contracts.flow_events import HTTP, TLS, HttpDetails
 
 SUBJECTS: Final = ("http-status", "http-method", "http-path", "http-url", "http-header")
 MAX_EXPRESSION_LENGTH: Final = 1024
+"""Maximum number of characters in a flow filter's regular expression."""
 MAX_EXPRESSION_BYTES: Final = 128 << 10
 """Memory for one compiled expression."""
 _STATUS: Final = re.compile(r"[1-5]([0-9]{2}|[0-9]?\+)")

@@ -9,7 +9,9 @@ from typing import Final
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule
 
 MAX_CONDITIONAL_HEADERS: Final = 6
-"""Maximum ADD and DELETE actions in one HTTP rule. Each doubles the number of its Envoy routes."""
+"""Maximum number of ``ADD`` and ``DELETE`` header actions in one HTTP rule. Each doubles the number
+of its Envoy routes.
+"""
 
 
 def connection_order(policy: Layer7) -> list[tuple[Layer7Rule, str]]:

@@ -21,10 +21,12 @@ IDS: Final = 4
 SIBLINGS: Final = 64
 """Maximum number of recorded paths in one directory."""
 PATHS: Final = 256
+"""Maximum number of exact HTTP paths that are recorded for one edge."""
 PATTERNS: Final = 64
 PREFIXES: Final = 16
 """Maximum number of patterns that have only a path's first segment, or a name's parent domain."""
 SERVER_NAMES: Final = 64
+"""Maximum number of TLS server names that are recorded for one edge."""
 MAX_PATH: Final = 160
 """Maximum length of a recorded path, so that a report fits into a message."""
 _METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")

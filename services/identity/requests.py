@@ -71,6 +71,7 @@ WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
 """The label sources that a workload's own labels and its namespace's labels may have."""
 
 MAX_NAMED_PORTS: Final = 256
+"""Maximum number of named ports of a pod."""
 
 WORKLOAD_RESERVED: Final = frozenset({Reserved.INIT.label, Reserved.HEALTH.label})
 

@@ -37,7 +37,7 @@ from services.kubernetes.api.resources import SECRETS
 log = logging.getLogger(__name__)
 
 MAX_WATCHED: Final = 256
-"""Maximum number of imported Secrets. Each needs a connection to the API server."""
+"""Maximum number of Secrets imported from Kubernetes. Each needs a connection to the API server."""
 MAX_WARNINGS: Final = 10
 RETRY_SECONDS: Final = 1.0
 

@@ -21,7 +21,9 @@ from services.proxy.xds.session import ROUTES, Key, Resource
 
 FIRST_PORT: Final = 30_000
 MAX_LISTENERS: Final = 8192
-"""Number of listener ports reserved for each Envoy process."""
+"""Maximum number of Envoy listeners on one node. Each Envoy process has this many ports
+reserved.
+"""
 MAX_PROBLEMS: Final = 20
 _MAX_REASON: Final = 300
 _WORKING_DIRECTORY: Final = Path("/proc/self/cwd")

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from tools.reference import commands, drop_reasons, helm_values, metrics, settings
+from tools.reference import commands, drop_reasons, helm_values, limits, metrics, settings
 from tools.tree import ROOT
 
 DIRECTORY: Final = ROOT / "docs/reference"
@@ -12,6 +12,7 @@ _PAGES: Final = {
     "commands.md": commands.render,
     "drop-reasons.md": drop_reasons.render,
     "helm-values.md": helm_values.render,
+    "limits.md": limits.render,
     "metrics.md": metrics.render,
 }
 

@@ -11,7 +11,9 @@ from cilia.contracts.announcements import Attributes
 from cilia.policy.language.documents import Field, Mapping
 
 MAX_ENTRIES: Final = 256
+"""Maximum number of entries in a CiliumBGPAdvertisement."""
 MAX_COMMUNITIES: Final = 64
+"""Maximum number of BGP communities of one type in an advertisement's entry."""
 ADDRESS_TYPES: Final = ("LoadBalancerIP", "ExternalIP", "ClusterIP")
 WELL_KNOWN: Final = {
     "internet": (0, 0),

@@ -12,7 +12,9 @@ from cilia.contracts.announcements import Peering
 from cilia.policy.language.documents import Field, Mapping
 
 MAX_INSTANCES: Final = 16
+"""Maximum number of BGP instances in a CiliumBGPClusterConfig."""
 MAX_PEERS: Final = 64
+"""Maximum number of peers of a BGP instance."""
 
 
 def read_cluster_config(body: Mapping, name: str, _namespace: str) -> ClusterConfigSpec:

@@ -29,9 +29,13 @@ from cilia.policy.engine.mapstate import (
 from cilia.policy.engine.rules import Policy, Spec
 
 MAX_RULE_BYTES: Final = 200_000
-"""Size of the rules of one entry, which must fit into a message of the bus."""
+"""Maximum size in bytes of all HTTP and TLS rules for one pod, peer and port. They must fit into
+one bus message.
+"""
 MAX_LISTENERS: Final = 512
-"""Maximum number of :data:`Listeners` of one subject."""
+"""Maximum number of combinations of port and rules for one pod; a port range counts up to 30 times.
+See :data:`Listeners`.
+"""
 OVERFLOW: Final = (
     f"the HTTP and TLS rules of one peer and port take more than {MAX_RULE_BYTES:,} bytes, or have more than "
     f"{MAX_NAMED_PEERS} different toFQDNs lists; use fewer rules"

@@ -7,8 +7,9 @@ from typing import Final
 from cilia.policy.language.documents import Field
 
 MAX_PROGRAM_SIZE: Final = 10_000
-"""Maximum number of instructions of a compiled expression. Envoy's own limit must be higher."""
+"""Maximum number of RE2 instructions of a regular expression. Envoy's own limit must be higher."""
 MAX_LENGTH: Final = 8192
+"""Maximum number of characters in a regular expression."""
 
 
 def read_expression(at: Field) -> str:

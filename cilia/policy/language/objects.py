@@ -10,7 +10,7 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field, Mapping, Value
 
 MAX_CHARACTERS: Final = 1 << 19
-"""Maximum length of an object as it is stored and sent to subscribers."""
+"""Maximum number of characters of one object as JSON. It is stored and published in that form."""
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _METADATA: Final = (
     "name",

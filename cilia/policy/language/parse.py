@@ -31,7 +31,7 @@ CLUSTERWIDE: Final = (CCNP, CIDR_GROUP, ENFORCEMENT)
 SHADOW: Final = "cilia.io/shadow"
 """If this annotation is ``"true"``, the policy's effect on flows is reported but not enforced."""
 MAX_RULES: Final = 5000
-"""Maximum number of rules in one object."""
+"""Maximum number of rules in one policy."""
 
 
 @dataclass(frozen=True, slots=True)

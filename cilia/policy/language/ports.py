@@ -12,6 +12,7 @@ from cilia.policy.language.documents import Field, read_each
 _PROTOCOLS: Final = ("ANY", *TRANSPORTS, *PORTLESS)
 _ANY_TRANSPORT: Final = tuple(TRANSPORTS.values())
 MAX_PORTS: Final = 40
+"""Maximum number of ports or ICMP types in one list of a Cilium policy."""
 LAST_PORT: Final = 65_535
 _NUMBER: Final = re.compile(r"0|[1-9][0-9]*")
 _NUMBERLIKE: Final = re.compile(r"0[0-9]+|0[xX][0-9A-Fa-f]+|0[oO][0-7]+|0[bB][01]+")

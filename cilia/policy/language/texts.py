@@ -18,12 +18,13 @@ from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Document, Field, Places, Value, join
 
 MAX_DOCUMENTS: Final = 5000
-"""Maximum number of documents in one input."""
+"""Maximum number of YAML documents in one file."""
 MAX_EXPANDED_LENGTH: Final = 1 << 19
-"""Maximum number of characters to which all YAML aliases of one input may expand."""
+"""Maximum number of characters to which all YAML aliases of one file may expand."""
 MAX_PATH_LENGTH: Final = 1024
-"""Maximum number of characters in a field's path."""
+"""Maximum number of characters in the path of a YAML field."""
 MAX_DEPTH: Final = 64
+"""Maximum nesting depth of a document."""
 _DECIMAL: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,18})")
 _NESTING: Final = (dict, list)
 _TRUE: Final = frozenset({"true", "yes", "on"})

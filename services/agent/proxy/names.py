@@ -12,7 +12,7 @@ from cilia.contracts.layer7 import MAX_NAMED_PEERS, Layer7
 from cilia.dns.automaton import Automaton, TooManyStates, compile_patterns
 
 MAX_COMBINATIONS: Final = 128
-"""Maximum number of combinations that result from individual DNS names."""
+"""Maximum number of distinct combinations of ``toFQDNs`` lists that individual DNS names match."""
 MAX_UNIONS: Final = 32
 """Further combinations, for addresses that several names share. That covers five lists in full."""
 

@@ -26,6 +26,7 @@ from services.loadbalancer.state.records import OwnKeys
 from services.loadbalancer.tables.cache import Cache
 
 MAX_OBJECTS: Final = 131_072
+"""Maximum total number of Services, EndpointSlices and pools in a cluster."""
 MAX_SERVED: Final = 500
 """Maximum number of pending Services that get their addresses in one transaction."""
 OVERHEAD: Final = 2

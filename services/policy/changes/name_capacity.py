@@ -26,7 +26,9 @@ from services.policy.resolution.trial import Sizes
 
 PAGE_STATES: Final = int(AutomatonLimit.PAGE_STATES)
 MAX_NODE_STATES: Final = DNS_STATES.max_entries * PAGE_STATES
+"""Maximum number of states on a node, with each automaton rounded up to a multiple of 11."""
 MAX_NODE_PATTERNS: Final = DNS_PATTERNS.max_entries
+"""Maximum number of DNS name patterns on a node."""
 KEPT_SIZES: Final = 65_536
 
 

@@ -16,11 +16,13 @@ from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from services.agent.config import FlowMetricsConfig, MapSizes
 from tools.reference.__main__ import DIRECTORY
 from tools.reference.helm_values import read_comments
+from tools.reference.limits import SECTIONS
 from tools.reference.metrics import CATALOG, read_metrics
 from tools.reference.settings import find_components
 from tools.tree import ROOT
 
 COMPONENTS = find_components()
+LIMITS_OF_MESSAGES = {"cilia.policy.language.documents.MAX_ERRORS", "cilia.policy.language.warnings.MAX_WARNINGS"}
 
 
 def test_the_pages_are_current() -> None:
@@ -72,7 +74,7 @@ def test_every_drop_reason_has_a_cause() -> None:
     assert sorted(map(int, numbers)) == sorted(DropReason)
 
 
-@pytest.mark.parametrize("page", ["metrics.md", "helm-values.md"])
+@pytest.mark.parametrize("page", ["metrics.md", "helm-values.md", "limits.md"])
 def test_every_entry_has_a_description(page: str) -> None:
     rows = [line for line in (DIRECTORY / page).read_text().splitlines() if line.startswith("| ")]
     assert len(rows) > 50
@@ -94,3 +96,12 @@ def test_a_metric_never_gets_the_help_text_of_the_previous_metric() -> None:
 def test_a_helm_value_gets_only_the_comment_directly_above_it() -> None:
     text = "# Header.\n\na:\n  # Two\n  # lines.\n  b: 1\n  c: 2\n"
     assert read_comments(text) == {"a": "", "a.b": "Two lines.", "a.c": ""}
+
+
+def test_every_limit_of_policies_and_services_is_listed() -> None:
+    constants = {
+        ".".join((*path.relative_to(ROOT).with_suffix("").parts, name))
+        for path in (*ROOT.glob("cilia/policy/language/*.py"), *ROOT.glob("cilia/balancing/**/*.py"))
+        for name in re.findall(r"^MAX_\w+", path.read_text(), re.MULTILINE)
+    }
+    assert constants - {name for section in SECTIONS.values() for name in section["constants"]} == LIMITS_OF_MESSAGES
