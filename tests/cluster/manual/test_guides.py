@@ -52,7 +52,8 @@ class Shell:
 
     def run_on_demo(self, *scripts: str) -> str:
         """Run the scripts on the demo's cluster. The result omits the demo's own output."""
-        start, *_, stop = example("getting-started.md", "The demo").splitlines()
+        start = example("getting-started.md", "The demo").splitlines()[0]
+        stop = example("getting-started.md", "The demo", 1).strip()
         return self.run(start, "echo END-OF-DEMO", *scripts, stop).partition("END-OF-DEMO")[2]
 
     @property
