@@ -1,7 +1,7 @@
-"""Subscribes to the list of addresses that this node must announce through L2 or BGP.
+"""Subscribes to the Service addresses that this node must announce through ARP, NDP or BGP.
 
-The list is this node's row in the ``announcements`` table. The L2 announcer and BGP share the
-subscription.
+The control plane publishes one list per node in the ``announcements`` table on NATS. The agent's L2
+announcer and its BGP subsystem share the subscription.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""The change counter cilia_change, which invalidates cached verdicts in the data plane.
+"""Invalidates the data plane's cached verdicts when the agent changes a BPF map.
 
-A cached result is valid while the counter keeps its value. The BPF programs mark no result as valid
-while a change is in progress. Writers may overlap, in any thread, because each one adds to the
-counter atomically when it starts and when it finishes.
+A cached verdict is valid only while the counter in the map cilia_change keeps its value. Each
+writer adds to the counter atomically before and after its change, so several threads may write at
+the same time. The BPF programs mark no verdict as valid while a change is in progress.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Runs one loop per key under a single supervised task, as keys are added and removed."""
+"""Runs a changing set of background loops, one per key, under a single supervised asyncio task."""
 
 import asyncio
 from collections.abc import Callable, Coroutine

@@ -1,6 +1,6 @@
 """Removes everything that the agent created on a node, and unregisters the node.
 
-BPF programs, routes, devices, pod links, pinned maps and records normally outlive the agent, so
+BPF programs, routes, devices, pod links, pinned maps and state files normally outlive the agent, so
 that pods stay connected. Teardown is for a node that leaves the cluster: running pods lose their
 network. On underlay devices, only Cilia's own programs are removed.
 """

@@ -1,4 +1,6 @@
-"""Entry point of ``cilia-dns``. It exits when the node no longer needs any of its roles."""
+"""Entry point of ``cilia-dns``. The process exits when the node needs neither the proxy for DNS
+over TCP nor the resolver for Service names.
+"""
 
 from pathlib import Path
 from typing import Final

@@ -1,4 +1,4 @@
-"""Drops a worker's privileges before it reads anything from the network."""
+"""Drops the privileges of a ``cilia-dns`` worker process before it reads from the network."""
 
 import ctypes
 import os

@@ -1,4 +1,6 @@
-"""Keeps the access log's pipe from blocking Envoy, which would then buffer lines without limit."""
+"""Empties the pipe that carries Envoy's access log if the agent does not read it in time. With a
+full pipe, Envoy would buffer log lines without limit.
+"""
 
 import asyncio
 import fcntl

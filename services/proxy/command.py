@@ -1,4 +1,6 @@
-"""Envoy's command line, and the fingerprint that tells when a running Envoy is outdated."""
+"""Builds Envoy's command line, and a fingerprint of its program and settings. A running Envoy is
+replaced when the fingerprint changes.
+"""
 
 import hashlib
 import os

@@ -1,7 +1,8 @@
 """Computes the xDS resources and listener ports of one Envoy process. No I/O.
 
-Envoy keeps the previous version of a resource that it rejects, which may allow too much. Such a
-listener is therefore *closed*: it is removed, and its open connections get routes that deny all.
+If Envoy rejects an update, it keeps the previous rules, which may allow traffic that is now
+forbidden. The affected listener is therefore removed (*closed*), and all requests on its open
+connections are denied.
 """
 
 import hashlib

@@ -1,7 +1,9 @@
-"""Starts, replaces and adopts the node's Envoy processes.
+"""Starts and replaces the node's Envoy processes, and takes them over after a restart of
+``cilia-proxy``.
 
-One Envoy *serves* new connections. A *candidate* takes over once it has the whole configuration.
-The old Envoy then *drains*: it keeps its connections, and still gets every change of rules.
+One Envoy at a time accepts new connections. Its replacement (the *candidate*) takes over once it
+has the whole configuration. The old Envoy then drains: it keeps its open connections, and still
+receives every change of rules.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""One Envoy with its ADS server and its admin interface.
+"""Configures one Envoy process through an xDS server, and monitors it through its admin interface.
 
-Both use abstract Unix sockets, which exist only inside Envoy's network namespace.
+Both connections use abstract Unix sockets, which exist only inside Envoy's network namespace.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Drops privileges and executes Envoy. It runs as a script, with the standard library only.
 
-It first waits for a byte on stdin, so that no Envoy runs before the supervisor has saved its PID.
+It first waits for a byte on stdin, so that no Envoy runs before ``cilia-proxy`` has saved its PID.
 """
 
 import ctypes

@@ -1,4 +1,6 @@
-"""Envoy's network namespace: its sysctls, its link, and its entry in ``cilia_http_proxy``."""
+"""Sets up Envoy's network namespace: its sysctls, its link to the node, and the entry in the BPF
+map ``cilia_http_proxy`` that directs traffic there.
+"""
 
 import os
 import sys

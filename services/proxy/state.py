@@ -1,4 +1,6 @@
-"""Reads the agent's state file, and keeps the last good state on disk."""
+"""Reads the file in which the agent passes rules and settings to ``cilia-proxy``, and keeps a copy
+of the last valid version on disk.
+"""
 
 import logging
 from collections import Counter

@@ -1,7 +1,7 @@
-"""Loads and attaches bpf/proxy.c, and fills its map with Envoy's listening sockets.
+"""Steers proxied connections to Envoy's listening sockets, with the BPF program bpf/proxy.c.
 
-Only the link is pinned. Each supervisor loads its own program, fills that program's map, and then
-replaces the link's program atomically.
+Only the BPF link is pinned. At each start, ``cilia-proxy`` loads a new copy of the program and
+fills its map with the sockets. It then replaces the link's program atomically.
 """
 
 import struct

@@ -1,4 +1,6 @@
-"""Main loop of ``cilia-proxy``: applies the agent's state file to Envoy and the kernel."""
+"""Main loop of ``cilia-proxy``: configures Envoy and the kernel from the file of rules and settings
+that the agent writes.
+"""
 
 import asyncio
 import logging

@@ -1,6 +1,9 @@
-"""Encodes and tracks the frames in which a node advertises the addresses that it holds. No I/O.
+"""Encodes and tracks the Ethernet frames with which nodes tell each other the Service addresses
+that they announce on a link. No I/O.
 
-Each frame carries one page of the sender's address list::
+The sender's address list is split into numbered pages, and each frame carries one page. In the
+layout, ``candidate`` identifies the sender's uplink, ``standing`` is the state of the sender's NATS
+connection, and sizes are in bytes::
 
     "CIL1" | candidate (8) | standing (1) | page (2) | lifetime in ms (2) | count (1) | addresses
 

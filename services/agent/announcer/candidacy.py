@@ -1,4 +1,4 @@
-"""Computes the Service addresses that this node is eligible to announce. No I/O."""
+"""Computes the Service addresses for which this node may answer ARP and NDP. No I/O."""
 
 import re
 from collections import Counter

@@ -1,9 +1,9 @@
-"""Elects one node of a link to announce each address, modelled on VRRP (RFC 9568). No I/O.
+"""Elects the node on a link that answers ARP and NDP for each Service address. No I/O.
 
-A candidate claims an address unless it receives a claim from a better candidate, in which case it
-yields. Claims list their addresses, so nodes agree even if their Service tables differ. Claims are
-sent on the link itself, so a node that cannot reach the other candidates cannot reach clients
-either.
+The election is modelled on VRRP (RFC 9568). Each eligible node claims an address until it receives
+a claim from a node of higher rank. Claims list their addresses, so the election works even if the
+nodes know different Services. Claims travel on the same link as client traffic, so a node that is
+cut off from the other nodes cannot reach clients either.
 """
 
 from collections.abc import Iterable, Set

@@ -1,6 +1,7 @@
-"""Ranks the candidates for an announced address by rendezvous hashing. No I/O.
+"""Ranks the nodes that could answer ARP and NDP for a Service address, by rendezvous hashing.
+No I/O.
 
-A node that is cut off from the bus ranks below a connected one, because its tables may be stale.
+A node without a NATS connection ranks below a connected node, because its data may be stale.
 """
 
 from enum import IntEnum

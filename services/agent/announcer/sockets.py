@@ -1,4 +1,5 @@
-"""The packet(7) sockets of one uplink, for advertisements, ARP and neighbour discovery.
+"""Opens the packet(7) sockets that L2 announcements need on one uplink: for ARP, for NDP, and for
+the election between nodes.
 
 Each frame type has its own socket, so that a flood of one type cannot starve the others. Opening,
 closing and joining multicast groups block on RTNL or RCU, and must run in a worker thread.

@@ -1,4 +1,6 @@
-"""Runs the election on one uplink, and answers ARP and NDP for the addresses that it wins."""
+"""Answers ARP and NDP on one uplink for the Service addresses that this node is elected to
+announce, and takes part in that election.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Set

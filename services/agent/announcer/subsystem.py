@@ -1,4 +1,6 @@
-"""L2 announcement subsystem: runs a speaker per uplink while the node may announce an address."""
+"""L2 announcement subsystem: answers ARP and NDP for Service addresses on the node's uplinks. It is
+active only while the node is eligible to announce an address.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable

@@ -1,4 +1,4 @@
-"""Handlers of the agent's API (cilia.contracts.agent), shared by its unix socket and the bus."""
+"""Handles requests to the agent's API (cilia.contracts.agent), from its unix socket or NATS."""
 
 import asyncio
 

@@ -1,4 +1,6 @@
-"""Serves the calls of the Docker network driver, and notices when the driver stops reporting."""
+"""Handles requests from Cilia's Docker network driver, and warns if the driver's periodic reports
+stop.
+"""
 
 import time
 from collections.abc import Callable

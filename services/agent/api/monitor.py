@@ -1,4 +1,6 @@
-"""The ``monitor`` call: streams the node's flows as JSON lines until the client disconnects."""
+"""Handles the API request ``monitor``: streams the node's flows as JSON lines until the client
+disconnects.
+"""
 
 import asyncio
 from collections.abc import Sequence

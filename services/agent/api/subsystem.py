@@ -1,4 +1,6 @@
-"""API subsystem: serves calls on the unix socket and the bus, and health and metrics over HTTP."""
+"""API subsystem: serves the agent's API on a unix socket and NATS, and its health and metrics over
+HTTP.
+"""
 
 from functools import partial
 from pathlib import Path

@@ -1,1 +1,1 @@
-"""Programs the tables of Services and backends into the load balancer's BPF maps."""
+"""Programs the cluster's Services and their backends into the load balancer's BPF maps."""

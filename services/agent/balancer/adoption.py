@@ -1,7 +1,8 @@
-"""Reads the Service maps and groups their entries by Service, in short steps.
+"""Reads the load balancer's BPF maps back from the kernel, and groups the entries by Service.
 
-A hash map returns its entries in random order. They are first sorted into a few large buffers,
-because an object for each entry would take ten times the memory.
+The work is split into short steps. A hash map returns its entries in random order, so they are
+first sorted into a few large buffers. A Python object for each entry would take ten times the
+memory.
 """
 
 from collections import defaultdict

@@ -1,4 +1,7 @@
-"""Alias method (Vose, 1991): weighted random selection from two uniform random numbers."""
+"""Builds lookup tables for choosing a Service's backend at random, in proportion to its weight.
+
+The tables use the alias method (Vose, 1991), which needs two uniform random numbers per choice.
+"""
 
 from collections.abc import Sequence
 from typing import Final

@@ -1,6 +1,7 @@
-"""Computes a Service's desired map entries on one node (bpf/maps/service.h). Stateless, no I/O.
+"""Computes the BPF map entries that a Service needs on one node (bpf/maps/service.h). No I/O.
 
-Most entries are packed directly with their struct formats, which saves a sixth of the time.
+The functions keep no state. Most entries are packed straight into bytes, which saves a sixth of the
+computing time.
 """
 
 from array import array

@@ -1,7 +1,8 @@
-"""Joins the tables of Services and backends into a consistent view of each Service.
+"""Keeps a consistent view of each Service together with its backends.
 
-The tables arrive separately, so a Service keeps its previous view until both agree.
-The directory holds the only copy of the rows. They are compressed, except while they change.
+Services and backends arrive from the control plane in separate updates. A Service therefore keeps
+its previous view until both updates have arrived. This module holds the agent's only copy of the
+data, and compresses the records that are not being changed.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

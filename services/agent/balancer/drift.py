@@ -1,7 +1,7 @@
-"""Detects drift in the Service maps, a part at a time because they can have a million entries.
+"""Detects changes that other programs have made to the load balancer's BPF maps.
 
-Backend sets and backends that none of Cilia's frontends refers to are not checked, because no
-packet can reach them.
+The maps can have a million entries, so each check covers only a part of them. Backend entries that
+no Service frontend refers to are skipped, because no packet can reach them.
 """
 
 from collections.abc import Iterator

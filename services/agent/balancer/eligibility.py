@@ -2,7 +2,8 @@
 
 https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-policies
 
-For a global Service, cluster affinity takes precedence over topological proximity.
+For a Service that spans clusters, the preference for local or remote clusters applies before the
+preference for nearby backends.
 """
 
 from collections.abc import Mapping

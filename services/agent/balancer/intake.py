@@ -1,7 +1,7 @@
-"""Queues updates of the Service and backend tables, and feeds them to the directory in order.
+"""Queues updates of Services and backends from the control plane, and applies them in order.
 
-Snapshots are fed one Service at a time. The reconciler takes only as many Services as it can
-program, so few rows are decoded at any time.
+A full snapshot is applied one Service at a time, and only as fast as the agent can write the BPF
+maps. Few decoded records are therefore in memory at any time.
 """
 
 from collections import defaultdict, deque

@@ -1,8 +1,8 @@
 """Updates the Service maps in an order that never exposes a half-written Service to packets.
 
 Backends and backend sets are written first. Each frontend then switches with one write, and the old
-backends are deleted. Old sets are *retired*: they remain for an RCU grace period, because BPF
-programs may still read them. If an update does not fit into a map, the Service stays unchanged.
+backends are deleted. The old backend sets remain for an RCU grace period, because BPF programs may
+still read them. If an update does not fit into a map, the Service stays unchanged.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

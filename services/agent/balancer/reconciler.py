@@ -1,7 +1,8 @@
-"""Reconciles the Service maps with the desired Services, keyed by Service ID.
+"""Keeps the load balancer's BPF maps in sync with the cluster's Services, by Service ID.
 
-Entries left by the previous agent stay until there is a consistent view of their Service, or until
-both tables are complete and do not contain it.
+After an agent restart, a Service's existing entries stay until both the Service and its backends
+have arrived from the control plane. The entries are deleted only if the complete lists of Services
+and backends do not contain that Service.
 """
 
 import logging

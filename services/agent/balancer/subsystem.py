@@ -1,7 +1,8 @@
-"""Load balancer subsystem: subscribes to all Services and backends, and programs their maps.
+"""Load balancer subsystem: subscribes to all Services and backends, and programs the BPF maps.
 
-The agent's readiness does not depend on these tables, so a node can start without the loadbalancer
-component. Revisions are acknowledged only on request, so that backend churn causes no replies.
+The agent becomes ready without this data, so a node can start while the loadbalancer component is
+down. The agent acknowledges a change only on request, so that frequent backend changes cause no
+extra messages.
 """
 
 import asyncio

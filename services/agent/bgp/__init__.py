@@ -1,1 +1,1 @@
-"""Feeds the node's BGP speaker, a separate BIRD process, and reports its state."""
+"""Configures BIRD, the separate process that speaks BGP for the node, and reports its state."""

@@ -1,4 +1,6 @@
-"""Reads the interfaces and gateways that BGP objects refer to. It runs in the worker thread."""
+"""Reads the host's interfaces and gateways that the BGP configuration refers to. The functions run
+in a worker thread.
+"""
 
 import socket
 import struct

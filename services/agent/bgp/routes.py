@@ -1,7 +1,7 @@
 """Writes the desired BGP prefixes to the kernel routing table from which BIRD advertises.
 
-A prefix is advertised only after its Service is in the BPF maps. Routes of the previous agent stay
-until all Services are known, so that a restart withdraws nothing.
+A prefix is advertised only after its Service is in the BPF maps. Routes from before an agent
+restart stay until all Services are known, so that a restart withdraws nothing.
 """
 
 import asyncio

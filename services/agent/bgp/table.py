@@ -1,6 +1,6 @@
 """Reads and writes the kernel blackhole routes that tell BIRD which prefixes to advertise.
 
-Calls block on RTNL and must run in the worker thread.
+Calls block on the kernel's RTNL lock and must run in the worker thread.
 """
 
 import errno

@@ -1,6 +1,7 @@
 """Runs the health checks of the Service backends that are assigned to this node.
 
-Results are reported to the loadbalancer component until the backends table reflects them.
+The agent repeats each result to the loadbalancer component until that component publishes the
+backend's new state.
 """
 
 import asyncio

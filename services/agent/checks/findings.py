@@ -1,7 +1,8 @@
-"""Counts health check results and compares them with each backend's published state. No I/O.
+"""Decides from health check results when a Service backend becomes healthy or unhealthy. No I/O.
 
-A node reaches no conclusion about a backend until it has counted ``rise`` or ``fall`` results
-itself. A restart, or reassigning the check to another node, therefore does not change the state.
+A node disputes a backend's published state only after it has itself counted ``rise`` successes or
+``fall`` failures. The state therefore does not change when an agent restarts, or when another node
+takes over the health check.
 """
 
 from dataclasses import dataclass

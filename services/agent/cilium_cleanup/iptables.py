@@ -1,4 +1,4 @@
-"""Finds Cilium's iptables chains, in both address families and both backends."""
+"""Finds Cilium's iptables chains for IPv4 and IPv6, in both iptables-legacy and iptables-nft."""
 
 import errno
 import os

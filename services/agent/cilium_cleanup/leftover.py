@@ -1,4 +1,6 @@
-"""An item that Cilium left, together with the call that removes it."""
+"""Describes one object that Cilium left on the node, such as a device or a file, and how to remove
+it.
+"""
 
 from collections.abc import Callable
 from typing import NamedTuple

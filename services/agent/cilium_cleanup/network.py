@@ -1,7 +1,7 @@
-"""Finds Cilium's devices, routing rules and routes.
+"""Finds the devices, routing rules and routes that Cilium left on the node.
 
-The tables and marks are those of Cilium's ``pkg/datapath/linux/linux_defaults``. A dumped rule or
-route is sent back unchanged to delete it.
+The routing table numbers and fwmarks come from Cilium's ``pkg/datapath/linux/linux_defaults``. To
+delete a rule or route, the module sends the kernel's own netlink description of it back unchanged.
 """
 
 import errno

@@ -1,7 +1,8 @@
-"""Finds Cilium's attached BPF programs and its pins.
+"""Finds the attached BPF programs and pinned objects that Cilium left on the node.
 
-Cilium attaches through pinned links if the kernel has them. Otherwise, and after an upgrade from
-an old version, it attaches directly. Such programs are recognised by their names.
+Cilium uses pinned BPF links if the kernel supports them. On other kernels, and after an upgrade
+from an old Cilium version, its programs are attached without links. Those programs are recognised
+by name.
 """
 
 import os

@@ -1,4 +1,6 @@
-"""Converts a CNI attachment into an endpoint request, and the endpoint into a CNI result."""
+"""Converts a CNI request into a request to create an endpoint, and the created endpoint into a CNI
+result.
+"""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping

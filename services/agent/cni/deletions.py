@@ -1,7 +1,7 @@
 """Replays the CNI DEL requests that the plugin saved to disk while the agent was unreachable.
 
-They are replayed before every ADD, because a container ID can be reused. They are also replayed
-when the directory changes, in case the agent was only hung and did not restart.
+The saved requests are replayed before every ADD, because a container ID can be reused. They are
+also replayed when their directory changes, in case the agent was only hung and did not restart.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Executes the CNI commands that the plugin forwards to the agent.
 
-An endpoint is keyed by attachment, not by pod name, because a pod's new container can be added
-before the old one is deleted. Calls for one attachment are serialised, so that a DEL sees the
-result of an earlier ADD.
+An endpoint is keyed by its CNI attachment (network, container and interface). The pod name is not
+enough, because a pod's new container can be added before the old one is deleted. Calls for one
+attachment are serialised, so that a DEL sees the result of an earlier ADD.
 """
 
 import logging

@@ -1,7 +1,8 @@
-"""Sets the resolver of a podman container, from the OCI hook.
+"""Sets the DNS resolver of a podman container from Cilia's OCI hook.
 
-The CNI result is not enough: the container's namespace may come from an annotation, podman drops
-the result's options, and a container with ``--network none`` has no result and no resolv.conf.
+Returning DNS settings in the CNI result is not enough, for three reasons. The search domain depends
+on the container's Cilia namespace, which may come from an annotation. Podman ignores the resolver
+options in the result. A container with ``--network none`` has no CNI result and no resolv.conf.
 """
 
 import os

@@ -1,9 +1,9 @@
 """Finds containers that use a network other than Cilia's, and therefore have no policy.
 
-They were started before the plugin was configured, or by a runtime that calls no plugins. Each has
-a link whose peer is in another network namespace. The scan runs only when the kernel reports a link
-change, and searches processes for names only if such links exist. Containers on macvlan or ipvlan
-have no host-side device and are not detected.
+Such containers were started before the plugin was configured, or by a runtime that calls no
+plugins. Each has a link whose peer is in another network namespace. The scan runs only when the
+kernel reports a link change. If it finds such a link, it searches the host's processes to identify
+the container. Containers on macvlan or ipvlan have no host-side device and are not detected.
 """
 
 import asyncio

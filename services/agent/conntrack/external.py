@@ -1,7 +1,7 @@
-"""Garbage-collects idle flows of external clients (bpf/maps/external.h).
+"""Garbage-collects the idle flows of clients outside the cluster (bpf/maps/external.h).
 
-The BPF programs evict entries themselves when they need space. Sweeps release memory and ports, and
-count the remaining entries.
+The BPF programs evict entries themselves when they need space. The agent's periodic sweep also
+frees the memory and ports of idle flows, and counts the remaining entries.
 """
 
 import asyncio

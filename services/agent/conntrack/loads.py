@@ -1,4 +1,5 @@
-"""Recounts the active flows of each backend during every conntrack sweep.
+"""Recounts the active flows of each Service backend during every garbage collection sweep of the
+conntrack table.
 
 The BPF programs count flows that open and close, but miss those that time out or are evicted. A
 flow that starts or ends during a sweep may be miscounted until the next sweep.

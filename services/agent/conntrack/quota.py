@@ -1,8 +1,8 @@
-"""Maintains the per-endpoint conntrack quotas and their usage counts.
+"""Maintains the quotas that limit how many conntrack entries each endpoint can use.
 
-Each endpoint has one quota (``share`` in the code) per IP family and direction. The BPF programs
-count the entries that they create (bpf/maps/quota.h). A sweep counts the entries that existed at
-its start and those that it removes, so every sweep corrects earlier counting errors.
+An endpoint has one quota (``share`` in the code) per IP family and direction. The BPF programs
+count the entries that they create (bpf/maps/quota.h). Each garbage collection sweep recounts the
+existing entries and subtracts those that it removes, which corrects earlier counting errors.
 """
 
 import os

@@ -1,7 +1,8 @@
 """Pairs the two conntrack entries of a pod's flow to a Service (bpf/lib/lb/pair.h).
 
-The backend entry (``back``, post-DNAT) represents the flow. The Service entry (``front``, pre-DNAT)
-has the same lifetime, and its counters of the client's traffic can be up to a second newer.
+The main entry has the backend's address (``back``, after DNAT). The other entry has the Service's
+address (``front``, before DNAT). Both expire together. The second entry's counters of client
+traffic can be up to a second more recent.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,8 @@
-"""Lists the pods' DNS caches for ``cilia fqdn list``.
+"""Lists the pods' DNS caches for ``cilia fqdn list``, one page per request.
 
-Each request reads a bounded part of the maps. A record never moves to another set, so pages that
-end between sets neither repeat nor miss a record that stays in the cache.
+The caches are BPF maps that are divided into buckets (sets), and a record never changes its bucket.
+Each page ends between two buckets, so the listing neither repeats nor misses a record that stays in
+the cache.
 """
 
 import time

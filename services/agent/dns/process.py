@@ -1,6 +1,8 @@
-"""Tells ``cilia-dns`` which TCP ports to proxy, starts it if so configured, and reports on it.
+"""Manages ``cilia-dns``: sets the TCP ports to proxy, starts the process if so configured, and
+reports its status.
 
-The agent only writes a file (:mod:`cilia.dns.files`), so the process works and restarts without it.
+The settings are passed in a file (:mod:`cilia.dns.files`), so ``cilia-dns`` can run and restart
+while the agent is down.
 """
 
 import os

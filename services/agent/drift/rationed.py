@@ -1,4 +1,6 @@
-"""Checks large tables for drift less often, so that the cost per second stays constant."""
+"""Limits the CPU cost of checking kernel tables for external changes (drift): the more entries a
+table has, the less often it is checked.
+"""
 
 from collections.abc import Callable, Iterable
 from typing import Final

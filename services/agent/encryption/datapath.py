@@ -1,4 +1,5 @@
-"""Applies a phase of the encryption rollout to the BPF programs, ipcache, routes and pod MTUs.
+"""Switches this node's BPF programs, ipcache, routes and pod MTUs as the cluster turns WireGuard
+encryption on or off in phases.
 
 The changes are ordered so that packets have a working path at every moment.
 """

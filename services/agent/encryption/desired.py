@@ -1,4 +1,4 @@
-"""Computes a node's WireGuard peers and encrypted prefixes from the cluster's tables. No I/O."""
+"""Computes a node's WireGuard peers, and the IP prefixes whose traffic it must encrypt. No I/O."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence, Set

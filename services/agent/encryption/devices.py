@@ -1,7 +1,8 @@
-"""Reconciles the node's WireGuard devices and their peers with the cluster's encryption plan.
+"""Keeps the node's WireGuard devices and their peers in sync with the cluster's desired encryption
+state.
 
 The kernel holds all state, so a restarted agent continues with the same keys and sessions. Calls
-block, and must run in the worker thread for links.
+block, and must run in the worker thread that configures network devices.
 """
 
 import logging

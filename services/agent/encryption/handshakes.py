@@ -1,8 +1,10 @@
-"""Decides when a node starts handshakes ahead of its traffic. No I/O.
+"""Schedules WireGuard handshakes in advance, so that traffic does not have to wait for them.
+No I/O.
 
-WireGuard retries a handshake only after 5 s. It loses one if the peer does not know the sender yet,
-or if both ends start at the same moment. Nodes therefore shake hands before traffic moves to a
-device, and greet a node that has a new key. The end with the lower key goes first.
+A handshake fails if the peer does not know the sender's key yet, or if both ends start at the same
+moment. WireGuard then retries only after 5 s. A node therefore starts handshakes before traffic
+moves to a WireGuard device, and when a peer has a new key. The node with the lower public key goes
+first.
 """
 
 from collections.abc import Iterable, Set

@@ -1,8 +1,8 @@
-"""Applies the current step of the cluster's encryption plan to this node, and repairs drift.
+"""Applies the cluster's desired encryption state to this node, and repairs external changes.
 
-Each pass reads the kernel and writes only differences. It removes no peer, route or prefix while
-the tables are incomplete. If a WireGuard device cannot be created, traffic that needs it is
-dropped.
+Each pass reads the kernel's state and writes only the differences. No WireGuard peer, route or
+prefix is removed until the control plane's data has arrived completely. If a WireGuard device
+cannot be created, traffic that needs the device is dropped.
 """
 
 from collections.abc import Mapping

@@ -7,8 +7,9 @@
     priority 7   TCP, UDP, SCTP and ICMP         lookup NODE_TABLE: one route per node address
     priority 8   nop
 
-Priorities 6 to 8 exist only with node-to-node encryption. They name the protocols, because a strict
-rp_filter also checks ARP against the rules. Calls block on RTNL.
+Priorities 6 to 8 exist only with node-to-node encryption. These rules match specific IP protocols,
+because a strict rp_filter would otherwise apply them to ARP too. Calls block on the kernel's RTNL
+lock.
 """
 
 import errno

@@ -1,4 +1,6 @@
-"""Reads WireGuard peers and pod networks from the agent's tables, and signals their changes."""
+"""Collects the WireGuard peers and pod networks from the control plane's data, and notifies the
+encryption subsystem when they change.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 

@@ -1,6 +1,7 @@
-"""Encryption subsystem: applies the rollout plan that the ipam component coordinates.
+"""Encryption subsystem: turns WireGuard on or off on this node, and rotates its keys.
 
-It publishes the node's WireGuard public keys, and acknowledges each step of the plan.
+The ipam component leads all nodes through each such change in steps. This subsystem applies and
+acknowledges each step, and publishes the node's WireGuard public keys.
 """
 
 import asyncio

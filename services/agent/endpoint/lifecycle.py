@@ -1,7 +1,8 @@
 """Creates, updates and deletes endpoints, enforcing policy from a pod's first packet.
 
-Each call leaves the pod either fully connected or fully removed (:mod:`~.stages` shows the steps).
-After every step, a restarted agent can recover from the state of the kernel, records and tables.
+Each operation leaves the pod either fully connected or fully removed (:mod:`~.stages` shows the
+steps). After every step, a restarted agent can recover from the kernel's state, its own state files
+and the control plane's data.
 """
 
 import asyncio

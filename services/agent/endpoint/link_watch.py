@@ -1,4 +1,4 @@
-"""Checks pod links when the kernel reports a deleted device, and periodically as a fallback."""
+"""Detects deleted pod veth devices, from kernel notifications and by a periodic check."""
 
 from cilia.concurrency.notify import Wakeup
 from services.agent.drift.loop import Look

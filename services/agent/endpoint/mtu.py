@@ -1,4 +1,6 @@
-"""Changes the MTU of running pods. Calls block on RTNL and must run in the worker thread."""
+"""Changes the MTU of running pods. Calls block on the kernel's RTNL lock and must run in the worker
+thread.
+"""
 
 import logging
 import sys

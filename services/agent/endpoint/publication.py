@@ -1,7 +1,7 @@
-"""Publishes local pods to the endpoints table, through the identity component.
+"""Announces this node's pods to the cluster, through the identity component.
 
-It also checks that every node whose policy selects the pod's identity has applied that identity. A
-node that has not would drop the pod's first packets.
+The module also checks that other nodes have updated the policies that select a new pod's identity.
+A node with an outdated policy would drop the pod's first packets.
 """
 
 import asyncio

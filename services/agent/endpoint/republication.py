@@ -1,11 +1,14 @@
-"""Reconciles this node's rows in the endpoints table with its actual pods.
+"""Keeps the control plane's list of this node's endpoints in sync with the node's actual pods.
 
-It runs after each registration and leaves correct rows alone. It republishes rows that are missing
-because the node was removed, deletes pods whose block now belongs to another node, and withdraws
-rows that have no pod because the node lost its records.
+It repairs three kinds of difference:
 
-It also runs when the rows change, because a request that timed out can still be executed later. A
-difference counts only if it persists for a while, so that requests in flight can finish first.
+- A pod is not listed, because the node was removed from the cluster. The pod is published again.
+- A pod's address block now belongs to another node. The pod's endpoint is deleted.
+- A listed endpoint has no pod, because the node lost its state files. The entry is removed.
+
+The comparison runs each time the node registers. It also runs when the list changes, because a
+request that timed out can still be executed later. A difference must persist for a while, so that
+requests in flight can finish first.
 """
 
 import asyncio

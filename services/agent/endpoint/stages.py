@@ -6,8 +6,10 @@
                      +-> row, identity -----+
     delete   cilia_endpoints, ipcache -> link, flows -> row withdrawn -> address, record
 
-The record on disk is written first and removed last, so an endpoint without a record has no kernel
-state. All packets of a pod are dropped until its policy slot is programmed.
+In the diagram, ``record`` is the endpoint's state file, ``row`` is its entry in the control plane,
+and ``slot`` is the index of its identity's policy in the BPF maps. The record is written first and
+removed last, so an endpoint without a record has no kernel state. All packets of a pod are dropped
+until its policy is programmed.
 """
 
 from collections.abc import Mapping

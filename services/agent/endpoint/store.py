@@ -1,7 +1,8 @@
 """In-memory store of local pods, indexed by ID, key, name and identity.
 
-A record (:mod:`~.records`) is written before the kernel is changed and removed after the cleanup,
-so that a restarted agent knows every link that may exist. Only the endpoint loop writes the store.
+A pod's state file (:mod:`~.records`) is written before the kernel is changed and removed after the
+cleanup, so that a restarted agent knows every link that may exist. Only the endpoint subsystem
+writes the store.
 """
 
 from collections.abc import Callable, Iterable, Iterator

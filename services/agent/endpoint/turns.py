@@ -1,4 +1,6 @@
-"""Per-pod locks: calls for one pod are serialised, and calls for other pods run concurrently."""
+"""Per-pod locks: operations on one pod run in sequence, and those on different pods
+concurrently.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

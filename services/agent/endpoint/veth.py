@@ -11,9 +11,9 @@ the address. Link-local addresses and router advertisements are off too, so the 
 the pod's own traffic.
 
 The pod's device is created directly in its namespace, because moving it would cost an RCU grace
-period. It is brought up last, after the programs are attached and the host side is up, so that it
-has a carrier and can send immediately. A rate limit is a qdisc on the sending side. All calls block
-on RTNL and must run in the worker thread.
+period. The device is brought up last, after the BPF programs are attached and the host side is up.
+It then has a carrier and can send immediately. A rate limit is a qdisc on the sending side. All
+calls block on the kernel's RTNL lock and must run in the worker thread.
 """
 
 import errno

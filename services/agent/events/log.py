@@ -1,6 +1,8 @@
-"""Keeps agent events in one ring buffer per kind, so that frequent ones cannot evict rare ones.
+"""Keeps recent agent events, such as new endpoints and policy updates, in memory.
 
-The buffers have a size limit in bytes, and together they fit into one bus message.
+Each kind of event has its own ring buffer, so that frequent events cannot evict rare ones.
+
+The buffers have a size limit in bytes, and together they fit into one NATS message.
 """
 
 import time

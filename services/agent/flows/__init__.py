@@ -1,1 +1,1 @@
-"""Turns the data plane's events into flows with pod names, for observers and metrics."""
+"""Turns the data plane's events into flows with pod names, for ``cilia observe`` and metrics."""

@@ -1,9 +1,11 @@
 """Aggregates flow events into counts per source, destination, port, verdict and policy. No I/O.
 
-Millions of events reduce to thousands of *distinct flows*. New flows go to the recorder promptly,
-and counts of known flows periodically. Memory is bounded by evicting the least recently seen flows.
-HTTP requests are evicted first, and then flows with external peers and DNS queries, so that a scan
-cannot displace the cluster's own traffic.
+Each such combination is a *distinct flow*, and millions of events reduce to thousands of them. They
+are sent to the recorder component, which keeps a summary of the cluster's traffic. New flows are
+sent promptly, and updated counts periodically.
+
+To limit memory, the least recently seen flows are evicted. HTTP requests go first, then flows with
+external peers and DNS queries. A port scan therefore cannot displace the cluster's own traffic.
 """
 
 from collections import OrderedDict

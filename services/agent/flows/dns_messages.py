@@ -1,4 +1,4 @@
-"""Converts the events of cilia_dns_events into DNS flows. No I/O."""
+"""Converts the DNS messages that the BPF programs report in cilia_dns_events into flows. No I/O."""
 
 from functools import lru_cache
 from socket import AF_INET, AF_INET6, inet_ntop

@@ -1,4 +1,6 @@
-"""Names the external end of a flow from the DNS cache of the local pod at its other end."""
+"""Adds DNS names to flows between a local pod and an external address. The names come from the
+cache of that pod's DNS lookups.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import cache

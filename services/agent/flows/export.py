@@ -1,4 +1,5 @@
-"""Sends distinct flows to the recorder.
+"""Sends this node's aggregated flow counts to the recorder component, which keeps a summary of the
+cluster's traffic.
 
 New flows are sent within a second, and counts of known flows every ``REFRESH_SECONDS``. A batch is
 retried under the same ID until it is acknowledged, so that the recorder counts it once. Meanwhile,

@@ -1,4 +1,6 @@
-"""Computes the context labels of flow metrics, which name the ends of a flow. No I/O."""
+"""Computes the labels that identify a flow's source and destination in flow metrics (Hubble's
+context labels). No I/O.
+"""
 
 from typing import Final, NamedTuple
 

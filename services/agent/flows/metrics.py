@@ -1,7 +1,7 @@
-"""Counts the flows from the event reader as Hubble's flow metrics.
+"""Computes Hubble's flow metrics from this node's flows.
 
-Each flow only adds its port or DNS name to a list shared by similar flows. Labels are computed when
-the metrics are read, or when the lists have grown.
+To keep the cost per flow low, similar flows are grouped, and only each flow's port or DNS name is
+stored. The metric labels are computed later, when the metrics are read or the groups have grown.
 """
 
 import asyncio

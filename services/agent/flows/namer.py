@@ -1,7 +1,7 @@
-"""Converts batches of packed events into flows.
+"""Converts batches of binary events from the BPF programs into flows with pod and policy names.
 
-Events that differ only in time, ports, TCP flags and length have the same *shape*. Each shape is
-unpacked and named once.
+Events that differ only in time, ports, TCP flags and length form a group, called a *shape*. To save
+time, decoding and name lookups happen once per group.
 """
 
 from collections.abc import Callable, Iterable, Iterator

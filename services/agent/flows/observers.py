@@ -1,6 +1,7 @@
-"""Tracks the flow subscriptions of observers such as ``cilia monitor``, and builds their batches.
+"""Tracks the clients that subscribe to flows, such as ``cilia monitor``, and batches the flows for
+each client.
 
-A subscription expires unless the observer renews it.
+A subscription expires unless the client renews it.
 """
 
 import asyncio

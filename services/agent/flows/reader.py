@@ -1,11 +1,12 @@
-"""Reads flow events from the BPF ring buffers, and passes them to observers and sinks.
+"""Reads flow events from the BPF ring buffers, and passes them to subscribed clients and to
+consumers inside the agent, such as metrics.
 
-The event loop drains the ring in bounded batches into a bounded queue of raw events. Events are
-decoded and named only if there is a consumer, and only within a fraction of the loop's time, so
-that policy updates take priority. When the queue is full, events are dropped and counted.
+Raw events are moved in batches into a queue of limited size. They are decoded only if there is a
+consumer. Decoding gets only a fraction of the event loop's time, so that policy updates take
+priority. When the queue is full, events are dropped and counted.
 
-DNS events have a ring of their own, which is drained at the same times. They are dropped first.
-HTTP flows arrive with their names, in a queue of their own.
+DNS events have a separate ring buffer, which is read at the same times, and they are the first to
+be dropped. HTTP flows arrive already decoded, in a separate queue.
 """
 
 import asyncio

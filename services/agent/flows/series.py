@@ -1,10 +1,11 @@
 """Stores a limited number of flow metric series, and expires those of deleted pods. No I/O.
 
-An idle pod keeps its counters. The series of a deleted pod remain until two sweeps have found the
-pod missing and its last flows have been scraped.
+An idle pod keeps its counters. The series of a deleted pod remain until two periodic checks have
+found the pod missing and its last flows have been scraped.
 
-A series is *open* if packets choose one of its values freely: a port, a DNS name or an external
-address. Open series have separate limits, so that a scan cannot displace the series of pods.
+Traffic can create any number of series that are labelled with a port, a DNS name or an external
+address. These series (``open`` in the code) have separate limits, so that a port scan cannot
+displace the series of pods.
 """
 
 from collections.abc import Mapping, Set

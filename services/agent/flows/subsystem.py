@@ -1,4 +1,6 @@
-"""Flow subsystem: decodes events, sends them to observers and aggregates them for the recorder."""
+"""Flow subsystem: decodes the data plane's events into flows, streams them to clients, and sends
+aggregated counts to the recorder component.
+"""
 
 import time
 from collections.abc import Callable, Sequence

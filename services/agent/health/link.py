@@ -1,7 +1,9 @@
-"""The health endpoint in the kernel: a network namespace, a pod's link, and its map entries.
+"""Creates the network namespace, veth pair and BPF map entries of the health endpoint, the agent's
+internal pod for probing other nodes.
 
-Only a descriptor holds the namespace, so it ends with the agent and needs no mount. The next agent
-removes the map entries, as it does for any address without a pod.
+Only a file descriptor keeps the namespace alive, so it needs no mount and disappears when the agent
+exits. The restarted agent removes the leftover map entries, as it does for any address without a
+pod.
 """
 
 import os

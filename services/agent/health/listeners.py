@@ -1,11 +1,15 @@
-"""Listening sockets of the health endpoint: its echo server, and the beacon that announces it.
+"""Opens the two TCP listeners that answer health probes from other nodes.
 
-The endpoint ends with the agent, and older agents have none. Other nodes must not take that for a
-fault, so they first try the *beacon*: a listener on the pods' gateway address, which is open only
-while the endpoint is in service. The kernel closes it when the agent dies.
+The first is an echo server in the health endpoint, the agent's internal pod for probes. That
+endpoint is absent while the agent is down, and in older releases. Its absence is not a network
+fault.
 
-Both listeners use TCP_DEFER_ACCEPT. A connection that is reset without data never enters the accept
-queue, so the beacon of a frozen agent answers for any length of time.
+The second listener (``beacon`` in the code) therefore tells other nodes whether to probe the
+endpoint. It listens on the pods' gateway address only while the endpoint is in service. The kernel
+closes it when the agent dies.
+
+Both listeners use TCP_DEFER_ACCEPT, so connections that are reset without data never fill the
+accept queue. The second listener thus keeps answering even if the agent is frozen.
 """
 
 import asyncio

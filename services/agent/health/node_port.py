@@ -1,8 +1,9 @@
-"""Forwards a port of the node's address to its health endpoint, to test the NodePort path.
+"""Lets other nodes test this node's NodePort path, by forwarding one port of the node's address to
+the agent's health endpoint.
 
-It is implemented as a host port, because a pod's flow to a real NodePort is balanced on the pod's
-own node and would never reach the other node's uplink. The port is released if a server or a pod
-uses it.
+The port is a hostPort. A real NodePort would not work: the probing node would load-balance the
+probe itself, so this node's uplink would never handle it. The agent gives the port up if a host
+process or a pod uses it.
 """
 
 import errno

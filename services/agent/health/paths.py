@@ -4,8 +4,8 @@ The *node* path connects the nodes' own addresses. The *pods* path connects thei
 the same tunnel or native routes as pod traffic. These probes involve no pod, so they create no
 conntrack entries or flow events (bpf/lib/pipeline/policy.h).
 
-The other three paths start at this node's health endpoint (:mod:`~.endpoint`), so their packets
-pass the same programs, conntrack and NAT as those of a pod.
+Three more paths (pod to pod, pod to node, and NodePort) start at this node's health endpoint
+(:mod:`~.endpoint`), so their packets pass the same programs, conntrack and NAT as those of a pod.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,9 +1,9 @@
-"""Tracks the probe order and the latest probe results of the other nodes. No I/O.
+"""Chooses the nodes to probe in each round of health checks, and keeps the latest results. No I/O.
 
-A *visit* sends all probes to one peer, and a round has at most ten visits. With more peers, three
-visits go to this node's successors on a hash ring that is the same for all agents. Every node is
-therefore visited in every round. The other visits rotate through all peers, to find faults that
-affect only some pairs.
+A round probes at most ten nodes. In a larger cluster, three of them are this node's successors on a
+hash ring that all agents share. Every node is therefore probed by some agent in every round. The
+remaining choices rotate through all nodes, to find faults that affect only some pairs. In the code,
+a *visit* is the full set of probes to one node.
 """
 
 import random

@@ -1,10 +1,11 @@
-"""Probes other nodes one at a time, so that the cost does not depend on the cluster's size.
+"""Sends health probes to one node at a time, so that the cost does not grow with the cluster.
 
-One loop probes healthy nodes and another rechecks unhealthy ones. Each updates only its own nodes.
-Dead nodes therefore do not delay a round, and a recovery is detected without waiting for one.
+One loop probes the healthy nodes, and a separate loop rechecks the unhealthy nodes. Dead nodes
+therefore do not delay the other probes, and a recovery is detected quickly.
 
-In a large cluster, a third loop *scans* all peers with a few cheap probes, because the rounds take
-hours to reach them all. A lost probe leads to a visit, which alone decides the peer's health.
+In a large cluster, the first loop takes hours to reach every node. A third loop therefore sends a
+few cheap probes to all nodes. If one gets no reply, the node receives the full set of probes, and
+only that result decides its health.
 """
 
 import asyncio

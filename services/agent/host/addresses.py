@@ -1,4 +1,5 @@
-"""Computes cilia_host_addresses, the addresses that the host's stack receives on. No I/O.
+"""Computes the contents of cilia_host_addresses, the BPF map of the host's own IP addresses.
+No I/O.
 
 These are the addresses of all devices, plus those that the kernel adds: IPv4 broadcast addresses,
 and the IPv6 subnet-router anycast addresses of a forwarding node (RFC 4291, 2.6.1). Loopback

@@ -1,6 +1,7 @@
-"""Publishes the node's addresses through ipam, so that other nodes recognise them.
+"""Publishes the node's IP addresses, so that other nodes recognise traffic from this node.
 
-The full list is sent after each registration and each change, with retries until ipam has it.
+The agent sends the full list to the ipam component whenever the node registers or an address
+changes, and retries until the request succeeds.
 """
 
 import asyncio

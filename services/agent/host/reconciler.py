@@ -1,7 +1,7 @@
 """Keeps cilia_host_addresses in sync with the addresses of the host's devices.
 
-On each netlink notification, it reads all addresses and writes the differences. Every drift check
-reads them too, in case a notification was lost.
+On each netlink notification, it reads all addresses and writes the differences. The addresses are
+also read periodically, in case a notification was lost.
 """
 
 import asyncio

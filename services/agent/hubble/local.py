@@ -1,4 +1,6 @@
-"""Connects a flow relay directly to this agent, so that local flows are visible without the bus."""
+"""Feeds the agent's own Hubble API server with this node's flows directly, so that they are visible
+even without NATS.
+"""
 
 import asyncio
 import itertools

@@ -1,4 +1,6 @@
-"""Serves Hubble's API on an owner-only unix socket. The module is imported only if enabled."""
+"""Serves Hubble's API on a unix socket that only the agent's user can open. The module is imported
+only if this API is enabled.
+"""
 
 from pathlib import Path
 

@@ -1,6 +1,7 @@
 """Tracks which remote node owns each block of pod addresses. No I/O.
 
-A block can be granted again before its previous owner's row is removed. The newer row then wins.
+After a block is reassigned, two nodes can list it for a while. The node with the newer record then
+owns the block.
 """
 
 from collections import Counter

@@ -1,10 +1,11 @@
 """Computes the desired entries of cilia_ipcache: each address's identity and node. No I/O.
 
 A remote pod has its own entry only if local policy distinguishes it from other pods
-(:mod:`services.agent.policy.peers`). The rest match their block's entry, as ``Reserved.POD``. Local
-pods come from the agent itself, so they are known immediately and during a bus outage. If two nodes
-claim an address, as when a virtual IP moves, the newer claim wins. The local cluster takes
-precedence over remote clusters (:mod:`~.foreign`).
+(:mod:`services.agent.policy.peers`). Other remote pods match the entry of their node's address
+block, which has the generic identity ``Reserved.POD``. Local pods come from the agent itself, so
+they are known immediately and during a NATS outage. If two nodes claim an address, as when a
+virtual IP moves, the newer claim wins. The local cluster takes precedence over remote clusters
+(:mod:`~.foreign`).
 """
 
 from bisect import bisect_left, bisect_right

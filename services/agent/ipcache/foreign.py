@@ -1,8 +1,8 @@
-"""Computes ipcache entries for remote clusters' networks, blocks, nodes and pods. No I/O.
+"""Computes the ipcache entries for the networks, nodes and pods of remote clusters. No I/O.
 
-A pod's node is derived from the block that contains its address, not from its row, and its identity
-must belong to that block's cluster. The node's row is therefore not needed, which matters when an
-agent restarts while the mesh component is down.
+A remote pod's node is taken from the address block that contains the pod's address. The pod's
+identity must belong to the same cluster as that block. No record of the node itself is needed, so
+this also works when the agent restarts while the mesh component is down.
 """
 
 from collections.abc import Set

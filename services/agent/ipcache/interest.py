@@ -1,6 +1,8 @@
-"""Reference-counts the peer identities whose addresses local policy needs. No I/O.
+"""Tracks which identities this node's policies select as peers, because the ipcache needs the
+addresses of their pods. No I/O.
 
-While a subject has a pending policy, the peers of both that and its current policy are needed.
+The identities are reference-counted. During a policy update, the peers of both the old and the new
+policy count.
 """
 
 from collections import Counter

@@ -1,9 +1,12 @@
 """Detects reuse of a remote pod's address, so that a new pod does not inherit existing flows.
 
-Pods that local policy distinguishes have an endpoint generation in cilia_ipcache, from which the
-BPF programs detect a new owner. The node receives no rows for other pods, so it periodically
-requests the generations of the addresses in its flows. A freed address is reused only after a delay
-(services/agent/node/pool.py), during which every node has polled.
+Successive pods with the same address have different generation numbers. For pods that a local
+policy selects, the number is in the ipcache, and the BPF programs notice when it changes. The node
+receives no updates about other pods. It therefore polls the identity component for the generation
+of each remote address in its flows.
+
+A freed address is reused only after a delay (services/agent/node/pool.py) that lets every node
+poll.
 """
 
 import asyncio

@@ -8,8 +8,9 @@ identity has one of these states::
        ^                                                                                      |
        +-------------------------- its rows have gone; asked again if needed ------------------+
 
-A pod that changes its identity moves between two shards, whose updates arrive separately. Removals
-are therefore delayed briefly, so that the address always has an identity.
+Each identity has its own subscription, which delivers one row per pod. When a pod changes its
+identity, its removal from the old identity and its addition to the new one arrive separately.
+Removals are therefore delayed briefly, so that the address always has an identity.
 """
 
 import asyncio

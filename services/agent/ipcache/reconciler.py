@@ -1,7 +1,8 @@
-"""Reconciles cilia_ipcache with the nodes, endpoints, prefixes and local pods.
+"""Keeps the BPF map cilia_ipcache in sync with the cluster's nodes, pods and policy CIDRs.
 
-After a restart, leftover entries are pruned only once all tables are complete. Unchanged entries
-are not rewritten, because a write causes flows to be re-evaluated.
+After an agent restart, leftover entries are deleted only once all of that data has arrived from the
+control plane. Unchanged entries are not rewritten, because a write makes the data plane re-evaluate
+flows.
 """
 
 import asyncio

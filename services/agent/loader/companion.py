@@ -1,7 +1,9 @@
-"""Base class of the auxiliary BPF objects (XDP, socket hooks) that share the pinned maps.
+"""Base class for loading the optional BPF programs (XDP and socket hooks), which share the main
+data plane's maps.
 
-A node works without them, so a failure to attach is not fatal. It appears in the status, and every
-drift check retries. All calls block and must run in the worker thread for links.
+A node works without these programs. A failure to attach them is therefore only shown in the agent's
+status, and retried periodically. All calls block and must run in the worker thread that configures
+network devices.
 """
 
 import logging

@@ -1,8 +1,8 @@
-"""Configures and loads the data plane, and takes over from the previous agent's programs.
+"""Configures and loads the BPF programs, replacing those from before an agent restart.
 
 Pinned maps are reused. Programs are reloaded at every start and replaced atomically at each attach
-point, so that no packet bypasses them. Calls block on RTNL, and on RCU for a new link, so they must
-run in the worker thread.
+point, so that no packet bypasses them. Calls wait for the kernel's RTNL lock, and for an RCU grace
+period when they create a link, so they must run in the worker thread.
 """
 
 import struct

@@ -9,7 +9,8 @@
     cilia_vxlan  VXLAN with the remote end set per packet (collect metadata); no learning
                  or neighbour resolution. Exists only if a setting or encryption needs the tunnel.
 
-Existing devices are reused after a restart. Calls block on RTNL and must run in the worker thread.
+Existing devices are reused after a restart. Calls block on the kernel's RTNL lock and must run in
+the worker thread.
 """
 
 import errno

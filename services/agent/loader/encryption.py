@@ -1,7 +1,8 @@
-"""The encryption state that the data plane is loaded with, and the file that keeps it.
+"""Saves the cluster's encryption state on disk, and derives the BPF programs' encryption settings
+from it.
 
-An agent loads its programs before it reaches the bus. It therefore saves the cluster's plan, so
-that neither a restart nor a reboot allows clear text.
+The agent loads its BPF programs before it connects to NATS. Without the saved state, the node would
+allow unencrypted traffic after a restart or a reboot.
 """
 
 import logging

@@ -1,6 +1,7 @@
-"""Supports upgrades from releases whose pinned maps have format version 1.
+"""Supports upgrades from old Cilia releases, whose pinned BPF maps have format version 1.
 
-It fills the maps that those releases lacked, because the new programs need them immediately.
+Those releases lacked some of today's maps. This module fills the missing maps, because the new BPF
+programs need their contents immediately.
 """
 
 from ipaddress import ip_address

@@ -1,7 +1,8 @@
 """Loop that keeps the data plane in step with the host's devices, addresses, MTU and sysctls.
 
-The kernel reports changes of devices, addresses, forwarding and IPsec policies. The last two are
-also checked every ``drift_seconds``, because the kernel does not report every change.
+The kernel reports changes of devices, addresses, forwarding and IPsec policies. Forwarding and
+IPsec policies are also checked every ``drift_seconds``, because the kernel does not report every
+change.
 """
 
 import asyncio

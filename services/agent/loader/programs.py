@@ -1,10 +1,11 @@
 """Installs the BPF programs at startup, and repairs attachments that another process changed.
 
-A pod link without its tc blocks enforces no policy, and a third-party filter that runs first could
-pass packets that Cilia would drop. Missing attachments are therefore restored, and other filters in
-Cilia's blocks are removed. Unpinned maps are pinned again, because newly loaded programs would
-otherwise get empty maps. Calls block on RTNL, and on RCU for a new link, so they must run in the
-worker thread for links.
+Pod devices get their programs from shared tc filter blocks, and a device that is unbound from them
+enforces no policy. A third-party filter that runs first could pass packets that Cilia would drop.
+Missing attachments are therefore restored, and other filters in Cilia's blocks are removed.
+Unpinned maps are pinned again, because newly loaded programs would otherwise get empty maps. Calls
+wait for the kernel's RTNL lock, and for an RCU grace period when they create a link, so they must
+run in the worker thread that configures network devices.
 """
 
 import errno

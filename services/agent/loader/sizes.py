@@ -1,8 +1,8 @@
-"""Computes BPF map sizes from the settings or, for preallocated maps, from the node's memory.
+"""Computes the sizes of the BPF maps from the settings and the node's memory.
 
-Cilium divides 0.25 % of the memory in the same way and gives each table at least 131,072 entries
-(its Documentation/network/ebpf/maps.rst). The other maps take memory only for the entries that they
-hold.
+Only preallocated maps are sized by the node's memory, because other maps use memory just for the
+entries that they hold. The method follows Cilium, which divides 0.25 % of the memory among its
+tables and gives each at least 131,072 entries (Documentation/network/ebpf/maps.rst in Cilium).
 """
 
 import os

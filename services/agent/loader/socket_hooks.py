@@ -1,4 +1,5 @@
-"""Attaches the socket programs (bpf/sockets.c) to the host's root cgroup once a Service exists.
+"""Attaches the BPF programs for socket-level load balancing (bpf/sockets.c) to the host's root
+cgroup, once a Service exists.
 
 The root of a cgroup namespace looks like the host's root and also accepts programs, but they would
 not run for processes outside it. The two are distinguished by inode number.

@@ -1,4 +1,5 @@
-"""Selection of the host's devices that get the uplink programs. This module does no I/O.
+"""Selects the uplinks: the host devices that get the BPF programs for masquerading and NodePorts.
+This module does no I/O.
 
 A pod's packet can leave through any device that the host has a route to, and a client can reach a
 NodePort through any of them. Unless the setting ``uplinks`` names the devices, all devices are

@@ -1,7 +1,8 @@
-"""Decides which claims of remote clusters to networks, blocks and addresses are valid. No I/O.
+"""Validates the networks, pod address blocks and node addresses that remote clusters claim as their
+own. No I/O.
 
-The mesh component has validated these rows, but they are untrusted, and the local cluster may have
-changed since. These rules therefore apply:
+The mesh component has already checked these claims, but they come from an untrusted source, and the
+local cluster may have changed since. These rules therefore apply:
 
 - No claim is valid inside a local block, or for the address of a local node.
 - A block and its gateway must be in a pod network of their own cluster. A node's other addresses
@@ -9,7 +10,7 @@ changed since. These rules therefore apply:
 - A node's secondary addresses count as its source addresses only while no other cluster claims its
   tunnel address. Otherwise it could claim another node's tunnel address and impersonate that node.
 
-The outcome doesn't depend on the order of the rows.
+The outcome doesn't depend on the order in which the claims arrive.
 """
 
 import logging

@@ -1,7 +1,8 @@
-"""Keeps the ipcache entries of a disconnected cluster's networks until their routes are gone.
+"""Keeps a disconnected remote cluster's networks in the ipcache until their routes are deleted.
 
-Routes are written in a worker thread, later than the ipcache. If a native route outlived its entry,
-traffic that policy allows to the world could reach that cluster's pods, masqueraded.
+Route changes take effect later than ipcache changes, because a worker thread writes them. Without
+its ipcache entry, a remote pod would count as ``world``. Any pod that may reach ``world`` could
+then reach it, masqueraded, over the remaining native route.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,7 +1,7 @@
-"""Computes ipcache entries and routes from the valid claims of remote clusters. No I/O.
+"""Computes the ipcache entries and routes for the validated addresses of remote clusters. No I/O.
 
-Each remote pod network has a catch-all entry and route. Traffic to an address outside every known
-block is therefore dropped, and never treated as traffic to the world.
+Each remote pod network also has a catch-all entry and route. Traffic to an address that no known
+remote node owns is therefore dropped, and never treated as traffic to ``world``.
 """
 
 from collections.abc import Mapping

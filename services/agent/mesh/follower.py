@@ -1,11 +1,12 @@
-"""Applies the tables of remote clusters and their nodes to the ipcache and the routes.
+"""Keeps the ipcache and the routes in sync with the remote clusters and their nodes.
 
-The previous agent's remote-cluster entries count as desired until both tables are complete, however
-long the mesh component is down. The reconcilers can thus still prune local-cluster entries.
+After an agent restart, the existing entries for remote clusters stay until the mesh component has
+sent all clusters and nodes, however long that takes. Stale entries of the local cluster can still
+be deleted meanwhile.
 
-Like a new prefix, a new cluster's blocks are programmed only once local policy includes that
-cluster. Until then its pods' traffic is dropped, because deny rules would not match it, and allow
-rules for the previous owner of its cluster ID would.
+A new cluster's pod addresses are programmed only after this node's policies have been updated for
+that cluster. Until then, its pods' traffic is dropped. Otherwise deny rules would miss that
+traffic, and allow rules for an earlier cluster with the same ID would match it.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""Writes cilia_numbering, which the BPF programs use to derive a cluster from a pod's identity."""
+"""Writes the BPF map cilia_numbering, which tells the BPF programs how to extract the cluster ID
+from a numeric identity.
+"""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,4 @@
-"""Mesh subsystem: adds remote clusters' networks, blocks and nodes to the ipcache and routes."""
+"""Mesh subsystem: adds the pod networks and nodes of remote clusters to the ipcache and routes."""
 
 import math
 from collections.abc import Iterable, Set

@@ -1,4 +1,9 @@
-"""Detects from policies, Services and drops which clusters of a large mesh this node uses."""
+"""Detects which remote clusters this node communicates with, so that in a large mesh it subscribes
+only to their nodes.
+
+A cluster counts as used if a policy selects its pods, if a Service has backends there, or if a
+packet was dropped because one of its nodes was unknown.
+"""
 
 import asyncio
 import logging

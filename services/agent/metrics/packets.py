@@ -1,4 +1,6 @@
-"""Reads the packet counters of cilia_metrics on demand, in full at most once a second."""
+"""Reads the packet counters from the BPF map cilia_metrics on demand. The whole map is read at most
+once a second.
+"""
 
 import time
 from collections.abc import Callable

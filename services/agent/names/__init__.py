@@ -1,1 +1,1 @@
-"""Publishes the names of Services and containers to ``cilia-dns`` (docs/services/names.md)."""
+"""Passes the DNS names of Services and containers to ``cilia-dns`` (docs/services/names.md)."""

@@ -1,4 +1,6 @@
-"""Names subsystem: follows the tables of Services and pod names, and configures the resolver."""
+"""DNS names subsystem: subscribes to the cluster's Services and pod names, and configures the
+node's DNS resolver to answer for them.
+"""
 
 import asyncio
 import shutil

@@ -1,6 +1,6 @@
 """Writes the zone files (:mod:`cilia.dns.zone`) from which ``cilia-dns`` answers queries.
 
-The writer starts with the previous agent's entries, so a restart without NATS loses no name.
+A restarted agent begins with the existing files, so no DNS record is lost if NATS is down.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Computes cilia_non_masquerade, the destination CIDRs exempt from masquerading. No I/O.
 
-They come from the settings, and from the pod networks in the nodes table.
+These are the CIDRs in the agent's settings, and the cluster's pod networks.
 """
 
 from collections import Counter

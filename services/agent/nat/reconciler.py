@@ -1,7 +1,7 @@
-"""Reconciler of the non-masquerade CIDRs.
+"""Keeps the BPF map of CIDRs that are exempt from masquerading up to date.
 
-Additions are written immediately. Leftovers of the previous agent are pruned once the nodes table
-is complete.
+New CIDRs are written immediately. After an agent restart, stale CIDRs are deleted only once the
+full list of nodes has arrived.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping

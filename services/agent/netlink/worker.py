@@ -1,6 +1,7 @@
-"""Thread for calls that block in the kernel, on RTNL or an RCU grace period; one at a time.
+"""Worker thread that runs blocking kernel calls one at a time, outside the event loop.
 
-The agent has two, so that changes of links and grace periods don't delay each other.
+The agent has two such threads, so that they do not delay each other. One changes network devices,
+which needs the RTNL lock. The other waits for RCU grace periods.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""IPsec policies of the host (linux/xfrm.h). Only the host's stack applies them."""
+"""Detects the host's IPsec policies (linux/xfrm.h). They apply only to packets that pass through
+the host's network stack.
+"""
 
 import errno
 import struct

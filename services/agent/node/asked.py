@@ -1,7 +1,8 @@
-"""An expiring cache for names that the agent looks up in the control plane on demand.
+"""An expiring cache for data that the agent needs only to display flows, such as the name of the
+policy behind a verdict.
 
-A node subscribes only to the data that it enforces. Other data, such as the name of the policy
-behind a verdict, is needed only to display flows.
+The agent requests such data from the control plane on demand. It subscribes only to the data that
+it enforces.
 """
 
 import logging

@@ -1,4 +1,6 @@
-"""Parses a node's address blocks once for all readers of the nodes table."""
+"""Parses each node's pod CIDRs (address blocks) once, so that the agent's subsystems share the
+parsed objects.
+"""
 
 from functools import lru_cache
 

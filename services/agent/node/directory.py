@@ -1,4 +1,6 @@
-"""Looks up names on demand: remote pods by address, and policies by cookie."""
+"""Looks up the names that flows show: a remote pod's name by its address, and a policy's name by
+the numeric ID (cookie) in a flow event.
+"""
 
 import asyncio
 import logging

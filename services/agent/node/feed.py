@@ -1,4 +1,4 @@
-"""Delivers changes of the nodes table to the agent's subsystems in small batches.
+"""Delivers changes of the cluster's node list to the agent's subsystems in small batches.
 
 This keeps a large change from blocking the event loop.
 """

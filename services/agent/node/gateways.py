@@ -1,4 +1,6 @@
-"""Map of the pods' gateways, cilia_gateways: the programs answer ARP and NDP for them."""
+"""Maintains cilia_gateways, the BPF map of the pods' gateway addresses. The BPF programs answer ARP
+and NDP for these addresses.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any

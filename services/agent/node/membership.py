@@ -1,4 +1,5 @@
-"""State machine of the node's registration: the next action, and the delay before it. No I/O.
+"""State machine that decides when the node registers with the ipam component, and when it sends
+heartbeats. No I/O.
 
 ::
 

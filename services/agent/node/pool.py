@@ -1,14 +1,16 @@
-"""Allocates pod addresses, one per address family, from the blocks that ipam granted this node.
+"""Allocates pod addresses, one per IP family, from the CIDRs (blocks) that the ipam component
+granted to this node.
 
-The pool is synchronous, does no I/O, and belongs to the endpoint loop. A freed address goes to the
-back of the queue and is not reused until all nodes know that its pod is gone
-(services/agent/ipcache/owners.py). If necessary, the node requests another block instead. A block
-is returned only after this delay has passed for all its addresses (:meth:`AddressPool.spare`), so
-its next owner can use it immediately. Blocks are never enumerated, because IPv6 blocks are too
-large.
-
+A freed address is reused last, and only after a delay in which all nodes learn that its pod is gone
+(services/agent/ipcache/owners.py). If no other address is free, the node requests another block.
 Recent release times are stored on disk (:mod:`~.releases`), so a restart does not shorten the
 delay.
+
+The node gives a block back only after the delay has passed for all its addresses
+(:meth:`AddressPool.spare`). Another node can then use the block immediately.
+
+The allocator is synchronous, does no I/O, and belongs to the loop that manages endpoints. It never
+lists all addresses of a block, because IPv6 blocks are too large.
 """
 
 import time

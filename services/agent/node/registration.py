@@ -1,7 +1,9 @@
-"""Registers the node with ipam, sends its heartbeats, and requests and returns address blocks.
+"""Registers the node with the ipam component, sends heartbeats, and requests and returns blocks of
+pod addresses.
 
-The registration remains valid while ipam or the bus is down. The node gets a new one only if it was
-removed, by an operator or after a long time without heartbeats. It may then have lost a block.
+The registration remains valid while the ipam component or NATS is down. It ends only when the node
+is removed, by an administrator or after a long time without heartbeats. The node then registers
+again, but may have lost an address block.
 """
 
 import asyncio

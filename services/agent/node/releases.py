@@ -1,7 +1,8 @@
 """Stores when pod addresses were freed, so that a restarted agent does not reuse them early.
 
 Times are on the monotonic clock, which all processes of one boot share and which is never set. The
-file is not synced: it has to outlive the agent, and a reboot frees the addresses of all pods again.
+file needs no fsync, because it only has to survive an agent restart. A reboot frees the addresses
+of all pods again.
 """
 
 import logging

@@ -2,7 +2,8 @@
 
 The identity component reports the current and recent pods of an address, and announces when that
 response is out of date. The cache therefore needs no polling. Times are in ns of CLOCK_MONOTONIC,
-like those of events. Responses contain ages, so the machines' clocks need not agree.
+like those of events. Responses give times as ages instead of timestamps, so the machines' clocks
+need not agree.
 """
 
 import logging

@@ -1,4 +1,6 @@
-"""Node subsystem: registration, heartbeats, address blocks and table subscriptions."""
+"""Node subsystem: registers the node, sends heartbeats, obtains blocks of pod addresses, and
+subscribes to the control plane's data.
+"""
 
 import asyncio
 import logging

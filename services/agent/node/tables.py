@@ -1,4 +1,6 @@
-"""The agent's subscriptions to the cluster's tables, and the shards that it needs from each."""
+"""Subscribes to the data sets (tables) that the control plane publishes on NATS, such as nodes and
+policies. The agent receives only the parts (shards) that this node needs.
+"""
 
 from dataclasses import dataclass, field
 from typing import Any, Final, Self

@@ -1,1 +1,3 @@
-"""Writes the resolved policies of local pods to the BPF maps, and acknowledges revisions."""
+"""Writes the policies of local pods to the BPF maps, and reports to the control plane when each
+change is enforced.
+"""

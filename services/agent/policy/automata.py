@@ -1,8 +1,9 @@
 """Compiles the name patterns of local policies, such as ``*.example.com``, into finite automata,
 and keeps them in BPF maps.
 
-A policy is activated only after its automata are written. They are compiled in a thread, so other
-identities do not wait. An automaton is deleted one RCU grace period after its last use.
+A policy is activated only after its automata are written. Compilation runs in a thread, so that it
+does not delay the policies of other identities. An automaton is deleted one RCU grace period after
+its last use.
 """
 
 import asyncio

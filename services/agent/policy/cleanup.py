@@ -1,7 +1,7 @@
 """Deletes obsolete policy entries once no BPF program can still be reading them.
 
-This takes an RCU grace period of about 15 ms, which blocks updates of the affected slots only.
-Cleanups that arrive in the meantime share the next grace period.
+The agent first waits for an RCU grace period of about 15 ms. The wait delays policy updates only
+for the affected identities. Cleanups that arrive in the meantime share the next grace period.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence

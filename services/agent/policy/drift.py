@@ -1,8 +1,8 @@
-"""Detects and repairs policy entries and slots that differ from what the reconciler wrote.
+"""Detects and repairs changes that other programs have made to the BPF policy maps.
 
-Entries are read in a worker thread, and slots that the agent changes meanwhile wait for the next
-check. A node may have 100,000 entries, so they are compared individually only if their digest is
-wrong.
+The maps are read in a worker thread. A policy that the agent updates during the read is skipped
+until the next check. A node may have 100,000 entries, so they are compared individually only if
+their checksum is wrong.
 """
 
 import logging

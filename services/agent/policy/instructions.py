@@ -1,4 +1,5 @@
-"""Data types for operations on the policy maps, and for the resulting state of a policy slot.
+"""Data types for operations on the BPF policy maps, and for the resulting state of one identity's
+policy.
 
 :mod:`services.agent.policy.plan` produces the operations, and :mod:`services.agent.policy.maps`
 executes them. bpf/maps/policy.h describes the layout.

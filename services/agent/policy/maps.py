@@ -1,7 +1,8 @@
-"""Reads the policy maps, and executes planned instructions on them with bpf(2).
+"""Reads and writes the BPF policy maps with bpf(2).
 
-The maps are pinned, so ``read_*`` can recover the previous agent's state. Waiting for readers
-blocks for an RCU grace period and is left to the caller's worker thread.
+The maps are pinned, so a restarted agent can recover their state with ``read_*``. Some updates must
+wait for an RCU grace period, until no BPF program reads the old entries. That wait blocks, so the
+caller runs it in a worker thread.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

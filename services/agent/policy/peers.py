@@ -1,12 +1,13 @@
 """Finds the peer identities whose pod addresses a policy needs in the ipcache. No I/O.
 
-A rule for all pods is stored either once under ``EVERY_POD``, or under ``Reserved.POD`` as well as
-each identity. It also covers pods without their own cilia_ipcache entry. A node therefore needs
-addresses only for identities that policy treats differently.
+A rule for all pods also covers pods that have no ipcache entry of their own. A node therefore needs
+addresses only for the identities that a policy treats differently from other pods. A rule for all
+pods is stored in one of two ways: once under ``EVERY_POD``, or under ``Reserved.POD`` and under
+each identity.
 
-A remote cluster's networks map to its *unknown pod* identity. Its pods have policy entries only
-where they differ from that identity. Those entries are marked as remote, so they never equal the
-entries for all pods.
+Each remote cluster has a default identity (*unknown pod*) for its pod networks. Its other
+identities have policy entries only where they are treated differently from that default. Those
+entries are marked as remote, so they never equal the entries of a rule for all pods.
 """
 
 from collections.abc import Iterable, Set

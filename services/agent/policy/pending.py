@@ -1,4 +1,6 @@
-"""Queues policy changes, grouping the identities that must be updated atomically. No I/O."""
+"""Queues policy changes until they are written to the BPF maps, and groups the identities whose
+policies must change together. No I/O.
+"""
 
 from collections.abc import Callable, Iterable
 

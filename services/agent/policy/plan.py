@@ -1,17 +1,21 @@
-"""Plans updates of cilia_policy so that no intermediate state gives a wrong verdict. No I/O.
+"""Orders the writes to the BPF policy maps so that no packet gets a wrong verdict during an update.
+No I/O.
 
 :func:`plan` takes the kernel's current state and returns instructions, which
-``services.agent.policy.reconciler`` executes. bpf/maps/policy.h describes the layout and the
-lookup. There are two strategies:
+``services.agent.policy.reconciler`` executes. See bpf/maps/policy.h for the layout and the lookup.
+An identity's policy is updated in one of two ways:
 
-- *Churn* updates a slot in place, if identities enter or leave its rules and no deny or audit entry
-  can interfere. Allow entries are first added and then removed, so every packet gets its old or its
-  new verdict. An addition cannot deny an allowed flow, so the revision is incremented only for a
-  removal, or for an entry that overrides those for all pods.
-- *Switch* handles all other changes. The complete new state is written to the inactive entry set
-  and activated atomically. One write to cilia_policy_epoch switches several slots together.
+- In place (*churn*), if its rules only gain or lose peer identities and no deny or audit entry can
+  interfere. New allow entries are added before old ones are removed, so every packet gets its old
+  or its new verdict. An addition cannot deny an allowed flow. The policy's revision, which makes
+  existing flows be re-evaluated, therefore increases only for a removal or for an entry that
+  overrides a rule for all pods.
+- By double buffering (*switch*), for all other changes. The complete new policy is written beside
+  the active one, and then activated atomically. One write to cilia_policy_epoch activates the
+  policies of several identities together.
 
-A shared peer set is always updated in place, because each identity depends on one of its entries.
+A list of peer identities that several policies share is always updated in place, because each
+peer's verdict depends on only one entry of the list.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

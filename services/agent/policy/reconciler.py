@@ -1,13 +1,20 @@
-"""Policy reconciler: the only writer of cilia_policy_slots, cilia_policy_epoch and cilia_policy.
+"""Keeps the BPF policy maps in sync with the policies of this node's pods.
 
-It subscribes to the RESOLVED shards of the local identities. Changes that arrive during a write
-form the next batch. A batch is activated atomically, acknowledged, and cleaned up after a grace
-period in a worker thread.
+It subscribes to the policy that the policy component computes for each local identity. Changes are
+written in batches. Each batch is activated atomically and acknowledged, and its obsolete entries
+are deleted after an RCU grace period. No other code writes cilia_policy_slots, cilia_policy_epoch
+or cilia_policy.
 
-An identity's policy is activated only when its shard is complete, the ipcache has its peers'
-addresses, its shared peer sets and name patterns are written, and Envoy has its HTTP and TLS rules.
-Until then, its slot keeps the previous policy, even across a restart, or denies everything. A
-policy that does not fit into the map is retried when other entries are freed.
+An identity's new policy is activated only when:
+
+- the policy has arrived completely;
+- the ipcache has the addresses of the peers that it selects;
+- the shared lists of peers and the DNS name patterns that it uses are in the BPF maps;
+- Envoy has its HTTP and TLS rules.
+
+Until then, the identity keeps its previous policy, even across a restart. Without a previous
+policy, all its traffic is denied. A policy that does not fit into the map is retried when other
+entries are freed.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""Tracks which shared peer sets local policies use. No I/O.
+"""Tracks the lists of peer identities that several of this node's policies can share. No I/O.
 
-A shared set is a list of peer identities that is stored once for all policies that select it
-(:mod:`cilia.contracts.shared_sets`). The reconciler gives each set a policy slot, like an identity.
-It writes the set before the first policy that refers to it, and deletes it after the last.
+Such a list (a *shared set*, see :mod:`cilia.contracts.shared_sets`) is stored only once. It has its
+own index in the BPF policy maps, as an identity's policy does. The agent writes the list before the
+first policy that refers to it, and deletes it after the last such policy is gone.
 """
 
 from collections.abc import Iterator, Mapping, Set

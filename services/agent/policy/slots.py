@@ -1,4 +1,4 @@
-"""Assigns each local identity an index (a *slot*) in cilia_policy_slots. No I/O.
+"""Assigns each local identity the index (*slot*) under which the BPF maps store its policy. No I/O.
 
 The policy reconciler owns the assignments. A released slot is reused last, and only after its
 entries have been deleted.

@@ -1,1 +1,1 @@
-"""Checks of a host for ``cilia node check``. They work with or without a running agent."""
+"""Checks whether a host can run Cilia, for ``cilia node check``. No running agent is needed."""

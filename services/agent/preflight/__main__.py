@@ -1,7 +1,7 @@
 """Run all checks and print the findings as JSON, for ``cilia node check``.
 
 Usage: ``python -m services.agent.preflight NETWORKS [the agent's flags]``, where NETWORKS is a
-comma-separated list that may be empty.
+comma-separated list of the cluster's CIDRs, and may be empty.
 """
 
 import asyncio

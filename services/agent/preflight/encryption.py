@@ -1,4 +1,6 @@
-"""Check of what encryption needs: WireGuard, and two UDP ports that are free and open."""
+"""Checks that the host can encrypt traffic: it needs WireGuard, and two UDP ports that are unused
+and not blocked by its firewall.
+"""
 
 import os
 from collections.abc import Iterable, Iterator

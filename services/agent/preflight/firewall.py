@@ -1,7 +1,8 @@
-"""Check of the host's firewall, from the output of ``nft`` and ``iptables-save``.
+"""Checks whether the host's firewall blocks Cilia, from the output of ``nft`` and
+``iptables-save``.
 
-Rules are not evaluated for a packet. A table that drops by default counts as open on a port if any
-of its accept rules names that port, so the findings are only warnings.
+The check is approximate, so it only gives warnings. In a table that drops packets by default, a
+port counts as open if any accept rule mentions it.
 """
 
 import json

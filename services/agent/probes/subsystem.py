@@ -1,7 +1,7 @@
 """Creates test pods on request (:mod:`cilia.contracts.probes`), and removes abandoned ones.
 
-Only a file descriptor holds a test pod's network namespace. When the agent exits, just the record
-remains, and the next agent treats it as that of a deleted pod.
+Only a file descriptor holds a test pod's network namespace. When the agent exits, only the pod's
+state file remains. The restarted agent cleans it up as for any deleted pod.
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""The agent's side of HTTP and TLS policy."""
+"""Passes the HTTP and TLS rules of policies to ``cilia-proxy``, which enforces them with Envoy."""

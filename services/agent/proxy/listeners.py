@@ -1,8 +1,8 @@
 """Turns an identity's HTTP and TLS rules into Envoy listeners and policy map entries. No I/O.
 
-A connection is reset if its listener changes. A listener is therefore named after the fields that
-select it: subject identity, direction, port, peer selectors and TLS fields. Its HTTP rules change
-in place.
+A connection is reset if it moves to another listener. A listener's name therefore depends only on
+the fields that choose its connections: the local pod's identity, direction, port, peer selectors
+and TLS fields. A change of HTTP rules keeps the listener and its connections.
 """
 
 from collections.abc import Container, Iterable, Mapping

@@ -1,6 +1,8 @@
-"""Finds the combinations of ``toFQDNs`` rules with HTTP or TLS that can match an address. No I/O.
+"""Finds which ``toFQDNs`` rules with HTTP or TLS restrictions can match the same IP address.
+No I/O.
 
-Each distinct list of name patterns has a bit. Each combination of bits needs an Envoy listener.
+Each such combination of rules needs its own Envoy listener. A combination is stored as a bit mask,
+with one bit for each distinct list of DNS name patterns.
 """
 
 from dataclasses import dataclass

@@ -1,8 +1,11 @@
-"""Keeps this node's copies of the secrets that its HTTP and TLS rules name.
+"""Caches the secrets that this node's HTTP and TLS rules refer to.
 
-The policy component sends a beacon with one version for all secrets. The cache asks for changes
-whenever that version differs from the one of its last response, so a lost beacon costs a second.
-It does not use the bus while it wants no secret, because older NATS permissions lack the call.
+Every second, the policy component broadcasts a version number that covers all secrets. The cache
+requests the changes whenever that number differs from its own. A lost broadcast therefore delays an
+update by only a second.
+
+A node that needs no secret does not use NATS for this, because the NATS permissions of older
+releases do not allow the request.
 """
 
 import asyncio

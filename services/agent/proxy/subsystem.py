@@ -1,8 +1,9 @@
-"""Proxy subsystem: gives Envoy the HTTP and TLS rules before the kernel sends it connections.
+"""Proxy subsystem: loads HTTP and TLS rules into Envoy before connections are redirected to it.
 
-A policy waits for Envoy for at most MAX_WAIT_SECONDS, because it may also revoke other access. The
-kernel then switches anyway, new listeners refuse connections, and the node withholds its
-acknowledgement.
+A new policy waits at most MAX_WAIT_SECONDS for Envoy, because the policy may also revoke other
+access. After that time, the BPF programs enforce the policy anyway. Until Envoy catches up,
+connections that need a new Envoy listener are refused, and the node does not report the policy as
+enforced.
 """
 
 import asyncio

@@ -1,6 +1,7 @@
 """Computes the routes to remote pods from the nodes table. No I/O.
 
-Each IPv4 or IPv6 block of a remote node has one route:
+Each block of pod addresses (IPv4 or IPv6) on another node has one route, which depends on the
+routing mode:
 
 - Overlay: to the VXLAN device, where a BPF program looks up the node. Host traffic uses the pod
   gateway as its source, because other nodes reach that address through the tunnel. All routes share
@@ -13,10 +14,11 @@ Each IPv4 or IPv6 block of a remote node has one route:
 
 Each pod network of a remote cluster also has a route, so that its traffic never takes the default
 route. It leads to a device whose program drops packets outside the known blocks. In overlay mode,
-this route also serves all blocks of that network. With a fallback it is left out, because it would
-hide the host's routes.
+this route also serves all blocks of that network. With the setting ``native_fallback``, the route
+is left out, because it would hide the host's routes.
 
-A block can be granted again before its previous owner's row is removed. The newer row then wins.
+After a block is reassigned, two nodes can list it for a while. The route then leads to the node
+with the newer record.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,8 +1,8 @@
-"""Keeps the kernel's routes to remote pods in sync with the nodes table.
+"""Keeps the kernel's routes to remote pods in sync with the cluster's list of nodes.
 
-After a restart, leftover routes are pruned only once the node is registered and the table is
-complete. The drift check rereads the routes, because the kernel deletes them without notification
-when a link goes down.
+After an agent restart, stale routes are deleted only once the node is registered and the full list
+has arrived. The routes are also reread periodically, because the kernel deletes them without
+notification when a link goes down.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Reads and writes the kernel's routes to remote pods.
 
 They carry Cilia's routing protocol number, so that a restarted agent can find them. Calls block on
-RTNL and must run in the worker thread.
+the kernel's RTNL lock and must run in the worker thread.
 """
 
 import errno

@@ -1,1 +1,3 @@
-"""Socket-level load balancing: tracks its pods, and destroys sockets whose backend was removed."""
+"""Socket-level load balancing: tracks the pods that use it, and closes sockets whose Service
+backend was removed.
+"""

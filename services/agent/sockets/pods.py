@@ -1,6 +1,6 @@
 """Maintains cilia_socket_pods, the pods that use socket-level load balancing.
 
-A pod that is not in the map is load-balanced on its link instead.
+A pod that is not in the map has its traffic load-balanced per packet, on its veth device.
 """
 
 import logging

@@ -1,4 +1,6 @@
-"""Finds and destroys sockets connected to removed backends. Blocks, so use a worker thread."""
+"""Finds and destroys sockets that are connected to removed Service backends. The functions block,
+so they must run in a worker thread.
+"""
 
 import errno
 from collections.abc import Mapping

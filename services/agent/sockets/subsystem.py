@@ -1,4 +1,6 @@
-"""Socket subsystem: attaches the socket hooks once a Service exists, and destroys stale sockets."""
+"""Socket load-balancing subsystem: attaches the cgroup BPF programs once a Service exists, and
+destroys sockets whose backend was removed.
+"""
 
 import asyncio
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,9 @@
-"""Terminates sockets whose backend was removed, because they would never select a new one.
+"""Closes sockets whose Service backend was removed, because a connected socket never selects a new
+backend.
 
-A backend that never had a connected socket costs two lookups. Otherwise, its cilia_connected entry
-remains until the sockets are destroyed, so that a restarted agent can finish the work.
+The BPF map cilia_connected lists the backends that have had a connected socket, so other backends
+are skipped after two map lookups. A backend stays in that map until its sockets are closed, so that
+a restarted agent can finish the work.
 """
 
 import asyncio

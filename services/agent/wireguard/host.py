@@ -1,4 +1,6 @@
-"""Link and UDP port helpers for both WireGuard drivers, in the calling thread's namespace."""
+"""Helpers for network devices and UDP ports, shared by the drivers for kernel WireGuard and
+wireguard-go. They act in the calling thread's network namespace.
+"""
 
 import errno
 import socket

@@ -1,4 +1,4 @@
-"""Builds and parses the attributes of WireGuard's netlink messages (linux/wireguard.h). Pure."""
+"""Builds and parses the attributes of WireGuard's netlink messages (linux/wireguard.h). No I/O."""
 
 import socket
 import struct

@@ -1,7 +1,7 @@
-"""Derives the labels, ports and blocks of the node and its pods from Kubernetes data. No I/O.
+"""Derives the labels, ports and pod CIDRs of the node and its pods from Kubernetes objects. No I/O.
 
-A pod's owner controls its labels, so keys reserved for the platform are ignored (CVE-2023-39347).
-The namespace and service account come from the object's own fields.
+Any user who creates a pod can choose its labels, so labels with reserved keys are ignored
+(CVE-2023-39347). The namespace and service account come from the Pod's own fields instead.
 """
 
 from fnmatch import fnmatchcase

@@ -1,7 +1,7 @@
 """Implements host ports as node-local Services, each with one pod as its only backend.
 
-The runtime supplies the ports and the pod's record stores them, so they need no control plane. A
-``hostIP`` that is not a node address is not served, because a pod could otherwise hijack a
+The container runtime supplies the ports and the agent saves them on disk, so they need no control
+plane. A ``hostIP`` that is not a node address is not served, because a pod could otherwise hijack a
 ClusterIP.
 """
 

@@ -1,8 +1,8 @@
 """Applies the labels and podCIDRs of this node's Kubernetes Node object, and caches them on disk.
 
-A restarted agent registers with the cached data, so it does not need the kubernetes component and
-changes nothing. An agent without that data waits. Otherwise it would register without its labels,
-or take blocks that Kubernetes assigns to other nodes.
+With the cache, a restarted agent can register the node unchanged while the kubernetes component is
+down. Without the cache, the agent waits for the Node object. It would otherwise register without
+labels, or take pod CIDRs that Kubernetes assigns to other nodes.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Looks up the Kubernetes data of a local pod by name and UID.
 
-A name can be reused, as in a StatefulSet, while the old pod still has its endpoint or before the
-new pod's row arrives. A row therefore applies only if its UID matches.
+The UID must match, because pod names are reused, as in a StatefulSet. The name alone could give the
+old pod the new pod's data, or the reverse.
 """
 
 import asyncio

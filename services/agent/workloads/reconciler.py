@@ -1,7 +1,7 @@
-"""Keeps each endpoint's labels and owner in sync with its Kubernetes pod.
+"""Keeps each endpoint's labels and owning workload in sync with its Kubernetes pod.
 
 All pods are compared at startup, to find changes made while the agent was down. An up-to-date pod
-costs one comparison. A pod without a row in the workloads table is left unchanged.
+costs one comparison. An endpoint is left unchanged if the agent has no Kubernetes data for its pod.
 """
 
 import asyncio

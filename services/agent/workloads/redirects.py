@@ -1,4 +1,6 @@
-"""Finds the backends of local redirect policies among this node's pods, also without Kubernetes."""
+"""Finds the pods on this node that are backends of local redirect policies. This works with or
+without Kubernetes.
+"""
 
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,8 @@
-"""Kubernetes subsystem: applies the Pod and Node data that is published for this node.
+"""Kubernetes subsystem: applies the data of this node's Pod and Node objects.
 
-The kubernetes component publishes it in the workloads and machines tables. Once the agent has its
-node's data, its readiness does not depend on that component.
+Cilia's kubernetes component watches the API server, and publishes the data on NATS in the tables
+``workloads`` (Pods) and ``machines`` (Nodes). Once the agent has its Node's data, it can be ready
+while that component is down.
 """
 
 import asyncio

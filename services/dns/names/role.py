@@ -1,4 +1,6 @@
-"""The resolver's role in ``cilia-dns``: reads its settings, and holds its sockets."""
+"""Sets up the resolver for Service and container names in ``cilia-dns``: reads its settings, and
+keeps its listening sockets open.
+"""
 
 import errno
 import socket

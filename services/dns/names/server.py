@@ -1,6 +1,6 @@
-"""Serves the resolver's UDP and TCP sockets.
+"""Serves DNS queries on the UDP and TCP sockets of the node's resolver.
 
-The files of the zone are checked when queries arrive, so an idle resolver does no work.
+The zone files are checked for changes only when queries arrive, so an idle resolver does no work.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Loads the records that the agent has published, and answers queries from them."""
+"""Loads the DNS records that the agent has written, and answers queries from them."""
 
 import logging
 import random

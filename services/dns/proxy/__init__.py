@@ -1,1 +1,1 @@
-"""Transparent proxy for DNS over TCP under DNS rules (bpf/maps/dns_proxy.h)."""
+"""Transparent proxy that applies policies' DNS rules to DNS over TCP (bpf/maps/dns_proxy.h)."""

@@ -1,4 +1,6 @@
-"""The proxy's veth pair, and its entry in ``cilia_dns_proxy``."""
+"""Connects the DNS proxy's network namespace to the node with a veth pair, and registers that
+device in the BPF map ``cilia_dns_proxy``.
+"""
 
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,8 @@
-"""Moves the messages of one connection between a pod and its DNS server.
+"""Relays the messages of one TCP connection between a pod and its DNS server.
 
-The server is connected at the first allowed query. If it is unreachable or closes, the pod's
-connection is closed too, so that the resolver tries its next server.
+The proxy connects to the server when policy first allows a query. If the server is unreachable or
+closes the connection, the pod's connection is closed too, so that the pod tries its next DNS
+server.
 """
 
 import asyncio

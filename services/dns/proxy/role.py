@@ -1,4 +1,6 @@
-"""The proxy as a role of ``cilia-dns``: its network namespace, link and listening sockets."""
+"""Sets up the proxy for DNS over TCP in ``cilia-dns``: its network namespace, veth pair and
+listening sockets.
+"""
 
 import os
 import socket

@@ -1,4 +1,6 @@
-"""Transparent sockets, which use the addresses of pods and servers, and DNS framing on them."""
+"""Opens the DNS proxy's transparent sockets, which use the addresses of pods and DNS servers
+instead of the proxy's own. It also handles the length prefix of DNS messages over TCP.
+"""
 
 import asyncio
 import errno

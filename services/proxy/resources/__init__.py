@@ -1,8 +1,9 @@
-"""Translates listeners into Envoy's resources, in their JSON form. No I/O.
+"""Translates HTTP and TLS policy rules into Envoy's xDS resources, in JSON form. No I/O.
 
-Equal input gives equal resources. Envoy drains the connections of a filter chain that changes, so
-chains only refer to the things that may change: rules are routes, certificates are SDS secrets, and
-the verdict of a connection that is not HTTP is metadata of its cluster.
+Envoy drains the connections of a filter chain whenever the chain changes. The output is therefore
+deterministic, and everything that may change is kept outside the chains. HTTP rules become routes,
+and certificates become SDS secrets. The verdict for a non-HTTP connection is stored in the metadata
+of an Envoy cluster.
 """
 
 from services.proxy.resources.listeners import listener_name, resources_for

@@ -1,4 +1,4 @@
-"""Filter chains: the ways in which Envoy handles a connection."""
+"""Builds Envoy's filter chains, which apply HTTP rules to a connection, forward it, or close it."""
 
 from typing import Final
 

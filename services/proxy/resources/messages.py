@@ -1,4 +1,4 @@
-"""Building blocks of Envoy's messages, and their conversion from JSON to protobuf."""
+"""Helpers that build Envoy's configuration messages, and convert them from JSON to protobuf."""
 
 import hashlib
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""TCP and HTTP options that keep the proxy transparent, for both of its connections."""
+"""Builds the TCP and HTTP options that keep Envoy transparent to both the client and the server."""
 
 import socket
 from typing import Final

@@ -1,4 +1,4 @@
-"""Closes a client's connection when its server closes or fails.
+"""Configures Envoy to close a client's connection when the server's connection closes or fails.
 
 A connection is tied to one backend. If that backend stops, the client must reconnect to get
 another, but Envoy alone would keep the connection and answer 503 for ever.

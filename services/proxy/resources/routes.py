@@ -1,4 +1,6 @@
-"""HTTP rules as routes. Envoy applies new routes from the next request of an open connection."""
+"""Translates a policy's HTTP rules into Envoy routes. On an open connection, new routes apply from
+the next request.
+"""
 
 import re
 from collections.abc import Iterator

@@ -1,4 +1,6 @@
-"""Termination and origination of TLS, and expressions for server names."""
+"""Builds Envoy's configuration for terminating and originating TLS, and the regular expressions
+that match server names (SNI).
+"""
 
 import re
 from collections.abc import Iterable

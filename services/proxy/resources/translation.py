@@ -1,4 +1,6 @@
-"""Collects resources and problems while a listener's rules are translated for Envoy."""
+"""Collects the Envoy resources and error messages that result from translating one listener's HTTP
+and TLS rules.
+"""
 
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,1 +1,3 @@
-"""A delta ADS server. It knows the types of resources, but nothing about policy."""
+"""A server for Envoy's incremental configuration protocol (delta xDS over ADS). It knows Envoy's
+resource types, but nothing about policy.
+"""

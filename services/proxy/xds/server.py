@@ -1,4 +1,4 @@
-"""Serves delta ADS to one Envoy."""
+"""Sends configuration to one Envoy process over the incremental xDS protocol (delta ADS)."""
 
 import asyncio
 import logging

@@ -1,4 +1,5 @@
-"""The state of one delta ADS stream: what Envoy has, and what to send next. No I/O.
+"""Tracks which configuration resources one Envoy has received over xDS, and which to send next.
+No I/O.
 
 Each update carries one resource, because Envoy accepts or rejects an update as a whole.
 """

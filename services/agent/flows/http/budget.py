@@ -1,4 +1,6 @@
-"""Limits the rate of HTTP flows as bpf/lib/trace/budget.h limits other events. No I/O."""
+"""Rate-limits HTTP flow events, in the same way as the BPF programs limit packet events
+(bpf/lib/trace/budget.h). No I/O.
+"""
 
 from typing import Final
 

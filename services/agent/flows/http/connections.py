@@ -1,4 +1,6 @@
-"""Finds the identities and the Service of Envoy's connections in conntrack."""
+"""Looks up a connection that Envoy proxies in the conntrack table, to find the identities of its
+two ends and the Service that the client addressed.
+"""
 
 from collections.abc import Callable
 from functools import lru_cache

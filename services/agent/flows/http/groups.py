@@ -1,4 +1,6 @@
-"""Groups similar lines of Envoy's access log, so that a flood is counted without decoding it."""
+"""Groups similar lines of Envoy's access log, so that a flood of requests can be counted without
+decoding every line.
+"""
 
 import re
 from collections import Counter, defaultdict

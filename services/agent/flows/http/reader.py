@@ -1,4 +1,6 @@
-"""The loop that reads Envoy's access log while the node has a proxy directory."""
+"""Reads Envoy's access log, the source of HTTP flows. The loop is active only while the state
+directory of ``cilia-proxy`` exists on the node.
+"""
 
 import asyncio
 import time

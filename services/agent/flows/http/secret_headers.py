@@ -1,4 +1,6 @@
-"""Finds the request headers whose values flows must not show, because secrets supply them."""
+"""Finds the HTTP headers that policy rules take from secrets, so that flows can hide the values of
+those headers.
+"""
 
 import logging
 from collections.abc import Set

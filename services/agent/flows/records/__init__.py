@@ -1,1 +1,1 @@
-"""Exports per-connection traffic records from conntrack to the observers that request them."""
+"""Exports per-connection traffic counts from conntrack to the clients that subscribe to them."""

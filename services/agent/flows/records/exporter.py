@@ -1,7 +1,8 @@
-"""Scans conntrack to export connection records while a stream wants them, within a time budget.
+"""Scans the conntrack table periodically, and reports each connection's traffic to subscribers.
 
-Reporting periods are aligned to the wall clock. Streams can therefore share scans, and a consumer
-that sums complete periods counts each connection's traffic once.
+Scans run only while a client is subscribed, and their CPU time is limited. Reporting periods are
+aligned to the wall clock, so all subscribers can share one scan. A client that sums complete
+periods counts each connection's traffic once.
 """
 
 import asyncio

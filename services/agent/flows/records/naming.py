@@ -1,4 +1,6 @@
-"""Resolves the names in a connection record in the same way as for the flow's last packet."""
+"""Adds pod and policy names to a connection's traffic report. They are the names that a flow event
+for the connection's last packet would show.
+"""
 
 import time
 from collections.abc import Awaitable, Callable, Sequence

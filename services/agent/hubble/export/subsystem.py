@@ -1,4 +1,6 @@
-"""Exports the node's flows in Hubble's JSON format. The module is imported only if enabled."""
+"""Exports the node's flows in Hubble's JSON format. The module is imported only if the export is
+enabled.
+"""
 
 import logging
 import time

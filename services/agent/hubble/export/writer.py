@@ -1,7 +1,7 @@
-"""Writes flows from the event reader to the Hubble export file, and counts those that are lost.
+"""Writes flows to the Hubble export file, and counts the flows that are lost.
 
-The reader only adds flows to a bounded queue. This loop encodes them in short batches, and a thread
-writes them, so a slow or hung disk delays nothing else.
+Flows wait in a queue of limited size, and are encoded in short batches. A separate thread writes
+them, so a slow or hung disk does not delay the rest of the agent.
 """
 
 import asyncio
