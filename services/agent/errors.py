@@ -55,8 +55,8 @@ class ForeignState(Failure):
 
     def __init__(self, directory: str, owner: str, own: str) -> None:
         super().__init__(
-            f"{directory} has the state of {owner}, but this agent is {own}: start it as that node, or with another "
-            f"state_directory. To rename a node, run 'cilia-agent-teardown' as {owner} first"
+            f"{directory} has the state of {owner}, but this agent is {own}: start the agent under the stored names, "
+            f"or with another state_directory. To rename a node, run 'cilia-agent-teardown' as {owner} first"
         )
         self.directory = directory
         self.owner = owner
@@ -150,7 +150,7 @@ class InterfaceTaken(AgentError):
     """The pod already has a device with the requested name."""
 
     def __init__(self, interface: str, netns: str) -> None:
-        super().__init__(f"{netns} already has a device {interface!r}")
+        super().__init__(f"network namespace {netns} already has a device {interface!r}")
         self.interface = interface
 
 
@@ -168,14 +168,18 @@ class DefaultRouteTaken(LinkFailed):
     """The pod is on another network already, which has its default route."""
 
     def __init__(self, interface: str, netns: str) -> None:
-        super().__init__("default route", interface, netns, "the container already has one from another network")
+        super().__init__(
+            "default route", interface, netns, "the container already has a default route from another network"
+        )
 
 
 class NotRecorded(AgentError):
     """A new endpoint's record cannot be written. Without it, a restart would leak the endpoint."""
 
     def __init__(self, directory: Path, error: OSError) -> None:
-        super().__init__(f"no new pods: failed to write endpoint state to {directory}: {error.strerror}")
+        super().__init__(
+            f"the node accepts no new pods: failed to write endpoint state to {directory}: {error.strerror}"
+        )
         self.directory = directory
 
 
@@ -184,7 +188,7 @@ class NoSlot(AgentError):
 
     def __init__(self, identity: Identity, limit: int) -> None:
         super().__init__(
-            f"no policy slot for identity {identity}: this node has reached its limit of {limit} identities"
+            f"cannot enforce policy for identity {identity}: this node has reached its limit of {limit} identities"
         )
         self.identity = identity
         self.limit = limit
@@ -204,7 +208,9 @@ class PatternsDoNotFit(AgentError):
     """An identity's name patterns cannot be stored; its old policy stays enforced."""
 
     def __init__(self, identity: Identity, reason: str) -> None:
-        super().__init__(f"the DNS name patterns in the policy of identity {identity} do not fit: {reason}")
+        super().__init__(
+            f"the DNS name patterns in the policy of identity {identity} do not fit into the BPF maps: {reason}"
+        )
         self.identity = identity
 
 

@@ -73,7 +73,7 @@ class _Supervisor:
     def _maintain(self, job: _Job) -> None:
         name, now = job.role.path.stem, time.monotonic()
         if job.worker and (code := job.worker.poll()) is not None:
-            log.warning("a worker ended, and will be replaced", extra={"role": name, "code": code})
+            log.warning("a DNS worker process exited, and will be replaced", extra={"role": name, "code": code})
             job.worker = None
             if code > 0:
                 job.failed_at = now
@@ -87,7 +87,7 @@ class _Supervisor:
         if job.is_prepared and not job.worker and now - job.failed_at >= RETRY_SECONDS:
             try:
                 job.worker = Worker(job.role, lambda: self._close_others(job))
-                log.info("started a worker", extra={"role": name, "pid": job.worker.pid})
+                log.info("started a DNS worker process", extra={"role": name, "pid": job.worker.pid})
             except OSError as error:
                 problem = f"{name}: failed to start the worker: {error}"
         if problem and problem != job.problem:

@@ -49,7 +49,7 @@ class Worker:
         if pid:
             return os.waitstatus_to_exitcode(status)
         if self._missed[0] > MAX_MISSED_BEATS:
-            log.error("killing a worker that does not respond", extra={"pid": self.pid})
+            log.error("killing a DNS worker process that does not respond", extra={"pid": self.pid})
             os.kill(self.pid, signal.SIGKILL)
         elif time.monotonic() - self._checked >= BEAT_SECONDS:
             self._checked = time.monotonic()
@@ -72,7 +72,7 @@ class Worker:
             uvloop.run(self._serve(role))
             os._exit(0)
         except Exception:
-            log.exception("the worker for %s failed", role.path.name)
+            log.exception("the DNS worker process configured by %s failed", role.path.name)
         finally:
             os._exit(1)  # never return into the supervisor's code
 

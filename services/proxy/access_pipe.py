@@ -65,7 +65,9 @@ class AccessPipe:
             is_full = not select.select([], [self._pipe], [], 0)[1]
             if is_full and was_full:
                 if not self.discarded_lines:
-                    log.warning("discarding HTTP flows, because the agent does not read them in time")
+                    log.warning(
+                        "discarding HTTP flow events from Envoy's access log, because the agent does not read them in time"
+                    )
                 while self._discard() >= fcntl.fcntl(self._pipe, fcntl.F_GETPIPE_SZ) // 4:  # noqa: ASYNC110
                     await asyncio.sleep(_REFILL_SECONDS)
             was_full = is_full

@@ -68,7 +68,9 @@ class Fleet:
         """Return sentences for the status, some of them empty."""
         found = [self._last_end if time.monotonic() < self._report_until else ""]
         if self._start_problem:
-            effect = "the previous Envoy still serves" if self.serving else "proxied ports refuse connections"
+            effect = (
+                "the previous Envoy still serves connections" if self.serving else "proxied ports refuse connections"
+            )
             found.append(f"{self._start_problem}; {effect}")
         found += [f"Envoy (PID {each.record.pid}) does not respond" for each in self.active if each.misses > 1]
         return found + (self.serving.configuration.problems if self.serving else [])
@@ -99,7 +101,7 @@ class Fleet:
                 self._wanted, self._start_problem, self._retry_at, self._retry_seconds = wanted, "", 0.0, 0.0
             if self.candidate:
                 if self.candidate.record.fingerprint != wanted:
-                    self.candidate.fail("was superseded")
+                    self.candidate.fail("was stopped during startup, because its program or settings changed")
             elif self.serving and self.serving.record.fingerprint == wanted:
                 self._start_problem = ""
             elif time.monotonic() >= self._retry_at:
@@ -115,12 +117,14 @@ class Fleet:
             return
         if self.serving and new.configuration.closed - self.serving.configuration.closed:
             if self.serving.is_settled:
-                new.fail(f"rejected rules that the previous one accepts ({new.configuration.problems[0]})")
+                new.fail(f"rejected rules that the previous Envoy accepts ({new.configuration.problems[0]})")
         elif new.listens():
             new.record.turn = 1 + max(each.record.turn for each in self.instances)
             self.serving, self._start_problem, self._retry_seconds = new, "", 0.0
             new.process.save()
-            log.info("Envoy serves new connections", extra={"pid": new.record.pid})
+            log.info(
+                "the new Envoy process is ready, and now accepts all new connections", extra={"pid": new.record.pid}
+            )
 
     async def check(self) -> None:
         """Check the health of every Envoy, and continue the drains."""

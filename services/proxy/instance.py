@@ -106,7 +106,7 @@ class Instance:
             self._drain_checks += 1
             self._idle_checks = 0 if self._has_connections() else self._idle_checks + 1
             if self._idle_checks >= IDLE_CHECKS or self._drain_checks >= DRAIN_CHECKS:
-                self.fail("was drained")
+                self.fail("was stopped after draining its connections")
 
     async def read_version(self) -> None:
         """Ask Envoy for its version."""

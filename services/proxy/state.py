@@ -53,12 +53,12 @@ class StateFile:
         try:
             replace_file(self._copy, content)
         except OSError as error:
-            log.warning("failed to write %s: %s", COPY_FILE, error)
+            log.warning("failed to save a backup of the proxy's rules to %s: %s", COPY_FILE, error)
 
 
 def _decode(content: bytes) -> ProxyState:
     state = msgspec.json.decode(content, type=ProxyState)
     for number, count in Counter(listener.id for listener in state.listeners).items():
         if count > 1:
-            raise ValueError(f"listeners: the ID {number} occurs {count} times")
+            raise ValueError(f"listeners: the ID {number} occurs {count} times, but must be unique")
     return state

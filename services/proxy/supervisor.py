@@ -52,7 +52,7 @@ class Supervisor:
         self._file.refresh()
         for each in self._fleet.instances:
             await each.open()
-            log.info("adopted Envoy", extra={"pid": each.record.pid})
+            log.info("took over a running Envoy from the previous cilia-proxy", extra={"pid": each.record.pid})
 
     async def close(self) -> None:
         """Remove everything if the state file is gone. Otherwise leave Envoy running."""

@@ -82,7 +82,7 @@ FAULTS = {
     "problem kernel: ": ("", {"CILIA_OBJECT_FILE": "/dev/null"}),
     "problem nats: ": ("", {"CILIA_NATS_URLS": "nats://127.0.0.1:4222"}),
     "warning sysctls: net.ipv4.ip_local_port_range": ("sysctl -q net.ipv4.ip_local_port_range='1024 65000'", {}),
-    "warning devices: flannel.1 belongs to Flannel": ("ip link add flannel.1 type vxlan id 1 dstport 1", {}),
+    "warning devices: device flannel.1 belongs to Flannel": ("ip link add flannel.1 type vxlan id 1 dstport 1", {}),
     "warning firewall: table inet firewalld drops input by default, and no rule names UDP port 8472": (
         FIREWALLD % "4240",
         {},
@@ -114,7 +114,7 @@ def test_an_obstacle_to_encryption_is_a_complaint_only_if_the_node_encrypts(setu
     settings = {"CILIA_STATE_DIRECTORY": str(tmp_path), "CILIA_WIREGUARD_GO": program}
     run = on_host(setup, "-ojson", settings=settings)
     assert complaints(run) == []
-    assert "only for encryption" in run.stdout
+    assert "if you plan to enable encryption" in run.stdout
     (tmp_path / "encryption.json").write_text('{"step": {"phase": "strict"}}')
     (found,) = complaints(on_host(setup, "-ojson", settings=settings))
     assert expected in found

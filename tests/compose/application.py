@@ -120,7 +120,7 @@ def stop_agent_and_driver(cluster):
     check_application(cluster)
     cluster.compose("kill", "driver")
     shell(cluster, "docker exec blog-web-1 timeout 2 wget -qO- http://api")
-    block_until(lambda: "the network driver has stopped reporting" in status(cluster))
+    block_until(lambda: "Docker network driver has stopped reporting" in status(cluster))
     cluster.up("--no-deps", "driver")
     check_application(cluster)
 

@@ -48,7 +48,7 @@ class DockerSubsystem(Subsystem):
             return self._report.problems
         if self._report.containers:
             return (
-                "the network driver has stopped reporting; containers cannot start, and published ports may be down",
+                "Cilia's Docker network driver has stopped reporting; containers cannot start, and published ports may be down",
             )
         return ()
 
@@ -59,7 +59,7 @@ class DockerSubsystem(Subsystem):
 
     async def _resolver(self, reference: EndpointReference) -> ResolvConf:
         if not self._names.enabled:
-            raise BadField("dns", "cilia", "the node runs no resolver; turn on the agent's setting names.enabled")
+            raise BadField("dns", "cilia", "the node runs no DNS resolver; turn on the agent's setting names.enabled")
         return resolver_of(self._endpoints.find(reference), self._names)
 
     async def _store(self, report: DockerReport) -> Empty:

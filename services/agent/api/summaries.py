@@ -26,5 +26,5 @@ async def summarize(calls: Calls, count_nodes: Callable[[], int]) -> dict[str, R
     try:
         return encode_summaries(cast(AgentStatus, await status(Empty())), cast(FlowStatus, await flow_status(Empty())))
     except Exception:  # a broken status report must not make the node stale
-        log.exception("failed to summarize the agent's status; sending the heartbeat without it")
+        log.exception("failed to summarize the agent's status; sending the heartbeat without a summary")
         return {}

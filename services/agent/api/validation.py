@@ -86,7 +86,7 @@ def _check_addresses(texts: Sequence[str]) -> None:
         except ValueError as error:
             raise BadField("addresses", text, str(error)) from error
         if str(address) != text:
-            raise BadField("addresses", text, f"write it as {address}")
+            raise BadField("addresses", text, f"must be in canonical form; write it as {address}")
         if address.version in versions:
             raise BadField("addresses", text, f"an endpoint can have only one IPv{address.version} address")
         versions.add(address.version)

@@ -211,5 +211,5 @@ class ServiceReconciler(Reconciler[int, Entries]):
         targets = sum(len(key.ports) - key.ports.count(0) for key in view.backends)
         if view.service.cluster_ips and targets > self._max_targets:
             raise ValueError(
-                f"its backends have {targets:,} ports, but {BACKENDS_MAP.name} holds at most {self._max_targets:,}"
+                f"the Service's backends have {targets:,} ports, but map {BACKENDS_MAP.name} holds at most {self._max_targets:,}"
             )

@@ -70,7 +70,7 @@ def trace_redirect(flow: TraceService, name: str, view: ServiceView, here: Place
         if not is_skipped and any(each.chance for each in traced.backends):
             return replace(traced, why=f"at random, by the local redirect policy {policy.namespace}/{policy.name}")
         if policy.address:
-            reason = "the client is a backend of the policy" if is_skipped else "no local backend is ready"
+            reason = "the client is a backend of the redirect policy" if is_skipped else "no local backend is ready"
             return replace(traced, backends=(), why=f"not redirected: {reason}")
     return None
 
@@ -85,7 +85,9 @@ def _choose(flow: TraceService, met: Situation, eligible: Targets) -> tuple[Mapp
             f"{'rejected' if balancing.rejects else 'dropped'}: no backend is eligible for new flows on this node",
         )
     if met.affinity is not None and met.affinity in eligible:
-        return {met.affinity: 1}, f"session affinity: the client used it in the last {balancing.affinity_seconds} s"
+        return {
+            met.affinity: 1
+        }, f"session affinity: the client used this backend in the last {balancing.affinity_seconds} s"
     if balancing.algorithm is Algorithm.MAGLEV:
         return _by_maglev(flow, balancing, eligible)
     if balancing.algorithm is Algorithm.LEAST_LOADED:

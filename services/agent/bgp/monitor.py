@@ -33,7 +33,7 @@ class Monitor:
     async def read_peers(self, _: Empty | None = None) -> BgpPeers:
         """Return the sessions, and keep them for the status and the metrics."""
         states, bfd = dict[str, SessionState](), dict[str, str]()
-        absent = SessionState("unconfigured", error="the speaker has not loaded this session")
+        absent = SessionState("unconfigured", error="the BGP speaker (BIRD) has not loaded this session")
         try:
             if self.sessions:
                 states = parse_sessions(await run_command(self._directory, "show protocols all"))

@@ -26,7 +26,7 @@ def resolve_session(peering: Peering, host: Host, passwords: Passwords, own: tup
         NoSession: The message says what is missing.
     """
     if not peering.local_asn:
-        raise NoSession("its instance has no localASN; set one there or in a CiliumBGPNodeConfigOverride")
+        raise NoSession("the BGP instance has no localASN; set it on the instance or in a CiliumBGPNodeConfigOverride")
     address, link = _locate_peer(peering, host)
     family, options = family_of(address), peering.options
     is_direct = bool(link) and (options.multihop == 1 or not peering.address)
@@ -62,7 +62,9 @@ def _locate_peer(peering: Peering, host: Host) -> tuple[str, str]:
     elif peering.gateway_family in host.gateways:
         address, link = host.gateways[peering.gateway_family]
     else:
-        raise NoSession(f"autoDiscovery finds no IPv{peering.gateway_family} default route with a single gateway")
+        raise NoSession(
+            f"autoDiscovery of the BGP peer found no IPv{peering.gateway_family} default route with a single gateway"
+        )
     if link and not is_quotable(link):
         raise NoSession(f"BIRD cannot use the interface name {link!r}")
     return address, link

@@ -16,6 +16,11 @@ def find_configurations(directory: Path) -> Iterator[Leftover]:
         if _OWN_FILE.fullmatch(path.name):
             yield Leftover("CNI file", path.name, path.unlink)
         elif path.suffix == ".cilium_bak":
-            yield Leftover("CNI file", path.name, None, "Cilium disabled it; if restored, it might replace Cilia")
+            yield Leftover(
+                "CNI file",
+                path.name,
+                None,
+                "Cilium disabled this file; if restored, it might be used instead of Cilia's",
+            )
         elif path.suffix in (".conf", ".conflist", ".json") and b"cilium" in path.read_bytes():
             yield Leftover("CNI file", path.name, None, "it refers to Cilium; edit or remove it")

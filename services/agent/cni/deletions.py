@@ -70,7 +70,7 @@ class Deletions:
             try:
                 request = read_request(*read_message(path.read_bytes()))
                 if request.command is not Command.DEL:
-                    raise ValueError(f"the saved request is {request.command}, expected DEL")
+                    raise ValueError(f"the saved CNI request is {request.command}, expected DEL")
             except FileNotFoundError:
                 continue
             except (OSError, ValueError, CniError) as error:

@@ -89,7 +89,7 @@ class Hook:
             try:
                 set_resolver(Path(state.bundle), resolver_of(pod, self._names), previous=previous)
             except (OSError, msgspec.DecodeError) as error:
-                log.error("failed to give container %s the node's resolver: %s", pod.full_name, error)
+                log.error("failed to configure container %s to use the node's DNS resolver: %s", pod.full_name, error)
 
     async def _create(self, request: CreateEndpoint) -> Pod:
         try:
@@ -126,7 +126,8 @@ def refuse_claims(state: State, of_image: Mapping[str, str]) -> None:
     for key, value in of_image.items():
         if key.startswith(OURS) and state.annotations.get(key) == value:
             message = (
-                f"annotation {key}={value} comes from the image, which may not set a container's identity: override it"
+                f"annotation {key}={value} comes from the image, which may not set a container's identity: "
+                "override it when you start the container"
             )
             raise CniError(Code.INVALID_CONFIGURATION, message)
 

@@ -139,7 +139,7 @@ class Plugin:
             )
         previous = request.network.prev_result
         if previous is None:
-            raise CniError(Code.INVALID_CONFIGURATION, "prevResult is missing: CHECK requires it")
+            raise CniError(Code.INVALID_CONFIGURATION, "prevResult is missing: CNI CHECK requires it")
         told = {msgspec.json.decode(each).get("address", "").partition("/")[0] for each in previous.ips or ()}
         lacking = set(filter(None, pod.addresses)) - told
         wrong = f"prevResult lacks {', '.join(sorted(lacking))}" if lacking else await self._check_link(pod)
@@ -155,7 +155,7 @@ class Plugin:
         network = request.network
         valid = network.attachments if network.valid_attachments is None else network.valid_attachments
         if valid is None:
-            raise CniError(Code.INVALID_CONFIGURATION, "cni.dev/valid-attachments is missing: GC requires it")
+            raise CniError(Code.INVALID_CONFIGURATION, "cni.dev/valid-attachments is missing: CNI GC requires it")
         staying = {f"{request.network.name}/{each.container}/{each.interface}" for each in valid}
         for pod in self._endpoints:
             if not pod.attachment.startswith(f"{request.network.name}/") or pod.attachment in staying:

@@ -39,7 +39,7 @@ def sizes_of(line: bytes) -> tuple[int, int]:
     environment, configuration = map(int, line.split())
     if min(environment, configuration) < 0 or environment + configuration > MAX_BYTES:
         raise ValueError(
-            f"invalid request size: {environment:,} bytes of environment, {configuration:,} of configuration"
+            f"invalid CNI request size: {environment:,} bytes of environment, {configuration:,} of configuration"
         )
     return environment, configuration
 
@@ -94,7 +94,7 @@ class PluginSocket:
             await asyncio.wait({answering, leaving}, return_when=asyncio.FIRST_COMPLETED)
             if answering.done() or message.is_finished_alone:
                 return await answering
-            raise ConnectionError(f"the client cancelled {message.environment.get('CNI_COMMAND')}")
+            raise ConnectionError(f"the client cancelled the CNI command {message.environment.get('CNI_COMMAND')}")
         finally:
             for task in (answering, leaving):
                 task.cancel()

@@ -73,7 +73,7 @@ class CniSubsystem(Subsystem):
         if not registration.is_registered:
             return registration.last_error or "the node is not registered yet"
         if incomplete := [table.name for table in tables if not table.complete]:
-            return f"tables not synced yet: {', '.join(incomplete)}"
+            return f"still waiting for data from the control plane: {', '.join(incomplete)}"
         return ""
 
     def loops(self) -> dict[str, Loop]:

@@ -270,7 +270,7 @@ class Conntrack:
             try:
                 await self.sweep()
             except MapError as error:
-                log.warning("failed to sweep the conntrack table, will retry: %s", error)
+                log.warning("failed to garbage-collect the conntrack table, will retry: %s", error)
             if await self._pause():
                 await asyncio.sleep(GATHER_SECONDS if self._gone else GATHER_SECONDS / 2)
                 await self._wakeup.wait(0.0)  # this sweep covers the pods deleted meanwhile

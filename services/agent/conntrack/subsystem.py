@@ -42,7 +42,9 @@ class ConntrackSubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Register the sweep counters, and the gauges of flows and exhausted quotas."""
         metrics.count("conntrack", self.gc.counters)
-        metrics.gauge("conntrack_flows", "flows in the conntrack table at the latest sweep", lambda: self.gc.flows)
+        metrics.gauge(
+            "conntrack_flows", "flows in the conntrack table at the latest garbage collection", lambda: self.gc.flows
+        )
         metrics.gauge(
             "conntrack_crowded_shares",
             "exhausted conntrack quotas; an endpoint has one per IP family and direction",

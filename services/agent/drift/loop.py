@@ -83,7 +83,7 @@ class DriftLoop:
                 for drift in await look():
                     self._reporter.report(drift)
             except (DatapathError, OSError) as error:
-                log.error("failed to check the %s for drift, will retry: %s", noun, error)
+                log.error("failed to check the %s for external changes, will retry: %s", noun, error)
                 if noun in self._failed:
                     self.errors[noun] = f"failed to check and repair the {noun}: {error}".partition("\n")[0]
                 self._failed.add(noun)

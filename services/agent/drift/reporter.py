@@ -49,7 +49,7 @@ def some_of(part: str, differences: Iterable[str], total: int) -> Drift:
 class DriftCounters:
     """Counters of the drift loops."""
 
-    looks: int = counter("drift checks of kernel state")
+    looks: int = counter("checks for external changes to Cilia's kernel state")
     foreign: int = counter("external changes to kernel state that the agent repaired")
 
 
@@ -94,4 +94,4 @@ class DriftReporter:
                 if not self._bus.has_tls:
                     await self._bus.publish(self._bus.subjects.audit(self._node), msgspec.json.encode(change))
             except Unavailable as error:
-                log.debug("failed to publish a drift report: %s", error)
+                log.debug("failed to publish a report of external changes to kernel state: %s", error)

@@ -71,7 +71,7 @@ class EncryptionReconciler:
         if failure:
             raise failure
         if members is None or prefixes is None or not self._datapath.is_written:
-            return "the tables of nodes and pools have not been applied yet"
+            return "the agent has not yet applied the cluster's lists of nodes and address pools"
         if silent:
             more = f" and {len(silent) - MAX_NAMED} more" if len(silent) > MAX_NAMED else ""
             port = plan.port + step.slots[-1]

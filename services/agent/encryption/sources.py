@@ -57,11 +57,11 @@ class Sources:
         for cluster, revision in plan.revisions if is_rising or plan.step.rotation is Rotation.PEERS else ():
             if not cluster:
                 if self._node.tables.nodes.sequence(ONE_SHARD) < revision:
-                    return "the keys of the other nodes have not arrived yet"
+                    return "the WireGuard keys of the other nodes have not arrived yet"
             elif self._is_awaited(plan, cluster) and (
                 cluster not in remote.shards or remote.sequence(cluster) < revision
             ):
-                return f"the keys of cluster {cluster} have not arrived yet"
+                return f"the WireGuard keys of cluster {cluster} have not arrived yet"
         return ""
 
     async def watch_pools(self) -> None:

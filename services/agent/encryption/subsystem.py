@@ -44,7 +44,8 @@ FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 2.0
 REST_SECONDS_PER_PEER: Final = 0.0001
 """Delay after a pass. A pass reads all peers, so changes in a large cluster are batched."""
 NO_PLAN: Final = (
-    "this node encrypts, but ipam has no encryption state; run `cilia encrypt enable` or `cilia encrypt disable`"
+    "this node encrypts, but the ipam component has no encryption state; "
+    "run `cilia encrypt enable` or `cilia encrypt disable`"
 )
 
 
@@ -181,7 +182,9 @@ class EncryptionSubsystem(Subsystem):
         unreachable = await self._fetch_plan() if self._needs_plan else ""
         plan = self._plan
         if plan is LOST_PLAN:
-            self._waiting = unreachable or "the saved encryption state is lost, and ipam has not responded yet"
+            self._waiting = (
+                unreachable or "the saved encryption state is lost, and the ipam component has not responded yet"
+            )
             return
         failure, waiting = await self._save(plan), ""
         if self._is_active:
@@ -196,7 +199,8 @@ class EncryptionSubsystem(Subsystem):
         if not (waiting or failure):
             if plan.step != self._applied.step:
                 log.info(
-                    "applied a step of encryption", extra={"phase": plan.step.phase, "key_step": plan.step.key_step}
+                    "applied the next step of enabling or disabling encryption, or of rotating its keys",
+                    extra={"phase": plan.step.phase, "key_step": plan.step.key_step},
                 )
             self._applied = plan
             self._is_active = plan.step.phase is not Phase.OFF or self._plan.step.phase is not Phase.OFF
@@ -214,7 +218,7 @@ class EncryptionSubsystem(Subsystem):
         self._needs_plan = False
         problem = await self._ask_ipam(None)
         self._needs_plan |= bool(problem)
-        return problem and f"failed to fetch the encryption state from ipam: {problem}"
+        return problem and f"failed to fetch the encryption state from the ipam component: {problem}"
 
     async def _publish_keys(self) -> str:
         row, keys = self._sources.own_row, self._reconciler.devices.keys

@@ -213,7 +213,7 @@ class EndpointLifecycle:
             try:
                 published = await self._parts.publisher.publish(pod, await self._incarnation(RELABEL_SECONDS))
             except (Refused, Unavailable) as error:
-                log.warning("failed to publish endpoint %s, will retry: %s", pod.full_name, error)
+                log.warning("failed to publish endpoint %s to the cluster, will retry: %s", pod.full_name, error)
                 return False
             await self._adopt_identity(pod, pod, published)
             return True
@@ -245,7 +245,7 @@ class EndpointLifecycle:
             NoNetworkNamespace: The pod's namespace is gone, or its path refers to another one.
         """
         if not staging_netns and pod.netns_cookie not in (0, netns_cookie(pod.netns)):
-            raise NoNetworkNamespace(pod.netns, "the path now refers to a different namespace")
+            raise NoNetworkNamespace(pod.netns, "the path now refers to a different network namespace")
         link = link_of(pod, self._parts.mtu_bytes(), staging_netns)
         return replace(pod, ifindex=await self._parts.links.connect(link))
 
@@ -374,7 +374,9 @@ class EndpointLifecycle:
                     lambda: not any(pod.disconnecting and wanted & set(pod.addresses) for pod in self._parts.endpoints)
                 )
         except TimeoutError as error:
-            raise TooSlow(f"the release of {', '.join(wanted)}", request.timeout_seconds) from error
+            raise TooSlow(
+                f"waiting for a deleted pod to release {', '.join(wanted)}", request.timeout_seconds
+            ) from error
 
     async def _incarnation(self, seconds: float) -> Incarnation:
         """Return the ID of the node's current registration.

@@ -38,7 +38,7 @@ def _change_pair(host: RtNetlink, pod: RtNetlink, host_index: int, new_mtu: Call
     host_mtu, pod_index = _mtu_and_peer(host, host_index)
     pod_mtu, peer = _mtu_and_peer(pod, pod_index)
     if peer != host_index:
-        raise OSError("its link has moved to another network namespace")
+        raise OSError("the pod's interface has moved to another network namespace")
     ends = [(host, host_index, host_mtu), (pod, pod_index, pod_mtu)]
     # A veth device drops a packet that exceeds its peer's MTU. In this order, the pod sends none.
     for netlink, index, mtu in ends if new_mtu(host_mtu) > host_mtu else reversed(ends):

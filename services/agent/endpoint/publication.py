@@ -83,7 +83,12 @@ class Publication:
             except (Refused, Unavailable) as error:
                 if isinstance(error, Refused) and error.problem.code is not ProblemCode.BUSY:
                     raise
-                log.info("failed to publish endpoint %s (attempt %d), will retry: %s", pod.full_name, attempt, error)
+                log.info(
+                    "failed to publish endpoint %s to the cluster (attempt %d), will retry: %s",
+                    pod.full_name,
+                    attempt,
+                    error,
+                )
             await backoff.pause()
         return await self._bus.request(subject, request, Published, timeout=ATTEMPT_SECONDS)
 
@@ -112,7 +117,7 @@ class Publication:
         except NotKnown as error:
             self._unaware[pod.identity] = error.nodes
         except (Refused, Unavailable, TimeoutError) as error:
-            log.info("failed to check which nodes have applied identity %d: %s", pod.identity, error)
+            log.info("failed to check which nodes have updated their policies for identity %d: %s", pod.identity, error)
             self._unaware[pod.identity] = ()
 
     async def _wait_identity(self, identity: Identity, revision: Revision, seconds: float) -> tuple[NodeName, ...]:
@@ -162,10 +167,10 @@ class Publication:
         try:
             await self._bus.request(subject, WithdrawEndpoint(self._node, endpoint), Revised, timeout=ATTEMPT_SECONDS)
         except Unavailable as error:
-            log.info("failed to withdraw endpoint %d, will retry: %s", endpoint, error)
+            log.info("failed to remove endpoint %d from the control plane, will retry: %s", endpoint, error)
             return False
         except Refused as refused:
-            log.warning("failed to withdraw endpoint %d: %s", endpoint, refused)
+            log.warning("failed to remove endpoint %d from the control plane: %s", endpoint, refused)
             return refused.problem.code is ProblemCode.NOT_FOUND
         return True
 

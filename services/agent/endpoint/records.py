@@ -121,7 +121,7 @@ class PodRecords:
             probe = self._directory / "probe"
             replace_file(probe, PROBE)
             probe.unlink()
-            log.warning("endpoint state can be written again")
+            log.warning("endpoint state can be written to disk again, so new pods are accepted")
 
     def _read(self, endpoint: EndpointId) -> Pod | None:
         """Read a pod from the first intact copy of its record."""
@@ -159,7 +159,9 @@ class PodRecords:
     def _note(self, error: OSError) -> None:
         if not self.last_error:
             log.error("failed to write endpoint state, refusing new pods: %s", error)
-        self.last_error = f"no new pods: failed to write endpoint state to {self._directory}: {error.strerror}"
+        self.last_error = (
+            f"the node accepts no new pods: failed to write endpoint state to {self._directory}: {error.strerror}"
+        )
 
 
 def read_pod(endpoint: EndpointId, data: bytes) -> Pod:
@@ -170,7 +172,7 @@ def read_pod(endpoint: EndpointId, data: bytes) -> Pod:
     """
     pod = msgspec.json.decode(data, type=Pod)
     if pod.id != endpoint:
-        raise ValueError(f"the file belongs to endpoint {pod.id}")
+        raise ValueError(f"the state file of endpoint {endpoint} contains endpoint {pod.id} instead")
     if not pod.numbers or len(bytes.fromhex(pod.mac.replace(":", ""))) != MAC_BYTES:
         raise ValueError("the endpoint has no IP address or no valid MAC address")
     return pod

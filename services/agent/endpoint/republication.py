@@ -183,6 +183,6 @@ class Republication:
                 self._withdraw(endpoint)
 
     def _withdraw(self, endpoint: EndpointId) -> None:
-        log.warning("withdrawing stale endpoint %s: it has no pod on this node", endpoint)
+        log.warning("removing stale endpoint %s from the control plane: it has no pod on this node", endpoint)
         self._parts.endpoints.reserve(endpoint)
         self._parts.publisher.withdraw(endpoint, lambda: self._parts.endpoints.free(endpoint))

@@ -104,7 +104,7 @@ class PodLinks:
         with open_netns(link.netns) as netns:
             with inside(link.netns):
                 if ifindex(HOST):
-                    raise NoNetworkNamespace(link.netns, "it belongs to a node, not to a pod")
+                    raise NoNetworkNamespace(link.netns, "this network namespace belongs to a node, not to a pod")
                 is_taken, is_ours = ifindex(link.interface), mac_of(link.interface) == link.mac
                 if is_taken and not is_ours:
                     raise InterfaceTaken(link.interface, link.netns)

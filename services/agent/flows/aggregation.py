@@ -61,8 +61,8 @@ RequestKey = tuple[Key, RequestSummary]
 class DistinctCounters:
     """Counters of evicted distinct flows."""
 
-    evicted: int = counter("distinct flows evicted from the agent's full table")
-    lost: int = counter("distinct flows evicted before they were exported to the recorder")
+    evicted: int = counter("aggregated flows evicted because the agent's flow table was full")
+    lost: int = counter("aggregated flows evicted before they were sent to the recorder component")
 
 
 @dataclass(slots=True)

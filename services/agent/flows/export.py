@@ -90,6 +90,6 @@ class FlowExport:
             subject = self._bus.subjects.request("recorder", "record")
             await self._bus.request(subject, batch, Empty, timeout=ANSWER_SECONDS)
         except (Unavailable, Refused) as error:
-            log.debug("failed to export distinct flows, will retry: %s", error)
+            log.debug("failed to send aggregated flows to the recorder component, will retry: %s", error)
             return False
         return True

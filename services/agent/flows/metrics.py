@@ -141,7 +141,7 @@ class FlowMetrics:
         text = "time from the start of an HTTP request to the start of its response"
         metrics.histograms("hubble_http_request_duration_seconds", text, self._read_durations)
         metrics.count("flow_series", self._table.counters)
-        metrics.gauge("flow_series", "flow metric series with context labels", lambda: len(self._table))
+        metrics.gauge("flow_series", "flow metric series with source or destination labels", lambda: len(self._table))
 
     async def run(self) -> None:
         """Remove idle open series and the series of deleted pods, until cancelled."""

@@ -116,8 +116,8 @@ class FlowCounters:
     """Counters of the events read and the flows published."""
 
     events: int = counter("events read from the BPF ring buffer")
-    published: int = counter("flows sent to observers")
-    published_bytes: int = counter("bytes of flows sent to observers")
+    published: int = counter("flows sent to clients such as 'cilia observe'")
+    published_bytes: int = counter("bytes of flows sent to clients such as 'cilia observe'")
 
 
 class EventReader:

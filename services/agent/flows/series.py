@@ -48,7 +48,7 @@ class End(NamedTuple):
 class SeriesCounters:
     """Counters of the effects of the series limits."""
 
-    refused: int = counter("samples counted without context labels because the series limit was reached")
+    refused: int = counter("samples counted without source and destination labels because the series limit was reached")
     removed: int = counter("series removed because their pods were deleted")
     folded: int = counter("samples counted with less detail because there were too many ports, names or addresses")
 

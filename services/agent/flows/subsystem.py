@@ -161,7 +161,7 @@ class FlowSubsystem(Subsystem):
         )
         metrics.count("flows", self._reader.counters)
         metrics.count("distinct_flows", self._distinct.counters)
-        text = "distinct flows in the agent's table"
+        text = "aggregated flows that the agent tracks for the recorder component"
         metrics.gauge("distinct_flows", text, lambda: len(self._distinct))
 
     def close(self) -> None:

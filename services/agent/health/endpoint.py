@@ -89,7 +89,9 @@ class HealthEndpoint:
         try:
             while True:
                 problem = await self._keep(self._gateways)
-                error = f"other nodes do not probe this node's forwarding path: {problem}".partition("\n")[0]
+                error = f"other nodes cannot run pod-level health probes against this node: {problem}".partition("\n")[
+                    0
+                ]
                 if problem and error != self.error:
                     log.warning("%s; will retry", error)
                 self.error, has_failed = error if problem and has_failed else "", bool(problem)

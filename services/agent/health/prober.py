@@ -243,7 +243,7 @@ class Prober:
         self.counters.unsent += 1
         if probe.name not in self._unsendable:
             self._unsendable.add(probe.name)
-            log.warning("failed to send probe %s from %s: %s", probe.name, probe.source, error)
+            log.warning("failed to send health probe %s from %s: %s", probe.name, probe.source, error)
 
 
 def _node_port_client(config: Config) -> str:

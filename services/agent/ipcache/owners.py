@@ -102,7 +102,7 @@ class FlowOwners:
             try:
                 await self.check()
             except (Refused, Unavailable) as error:  # the next poll retries
-                log.debug("failed to look up the owners of pod addresses, will retry: %s", error)
+                log.debug("failed to check whether remote pod addresses were reused, will retry: %s", error)
 
     async def check(self) -> None:
         """Poll the owners of all peer addresses once.

@@ -160,7 +160,10 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
             async with asyncio.timeout(PREFIXES_SECONDS):
                 await prefixes.wait_complete()
         except TimeoutError:
-            log.warning("the prefixes table has not synced after %g s; activating policy without it", PREFIXES_SECONDS)
+            log.warning(
+                "the identities of the CIDRs in policies have not arrived after %g s; activating policy without them",
+                PREFIXES_SECONDS,
+            )
             return
         await self._sources.node_feed.wait_idle()
         new = {cidr: row for cidr, row in prefixes.rows(ONE_SHARD).items() if not self._is_applied(cidr, row)}

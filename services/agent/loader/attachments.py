@@ -115,7 +115,7 @@ def drop_links(pins: Path, wanted: Iterable[str] = ()) -> None:
         with Link.open_pinned(pins / pin) as link:
             link.detach()  # unpinning alone would detach it only after a delay
         (pins / pin).unlink()
-        log.info("program detached from its device", extra={"link": pin})
+        log.info("detached a BPF program from a device that no longer needs it", extra={"link": pin})
 
 
 def drop_all_links(pins: Path) -> None:

@@ -140,7 +140,7 @@ def _ensure(
     elif before is not None:
         outer_mtu = before.underlay_mtu_bytes
     else:
-        reason = "no device has it; set 'ipv4' to an address of this node"
+        reason = "no device has this address; set 'ipv4' to an address of this node"
         raise LinkFailed("lookup", f"the device with address {config.ipv4}", "", reason)
     for name in config.uplinks if before is None else ():
         if not name.endswith("+") and not ifindex(name):
@@ -150,7 +150,7 @@ def _ensure(
     host, net, vxlan = (before.host, before.net, before.vxlan) if before else (0, 0, 0)
     is_damaged = any(index and not (index in links and links[index].is_up) for index in (host, net, vxlan))
     if is_damaged:
-        log.warning("%s, %s or %s was deleted or set down; restoring it", HOST, NET, VXLAN)
+        log.warning("one of the devices %s, %s or %s was deleted or set down; restoring it", HOST, NET, VXLAN)
     mtu, has_tunnel = inner_mtu(config, outer_mtu, encryption), config.has_tunnel or bool(encryption.port)
     if before is None or before.mtu_bytes != mtu or is_damaged or has_tunnel != bool(vxlan):
         host, net, vxlan = _own_devices(netlink, config, blocks, mtu, (host, net, vxlan), has_tunnel=has_tunnel)

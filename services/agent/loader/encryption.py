@@ -62,7 +62,11 @@ def read_plan(state_directory: str) -> Plan:
     except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
         if isinstance(error, FileNotFoundError) and not any(map(ifindex, DEVICES)):
             return Plan()
-        log.error("failed to read %s, so clear text is dropped until ipam responds: %s", path, error)
+        log.error(
+            "failed to read the encryption state in %s, so unencrypted traffic is dropped until the ipam component responds: %s",
+            path,
+            error,
+        )
         return LOST_PLAN
 
 

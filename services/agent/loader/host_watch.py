@@ -93,7 +93,7 @@ class HostWatch:
             with Notices(XFRMGRP_POLICY, protocol=NETLINK_XFRM) as notices:
                 await notices.watch(self._wakeup.set)
         except OSError as error:
-            log.info("failed to watch IPsec policies, will check them every drift_seconds: %s", error)
+            log.info("failed to watch IPsec policies, will poll them instead (setting 'drift_seconds'): %s", error)
         await asyncio.Event().wait()
 
     def _note_change(self) -> None:
@@ -124,7 +124,10 @@ class HostWatch:
         before, self.devices = self.devices, devices
         if devices != before or self._failure:
             await self._links.run(self._programs.set_devices, devices)
-            log.info("the host's devices changed", extra={"uplinks": devices.hooked_names, "mtu": devices.mtu_bytes})
+            log.info(
+                "updated the data plane because the host's network devices changed",
+                extra={"uplinks": devices.hooked_names, "mtu": devices.mtu_bytes},
+            )
         if self.gateways:
             await self._links.run(set_gateways, devices.host, self.gateways)
         for listener in self.listeners:

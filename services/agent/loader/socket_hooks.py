@@ -81,10 +81,14 @@ class SocketHooks(Companion):
                 return "cgroup v2 is not mounted"
             if self._move(objects, held, top) != ROOT_CGROUP:
                 return (
-                    f"the socket hooks cover only {top}, which is not the host's root cgroup; "
+                    f"socket load balancing covers only {top}, which is not the host's root cgroup; "
                     "mount the root cgroup for the agent, or set balancer.cgroup to this one"
                 )
-        return "" if is_hooked() else "the socket hooks are attached, but a test connection did not trigger them"
+        return (
+            ""
+            if is_hooked()
+            else "the BPF programs for socket load balancing are attached, but a test connection did not trigger them"
+        )
 
     def _update(self, objects: LoadedObject, name: str) -> int:
         """Point a pinned link to the current program. Return its cgroup ID, or 0 if it has none."""

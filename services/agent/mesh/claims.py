@@ -179,7 +179,7 @@ def _made_by(row: Node | None) -> dict[Prefix, Kind]:
     try:
         tunnel = Prefix(number(str(IPv4Address(row.ipv4))))
         if row.ipv6 and IPv6Address(row.ipv6).scope_id:
-            raise ValueError(f"{row.ipv6!r} has a zone")
+            raise ValueError(f"the node's IPv6 address {row.ipv6!r} must not have a zone suffix such as %eth0")
         blocks = dict.fromkeys(map(prefix, row.pod_cidrs), Kind.BLOCK)
         gateways = {Prefix(number(each)): Kind.GATEWAY for each in row.gateways}
         return dict.fromkeys(_addresses(row), Kind.ADDRESS) | blocks | gateways | {tunnel: Kind.TUNNEL}

@@ -83,7 +83,11 @@ class MeshSubsystem(Subsystem):
         """
         kept = len(self.follower.pinned)
         if kept or self._hearing.numbering:
-            why = f"keeping {kept} remote-cluster entries until the mesh and policy components respond" if kept else ""
+            why = (
+                f"keeping {kept} old ipcache entries of remote clusters until the mesh and policy components respond"
+                if kept
+                else ""
+            )
             yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self.follower.awaited or int(bool(kept)), 0, why)
 
     def measure(self, metrics: Metrics) -> None:

@@ -63,7 +63,10 @@ class Uses:
                 try:
                     ends = await self._users.ends()
                 except (MapError, OSError) as error:
-                    log.warning("failed to read flows to find unused remote clusters, will retry: %s", error)
+                    log.warning(
+                        "failed to read flows to find out which remote clusters this node still uses, will retry: %s",
+                        error,
+                    )
                     await asyncio.sleep(RETRY_SECONDS)
                     continue
                 self._hearing.use_names(map(self._follower.cluster_at, ends))

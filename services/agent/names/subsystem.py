@@ -156,5 +156,8 @@ class NamesSubsystem(Subsystem):
                 (self._directory / ZONE_DIRECTORY).mkdir(parents=True, exist_ok=True)
                 await store_sockets(self._directory)
             except OSError as error:
-                self._store_error = f"failed to hold the resolver's sockets, so its restart may fail lookups: {error}"
+                self._store_error = (
+                    f"failed to keep the DNS resolver's sockets open, "
+                    f"so lookups may fail while cilia-dns restarts: {error}"
+                )
                 await asyncio.sleep(RETRY_SECONDS)

@@ -88,7 +88,7 @@ class NatGc:
             try:
                 await self.sweep()
             except MapError as error:
-                log.warning("failed to sweep the NAT table, will retry: %s", error)
+                log.warning("failed to garbage-collect the NAT table, will retry: %s", error)
 
     async def sweep(self) -> None:
         """Check every entry once, in small steps, and delete the unused entries."""

@@ -76,7 +76,9 @@ class NatSubsystem(Subsystem):
         """Register the counters and entries of both maps."""
         gc, cidrs = self._gc, self.reconciler
         metrics.count("nat", gc.counters)
-        metrics.gauge("nat_entries", "entries in the map cilia_nat at the latest sweep", lambda: gc.entries)
+        metrics.gauge(
+            "nat_entries", "entries in the map cilia_nat at the latest garbage collection", lambda: gc.entries
+        )
         metrics.gauge("non_masquerade_entries", "entries in the map cilia_non_masquerade", lambda: cidrs.desired)
 
     def map_entries(self) -> Entries:

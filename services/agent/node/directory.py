@@ -40,7 +40,9 @@ class Directory:
         self._bus = bus
         self.pods = RemotePods(self._locate)
         self.policies: Asked[int, str] = Asked("names of policies", self._name)
-        self.isolating: Asked[Subject, tuple[str, ...]] = Asked("isolating policies", self._find_isolating)
+        self.isolating: Asked[Subject, tuple[str, ...]] = Asked(
+            "the policies that cause a default deny", self._find_isolating
+        )
 
     async def run(self) -> None:
         """Apply the announcements of changed pods until cancelled."""

@@ -361,11 +361,11 @@ class AddressPool:
         if address in self._used:
             raise AddressTaken(address, "already in use by another pod on this node")
         if address in self.gateways:
-            raise AddressTaken(address, "it is the gateway of this node's pods")
+            raise AddressTaken(address, "reserved as the gateway of this node's pods")
         if block is not None and ip_address(address) in (block[0], block[-1]):
-            raise AddressTaken(address, f"it is the first or last address of block {block}")
+            raise AddressTaken(address, f"reserved as the first or last address of block {block}")
         if any(_contains(each, address) for each in self._excluded):
-            raise AddressTaken(address, "the pool excludes it")
+            raise AddressTaken(address, "the address pool excludes it")
 
     def _has(self, version: int, wish: Wish) -> bool:
         fixed = wish.fixed.get(version)

@@ -58,10 +58,10 @@ def _choose(request: CreateEndpoint, family: Mapping[str, Pool], version: int) -
     matches = {row.binding.name: key for key, row in family.items() if row.binding and _matches(row.binding, request)}
     pod = f"{request.namespace}/{request.name}"
     if len(matches) > 1:
-        reason = f"several IPv{version} pools select it: {', '.join(sorted(matches))}; name one in {IP_POOL}"
+        reason = f"several IPv{version} pools select this pod: {', '.join(sorted(matches))}; name one in {IP_POOL}"
         raise BadField("pod", pod, reason)
     if not matches and choice.requires_match:
-        raise BadField("pod", pod, f"no IPv{version} pool selects it, and {REQUIRE_MATCH} is true")
+        raise BadField("pod", pod, f"no IPv{version} pool selects this pod, and the annotation {REQUIRE_MATCH} is true")
     return next(iter(matches.values()), "")
 
 

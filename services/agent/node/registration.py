@@ -137,7 +137,7 @@ class Registration:
     def row_went(self) -> None:
         """Register again, because the nodes table lacks this node or one of its blocks."""
         if self._is_member.is_set():
-            log.warning("this node or one of its address blocks is missing from the nodes table; registering again")
+            log.warning("the control plane no longer lists this node or one of its address blocks; registering again")
             self._leave()
             self._beat_due.set()
 
@@ -221,7 +221,9 @@ class Registration:
                     for version in self._pool.low:
                         await self._add_block(version)
             except PoolExhausted as error:
-                log.warning("pod addresses are running low, and the request for another block failed: %s", error)
+                log.warning(
+                    "pod addresses are running low, and the request for another address block failed: %s", error
+                )
                 await backoff.pause()
 
     async def return_blocks(self) -> None:
@@ -274,7 +276,9 @@ class Registration:
             raise PoolExhausted(blocks, self._pool.used, str(error)) from error
         if self._membership.incarnation != incarnation:
             raise PoolExhausted(
-                self._pool.blocks, self._pool.used, "the node was removed during the request; try again"
+                self._pool.blocks,
+                self._pool.used,
+                "the node was removed from the cluster during the request; try again",
             )
         await self._wait_for_pool(granted.cidr)
         self._pool.add_block(granted.cidr)
@@ -291,7 +295,7 @@ class Registration:
             async with asyncio.timeout(REQUEST_TIMEOUT_SECONDS):
                 await self.pools_heard.wait_until(lambda: self._pool.knows(cidr))
         except TimeoutError as error:
-            reason = f"the pool of block {cidr} has not synced to this node yet; try again"
+            reason = f"this node has not yet received the address pool that contains {cidr}; try again"
             raise PoolExhausted(self._pool.blocks, self._pool.used, reason) from error
 
     async def _register(self) -> None:
@@ -309,7 +313,7 @@ class Registration:
         self._pool.hold(cidr for cidr in answer.node.pod_cidrs if cidr != self._leaving)
         await self._keep()
         log.info(
-            "registered the node with ipam",
+            "registered the node with the ipam component",
             extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)},
         )
         await self._registered(answer.revision)
@@ -345,7 +349,7 @@ class Registration:
             await self._bus.request(subject, heartbeat, Empty, timeout=membership.answer_seconds)
         except (Refused, Unavailable) as error:
             if membership.not_beaten(error):
-                log.warning("this node was removed; registering again")
+                log.warning("this node was removed from the cluster; registering again")
                 self._leave()
             return
         membership.beaten()

@@ -52,4 +52,6 @@ def write_releases(path: Path, addresses: Mapping[str, float]) -> None:
     try:
         replace_file(path, msgspec.json.encode(Releases(boot_id(), dict(addresses))))
     except OSError as error:
-        log.warning("failed to write %s, so a restart may reuse pod addresses early: %s", path, error)
+        log.warning(
+            "failed to write %s, so a restarted agent may reuse the addresses of deleted pods too soon: %s", path, error
+        )

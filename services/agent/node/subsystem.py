@@ -115,7 +115,9 @@ class NodeSubsystem(Subsystem):
                 self._learn_pools()
                 await self.registration.pools_heard.wait_until(lambda: all(map(self.pool.knows, self.pool.blocks)))
         except TimeoutError:
-            log.warning("the pools of some address blocks have not synced yet; assuming the node's own pool")
+            log.warning(
+                "the address pool of some of this node's pod CIDRs is not known yet; assuming the pool in the agent's settings"
+            )
 
     async def _watch_pools(self) -> None:
         async for _ in self.tables.pools.changes():

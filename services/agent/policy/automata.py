@@ -76,7 +76,7 @@ class Automata:
         """Check the maps for external changes, and schedule their repair."""
         if not self._maps.ids() or not await asyncio.to_thread(self._maps.may_have_drifted):
             return []
-        damaged = tuple(f"automaton {number:x} was changed" for number in sorted(self._maps.find_damaged()))
+        damaged = tuple(f"the DNS name matcher {number:x} was changed" for number in sorted(self._maps.find_damaged()))
         self.review()
         return [Drift("name patterns", damaged)] if damaged else []
 

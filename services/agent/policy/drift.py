@@ -107,8 +107,8 @@ class PolicyDrift:
         try:
             self._maps.perform(repair.instructions)
         except MapFull as full:  # external entries fill the map; repairing the other slots removes them
-            log.error("failed to repair the policy of slot %d, will retry: %s", slot, full)
-            self.error = f"failed to repair the policy of slot {slot}, will retry: {full}"
+            log.error("failed to repair the BPF policy maps at index %d, will retry: %s", slot, full)
+            self.error = f"failed to repair the BPF policy maps at index {slot}, will retry: {full}"
             return []
         self._reconciler.repaired(slot, repair.realised)
         return [Drift(f"policy of slot {slot}", repair.differences)]

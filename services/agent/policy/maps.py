@@ -202,7 +202,9 @@ class PolicyMaps:
             case StoreIdentity(slot, identity):
                 self.store_identity(slot, identity)
             case _:
-                raise ValueError(f"{instruction} blocks: it belongs in a worker thread")
+                raise ValueError(
+                    f"the policy map operation {instruction} would block the event loop; run it in a worker thread"
+                )
 
     def read_entries(self, slot: int) -> dict[PolicyKey, PolicyEntry]:
         """Read the enforced entries of one slot from the kernel."""

@@ -70,7 +70,9 @@ def check_host(config: Config, networks: Sequence[Network]) -> Iterator[HostFind
         try:
             yield from check()
         except (OSError, Failure) as error:
-            yield HostFinding.warning(name, f"the check failed: {error}", "check this yourself")
+            yield HostFinding.warning(
+                name, f"this check could not be run: {error}", "check this part of the host manually"
+            )
     yield bus
 
 

@@ -20,7 +20,7 @@ OLDEST_NATS: Final = (2, 10, 4)
 async def check_bus(config: Config) -> tuple[HostFinding, list[Node]]:
     """Connect to NATS; return the finding, and the cluster's nodes."""
     if "nats.urls" not in config.sources.by_setting:
-        return HostFinding.skipped("nats", "no NATS server is configured", "give --nats or --config"), []
+        return HostFinding.skipped("nats", "no NATS server is configured", "pass --nats or --config"), []
     nats = replace(config.nats, connect_seconds=WAIT_SECONDS)
     try:
         async with connect_bus(nats, cluster=config.cluster, name=f"agent.{config.node}") as bus:

@@ -28,7 +28,11 @@ def check_encryption(config: Config, nodes: Iterable[Node]) -> Iterator[HostFind
         *_check_firewall(config, read_tables() or (), port),
     ]
     for each in obstacles:
-        yield each if used_port else HostFinding.skipped(CHECK, each.found, f"only for encryption: {each.advice}")
+        yield (
+            each
+            if used_port
+            else HostFinding.skipped(CHECK, each.found, f"if you plan to enable encryption, {each.advice}")
+        )
     if not obstacles:
         found = "wireguard-go is installed" if config.wireguard_go else "the kernel has WireGuard"
         yield HostFinding.ok(CHECK, f"{found}; UDP ports {port} and {port + 1} are usable")
@@ -46,13 +50,13 @@ def _check_implementation(config: Config) -> Iterator[HostFinding]:
         yield HostFinding.problem(CHECK, "the kernel has no WireGuard", "install the kernel module wireguard")
     if config.wireguard_go and not os.access(config.wireguard_go, os.X_OK):
         found = f"wireguard_go = {config.wireguard_go!r} is not an executable file"
-        yield HostFinding.problem(CHECK, found, "install wireguard-go there, or remove the setting")
+        yield HostFinding.problem(CHECK, found, "install wireguard-go at that path, or remove the setting wireguard_go")
 
 
 def _check_ports(first: int) -> Iterator[HostFinding]:
     for port, device in enumerate(DEVICES, first):
         if is_port_bound(port) and not link_exists(device):
-            advice = "free the port, or change ipam's setting wireguard_port"
+            advice = "free the port, or change the ipam component's setting wireguard_port"
             yield HostFinding.problem(CHECK, f"UDP port {port} is in use", advice)
 
 
@@ -62,4 +66,6 @@ def _check_firewall(config: Config, tables: Iterable[Table], first: int) -> Iter
     for table in tables:
         if closed := [str(port) for port in ports if table.blocks("udp", port)]:
             found = f"{table.name} drops input by default, and no rule names UDP port {' or '.join(closed)}"
-            yield HostFinding.warning(CHECK, found, "accept these packets from the other nodes")
+            yield HostFinding.warning(
+                CHECK, found, "add a firewall rule that accepts these UDP ports from the other nodes"
+            )

@@ -41,7 +41,11 @@ class Table:
 def check_firewall(config: Config) -> Iterator[HostFinding]:
     """Check the IPv4 rules for the nodes' ports, and the forward chain if pods depend on it."""
     if (tables := read_tables()) is None:
-        yield HostFinding.skipped("firewall", "neither nft nor iptables is installed", "run this on the host itself")
+        yield HostFinding.skipped(
+            "firewall",
+            "neither nft nor iptables is installed",
+            "if this is a container, run 'cilia node check' on the host itself",
+        )
     else:
         yield from [*judge(config, tables)] or [HostFinding.ok("firewall", "no rule was found that blocks Cilia")]
 
@@ -69,16 +73,24 @@ def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
         for protocol, port, purpose in needed:
             if table.blocks(protocol, port):
                 found = f"{table.name} drops input by default, and no rule names {protocol.upper()} port {port}"
-                advice = f"accept it from the other nodes, for {purpose}, unless a rule accepts all their traffic"
+                advice = (
+                    f"accept this port from the other nodes, for {purpose}, unless a rule accepts all their traffic"
+                )
                 yield HostFinding.warning("firewall", found, advice)
         if config.names.enabled and any(table.blocks(each, config.names.port) for each in ("udp", "tcp")):
             found = f"{table.name} drops input by default, and UDP or TCP port {config.names.port} has no rule"
-            yield HostFinding.warning("firewall", found, "accept both from the pod network, for the node's resolver")
+            yield HostFinding.warning(
+                "firewall",
+                found,
+                "accept UDP and TCP on this port from the pod network, so that pods can reach the node's DNS resolver",
+            )
         if uses_stack and "forward" in table.closed_hooks:
             found = (
                 f"{table.name} drops forwarded packets by default, and with these settings pod traffic goes through it"
             )
-            yield HostFinding.warning("firewall", found, "accept the pod networks there, or set host_routing to bpf")
+            yield HostFinding.warning(
+                "firewall", found, "accept the pod networks in the firewall's forward chain, or set host_routing to bpf"
+            )
 
 
 def read_iptables(name: str, saved: str) -> Table:

@@ -77,8 +77,10 @@ def check_cgroups(config: Config) -> Iterator[HostFinding]:
     directory = Path(named) if named else top_cgroup()
     loss = "so the host's own processes cannot reach Services"
     if directory is None or not (directory / "cgroup.controllers").exists():
-        found = f"balancer.cgroup {named} is not a cgroup v2" if named else "cgroup v2 is not mounted"
-        yield HostFinding.warning("cgroups", f"{found}, {loss}", "mount -t cgroup2 none DIRECTORY")
+        found = f"balancer.cgroup {named} is not a cgroup v2 directory" if named else "cgroup v2 is not mounted"
+        yield HostFinding.warning(
+            "cgroups", f"{found}, {loss}", "mount cgroup v2 with: mount -t cgroup2 none DIRECTORY"
+        )
     elif not named and directory.stat().st_ino != ROOT_CGROUP:
         advice = "mount the host's cgroup v2 root for the agent, or set balancer.cgroup"
         yield HostFinding.warning("cgroups", f"{directory} is not the host's root cgroup, {loss}", advice)
@@ -92,13 +94,15 @@ def check_sysctls(config: Config) -> Iterator[HostFinding]:
         name, path = f"net.{family}.conf.all.forwarding", NET / family / "conf/all/forwarding"
         if not path.exists():
             advice = "remove ipv6.disable=1 from the kernel's command line, or leave pool6 empty"
-            yield HostFinding.problem("sysctls", "pool6 is set, but the kernel has no IPv6", advice)
+            yield HostFinding.problem(
+                "sysctls", "an IPv6 address pool (pool6) is set, but the kernel has no IPv6", advice
+            )
         elif path.read_text().strip() != "0":
             yield HostFinding.ok("sysctls", f"{name} is on")
         elif os.access(path, os.W_OK):
             yield HostFinding.ok("sysctls", f"{name} is off; the agent turns it on")
         else:
-            yield HostFinding.problem("sysctls", f"{name} is off and read-only", f"on the host: sysctl {name}=1")
+            yield HostFinding.problem("sysctls", f"{name} is off and read-only", f"run on the host: sysctl {name}=1")
     first, last = local_ports()
     if first <= NODE_PORTS[-1] and last >= NODE_PORTS[0] and not _reserves_node_ports():
         ports = f"{NODE_PORTS[0]}-{NODE_PORTS[-1]}"

@@ -43,8 +43,8 @@ def check_devices(config: Config) -> Iterator[HostFinding]:
         yield HostFinding.ok("devices", f"the node's address is {config.ipv4}; NodePorts are open on {names}")
     for start, product in _OTHER_NETWORKS.items():
         if name := next((link.name for link in links.values() if link.name.startswith(start)), ""):
-            advice = f"unless you are migrating from it, uninstall {product} and delete the device"
-            yield HostFinding.warning("devices", f"{name} belongs to {product}", advice)
+            advice = f"unless you are migrating from {product}, uninstall it and delete the device"
+            yield HostFinding.warning("devices", f"device {name} belongs to {product}", advice)
     if underlay := links.get(underlay_of(addresses, config.ipv4)):
         yield _check_mtu(config, underlay, uplinks)
 
@@ -52,7 +52,7 @@ def check_devices(config: Config) -> Iterator[HostFinding]:
 def _check_mtu(config: Config, underlay: Link, uplinks: Sequence[Link]) -> HostFinding:
     if carries_traffic(underlay) and config.mtu > underlay.mtu_bytes:
         found = f"the setting mtu is {config.mtu}, but {underlay.name} has {underlay.mtu_bytes}"
-        return HostFinding.problem("mtu", found, "lower the setting, or raise the device's MTU")
+        return HostFinding.problem("mtu", found, "lower the agent's setting mtu, or raise the device's MTU")
     return HostFinding.ok("mtu", f"pods get an MTU of {pod_mtu(config, underlay, uplinks)} bytes")
 
 
@@ -76,7 +76,9 @@ def check_networks(networks: Sequence[Network], *, is_routed: bool = False) -> I
         routes = {} if is_routed else dict(read_foreign_routes(netlink))
     overlaps = [*_overlaps(networks, used, routes, links)]
     for overlap in overlaps:
-        yield HostFinding.problem("networks", overlap, "use another cluster network, or remove it from the host")
+        yield HostFinding.problem(
+            "networks", overlap, "use another cluster network, or remove the overlapping address or route from the host"
+        )
     if not overlaps:
         yield HostFinding.ok("networks", "no address or route of the host overlaps the cluster's networks")
 

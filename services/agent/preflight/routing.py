@@ -29,4 +29,6 @@ def describe_routing(fallback: NativeFallback, subnet: Network) -> HostFinding:
     if subnet.num_addresses == 1:
         advice = "if other nodes are behind routers, set native_fallback to routes or tunnel"
         return HostFinding.warning("routing", f"the node's subnet {subnet} contains no other node", advice)
-    return HostFinding.ok("routing", f"all nodes must be on the link of {subnet}, because native_fallback is none")
+    return HostFinding.ok(
+        "routing", f"all nodes must be directly connected to {subnet}, because the setting native_fallback is none"
+    )

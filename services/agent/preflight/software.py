@@ -26,7 +26,7 @@ def check_networkd(root: Path = Path("/")) -> Iterator[HostFinding]:
         return
     files = (file for pattern in _NETWORKD_SETTINGS for file in root.glob(pattern))
     if any(_KEEPS_ROUTES.search(file.read_text(errors="replace")) for file in files):
-        yield HostFinding.ok("networkd", "systemd-networkd keeps other programs' routes")
+        yield HostFinding.ok("networkd", "systemd-networkd is configured not to delete Cilia's routes")
     else:
         found = "a restart of systemd-networkd deletes Cilia's routes until the agent repairs them"
         yield HostFinding.warning("networkd", found, "install the files of deploy/systemd/networkd")
@@ -44,13 +44,15 @@ def judge_runtime(program: str, output: str) -> HostFinding:
     """Return the finding for the output of a runtime's ``--version``."""
     found = _VERSION.search(output)
     if found is None:
-        return HostFinding.skipped("runtime", f"{program} --version shows no version", "check it yourself")
+        return HostFinding.skipped(
+            "runtime", f"{program} --version shows no version", "check the runtime's version manually"
+        )
     name, version = f"{program} {found[0]}", (int(found[1]), int(found[2]))
     if program == "containerd" and version < OLDEST_CONTAINERD:
         return HostFinding.warning("runtime", f"Cilia is not tested with {name}", "use containerd 1.6 or later")
     if program == "podman" and version >= PODMAN_WITHOUT_CNI:
         advice = "start containers with --network none and Cilia's annotations (docs/containers.md)"
-        return HostFinding.warning("runtime", f"{name} calls no CNI plugins", advice)
+        return HostFinding.warning("runtime", f"{name} does not support CNI plugins", advice)
     return HostFinding.ok("runtime", name)
 
 
@@ -62,12 +64,18 @@ def check_cni(config: Config) -> Iterator[HostFinding]:
     others = (file for pattern in ("*.conf", "*.conflist", "*.json") for file in ours.parent.glob(pattern))
     first = min([ours, *others])
     if not is_ours(ours):
-        advice = "remove it, or change cni.configuration"
+        advice = "remove the other plugin's file, or change cni.configuration"
         yield HostFinding.problem("cni", f"{ours} configures another CNI plugin", advice)
     elif "multus" in first.name:
-        yield HostFinding.ok("cni", f"Multus comes first ({first}); its default network must be {ours.name}")
+        yield HostFinding.ok(
+            "cni", f"the container runtime will use Multus ({first}); its default network must be {ours.name}"
+        )
     elif first != ours:
         found = f"containerd and CRI-O use {first}, which sorts before {ours.name}"
-        yield HostFinding.warning("cni", found, "remove it, or give cni.configuration a name that sorts first")
+        yield HostFinding.warning(
+            "cni", found, "remove the other plugin's file, or give cni.configuration a name that sorts first"
+        )
     else:
-        yield HostFinding.ok("cni", f"no configuration sorts before {ours}")
+        yield HostFinding.ok(
+            "cni", f"the container runtime will use {ours}, because no other CNI configuration sorts before it"
+        )

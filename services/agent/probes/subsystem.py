@@ -84,9 +84,13 @@ class ProbeSubsystem(Subsystem):
     async def _open(self, request: OpenProbe) -> Probe:
         name = f"{request.namespace}/{request.name}"
         if name in self._probes:
-            raise Refused(Problem(ProblemCode.CONFLICT, f"probe {name} already exists", "name", request.name))
+            raise Refused(
+                Problem(ProblemCode.CONFLICT, f"connectivity test pod {name} already exists", "name", request.name)
+            )
         if len(self._probes) >= MAX_PROBES:
-            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a node can have at most {MAX_PROBES} probes"))
+            raise Refused(
+                Problem(ProblemCode.EXHAUSTED, f"a node can have at most {MAX_PROBES} connectivity test pods")
+            )
         reference = EndpointReference(namespace=request.namespace, name=request.name)
         self._probes[name] = opened = _Open(reference, _now())
         self._opened.set()
@@ -98,7 +102,9 @@ class ProbeSubsystem(Subsystem):
                 del self._probes[name]
         if not is_wanted:
             await self._take_down(opened)
-            raise Refused(Problem(ProblemCode.CONFLICT, f"probe {name} was closed during its creation"))
+            raise Refused(
+                Problem(ProblemCode.CONFLICT, f"connectivity test pod {name} was deleted during its creation")
+            )
         opened.node_listens = request.node_listens
         echo_port = await self._echo.open() if request.node_listens else 0
         return Probe(endpoint.ipv4, endpoint.ipv6, endpoint.identity, echo_port)

@@ -137,7 +137,7 @@ class SecretCache:
             self._doubtful -= doubtful.difference(reply.denied, reply.postponed)
         except (Refused, Unavailable) as error:
             if not self._backoff.failures:
-                log.warning("failed to fetch secrets, will retry: %s", error)
+                log.warning("failed to fetch secrets from the policy component, will retry: %s", error)
             is_forbidden = isinstance(error, Refused) and error.problem.code is ProblemCode.FORBIDDEN
             remedy = "; run 'cilia pki init' to update the permissions" if is_forbidden else ""
             for name in request.known:

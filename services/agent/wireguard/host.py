@@ -51,5 +51,8 @@ def is_port_bound(port: int) -> bool:
 def require_free_port(port: int) -> None:
     """Raise OSError if a UDP port is taken. A device would notice that only when it goes up."""
     if is_port_bound(port):
-        advice = f"stop its owner ('ss -uap sport {port}', 'wg show'), or change ipam's setting wireguard_port"
+        advice = (
+            f"stop the program that uses it ('ss -uap sport {port}', 'wg show'), "
+            "or change the ipam component's setting wireguard_port"
+        )
         raise OSError(errno.EADDRINUSE, f"UDP port {port} is in use; {advice}")

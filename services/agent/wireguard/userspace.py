@@ -51,7 +51,7 @@ class UserspaceDriver:
         """Create a device that is down and has no key."""
         with explain_failure("create", device):
             if link_exists(device):
-                raise OSError(errno.EEXIST, "a link of this name exists")
+                raise OSError(errno.EEXIST, "a network device of this name already exists")
             if not os.access(self._program, os.X_OK):
                 raise OSError(errno.ENOENT, f"wireguard_go = {self._program!r} is not an executable file")
             self._directory.mkdir(0o700, parents=True, exist_ok=True)

@@ -80,5 +80,7 @@ def _blocks(machine: Machine, versions: tuple[int, ...]) -> tuple[str, ...]:
     blocks: dict[int, str] = {block.version: str(block) for block in map(ip_network, machine.pod_cidrs)}
     for version in versions:
         if version not in blocks:
-            raise ValueError(f"it has no IPv{version} podCIDR; kube-controller-manager needs --allocate-node-cidrs")
+            raise ValueError(
+                f"the Node has no IPv{version} podCIDR; kube-controller-manager needs --allocate-node-cidrs"
+            )
     return tuple(blocks[version] for version in versions)

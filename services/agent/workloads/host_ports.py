@@ -35,7 +35,7 @@ def why_not_served(port: HostPort, own: Container[int]) -> str:
     if port.protocol not in BALANCED:
         return f"{port.protocol} is not supported"
     if port.port in NODE_PORTS:
-        return "it is in the NodePort range"
+        return "the port is in the NodePort range"
     if address.is_loopback:
         return f"the loopback address {address} cannot be forwarded to a pod"
     return "" if address.is_unspecified or number(port.address) in own else f"the node has no address {address}"

@@ -61,7 +61,9 @@ class OwnMachine:
                 await self._in_thread(_write, self._file, machine)
             except OSError as error:
                 log.error(
-                    "failed to save the Node to %s, so a restart would use stale data: %s", self._file, error.strerror
+                    "failed to save the Kubernetes Node object to %s, so a restart would use stale data: %s",
+                    self._file,
+                    error.strerror,
                 )
             else:
                 self._kept = machine

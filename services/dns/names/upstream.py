@@ -77,11 +77,14 @@ class Upstreams:
         try:
             listed = [(each, DNS_PORT) for each in parse_resolv_conf(read_text(Path(self._file))).nameservers]
             found = [each for each in listed if each not in self._own][:MAX_SERVERS]
-            self._servers, problem = found or self._servers, "" if found else "it lists no other server"
+            self._servers, problem = (
+                found or self._servers,
+                "" if found else "the file lists no server other than this resolver",
+            )
         except OSError as error:
             problem = str(error.strerror)
         if problem and problem != self._problem:
-            log.warning("failed to find upstream servers in %s: %s", self._file, problem)
+            log.warning("failed to find upstream DNS servers in %s: %s", self._file, problem)
         self._problem = problem
 
 
@@ -112,7 +115,7 @@ async def _exchange_tcp(server: Server, query: bytes) -> bytes:
     with closing(writer):
         writer.write(len(query).to_bytes(2) + query)
         if not _matches(answer := await read_framed(reader), query):
-            raise ConnectionError("the answer does not match the query")
+            raise ConnectionError("the upstream DNS server's answer does not match the query")
         return answer
 
 

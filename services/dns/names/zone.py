@@ -62,7 +62,7 @@ class Zone:
                 try:
                     self._load(path)
                 except (OSError, ValueError) as error:
-                    log.error("failed to read %s, keeping its previous names: %s", path, error)
+                    log.error("failed to read %s, keeping the DNS records last read from that file: %s", path, error)
         return has_changed
 
     def answer(self, query: Message, max_bytes: int) -> bytes | None:

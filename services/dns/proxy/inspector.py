@@ -100,7 +100,7 @@ def split_answer(wire: bytes) -> Iterator[bytes]:
     """
     answer = parse_partial(wire)
     if len(answer.answers) != count_answers(wire):
-        raise MalformedMessage("the answer section is invalid")
+        raise MalformedMessage("the answer section of the DNS response is invalid")
     chain, addresses = _follow_chain(answer)
     # A TTL with the highest bit set counts as 0 (RFC 2181, section 8).
     ttl = min((record.ttl if record.ttl <= _MAX_TTL else 0 for record in chain + addresses), default=0)

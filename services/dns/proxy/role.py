@@ -54,7 +54,7 @@ class ProxyRole(Role):
         try:
             self._link.ensure(settings)
         except DatapathError as error:
-            raise Failure(f"failed to register with the data plane: {error}") from error
+            raise Failure(f"failed to register the DNS proxy with the data plane: {error}") from error
         previous, self._settings = self._settings, settings
         return settings != previous
 

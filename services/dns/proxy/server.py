@@ -95,7 +95,7 @@ class ProxyServer:
         except* OSError as errors:
             log.debug("closed a connection: %r", errors.exceptions[0], extra=flow._asdict())
         except* DatapathError as errors:
-            self._warn(f"failed to inspect a message of {flow.client}: {errors.exceptions[0]}")
+            self._warn(f"failed to inspect a DNS message of {flow.client}: {errors.exceptions[0]}")
         finally:
             client.close()
             pod.connections -= 1

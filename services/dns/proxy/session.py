@@ -74,7 +74,7 @@ class Session:
             question = codec.parse_head(wire)[2] if questions else None
         except (MalformedMessage, struct.error):
             self._inspector.count_malformed()
-            raise ConnectionAbortedError("the server sent a malformed message") from None
+            raise ConnectionAbortedError("the DNS server sent a malformed message") from None
         if flags & codec.RESPONSE:
             for index, query in enumerate(self._open):
                 if _answers(query.message, message_id, question):
@@ -107,5 +107,5 @@ def _answers(query: Message, message_id: int, question: Question | None) -> bool
 
 def _require_flow(outcome: int) -> int:
     if outcome == DnsOutcome.UNSOLICITED:
-        raise ConnectionAbortedError("the data plane does not know this connection")
+        raise ConnectionAbortedError("the BPF programs have no record of this proxied DNS connection")
     return outcome

@@ -139,7 +139,7 @@ def test_a_private_cgroup_namespace_is_told_unless_the_root_is_mounted_or_held(
         return agent.stdout
 
     set_services(node.objects, service_view(ONE))
-    assert "the socket hooks cover only /sys/fs/cgroup," in start_agent("")
+    assert "socket load balancing covers only /sys/fs/cgroup," in start_agent("")
     assert served(node, cgroups) == [True, True, False, False]
     as_compose_does = f"mount --rbind -o ro /sys/fs/cgroup {tmp_path} &&"
     for mounts in (as_compose_does, ""):

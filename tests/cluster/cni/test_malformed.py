@@ -151,7 +151,7 @@ def test_a_configuration_beyond_the_limit_is_refused(plugin: Plugin) -> None:
 def test_the_nodes_own_namespace_is_no_containers(cluster: LocalCluster, plugin: Plugin) -> None:
     node = cluster.layout.namespace(NODE)
     code, said = refusal(*plugin.call("ADD", "host", node, environment={"CNI_IFNAME": "eth7"}))
-    assert (code, "it belongs to a node" in said) == (ENVIRONMENT, True)
+    assert (code, "this network namespace belongs to a node" in said) == (ENVIRONMENT, True)
 
 
 def test_a_device_that_the_container_has_already_is_named(plugin: Plugin, new_netns: Callable[[], str]) -> None:

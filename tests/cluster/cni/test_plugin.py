@@ -288,6 +288,6 @@ async def test_a_second_network_of_a_container_is_refused_by_name(
     assert plugin.call("ADD", "both", netns).status == 0
     second = plugin.call("ADD", "both", netns, configuration={"name": "db"}, environment={"CNI_IFNAME": "eth1"})
     assert second.document["code"] == 101
-    assert "the container already has one from another network" in second.document["msg"]
+    assert "the container already has a default route from another network" in second.document["msg"]
     assert plugin.call("DEL", "both", netns) == (0, b"")
     await wait_until(lambda: holdings(cluster, NODE) == before)

@@ -22,16 +22,16 @@ from services.agent.errors import AgentError, CannotStart
         (errors.UnknownEndpoint("id", "7"), "no endpoint of this node has id '7'"),
         (errors.NameTaken("shop/web", "/n"), "endpoint shop/web already exists in network namespace /n"),
         (errors.BadField("name", "Web", "small letters"), "name 'Web': small letters"),
-        (errors.InterfaceTaken("eth0", "/n"), "/n already has a device 'eth0'"),
+        (errors.InterfaceTaken("eth0", "/n"), "network namespace /n already has a device 'eth0'"),
         (errors.LinkFailed("creation", "eth0", "/n", "File exists"), "creation of eth0 in /n failed: File exists"),
         (
             errors.DefaultRouteTaken("eth1", "/n"),
-            "default route of eth1 in /n failed: the container already has one from another network",
+            "default route of eth1 in /n failed: the container already has a default route from another network",
         ),
         (errors.LinkFailed("removal", "lxc1", "", "busy"), "removal of lxc1 in the host failed: busy"),
         (
             errors.NoSlot(Identity(300), 4095),
-            "no policy slot for identity 300: this node has reached its limit of 4095 identities",
+            "cannot enforce policy for identity 300: this node has reached its limit of 4095 identities",
         ),
         (
             errors.PolicyDoesNotFit(Identity(300), 100, 10),

@@ -27,7 +27,7 @@ async def follow_discards(control_socket: Path, has_read: Wakeup, add: Callable[
             answer = await read_socket(control_socket, 2 * SYNC_SECONDS)
             total = msgspec.json.decode(answer, type=ProxyStatus).discarded_flows
         except (OSError, msgspec.DecodeError) as error:
-            log.debug("failed to ask cilia-proxy for discarded flows, will retry: %s", error)
+            log.debug("failed to get the number of discarded HTTP flows from cilia-proxy, will retry: %s", error)
             continue
         add(total - known if total >= known else total)  # a restarted cilia-proxy counts from 0
         known = total

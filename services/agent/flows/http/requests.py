@@ -25,8 +25,8 @@ class RequestCounters:
     requests: int = counter("finished requests and TLS connections in Envoy's access log")
     denied: int = counter("requests and TLS connections that no rule allowed, other than audited ones")
     limited: int = counter("Envoy access log lines not reported as flows because of the rate limit")
-    discarded: int = counter("lines of the access log that cilia-proxy discarded")
-    damaged: int = counter("incomplete lines of the access log; each marks a gap of unknown length")
+    discarded: int = counter("lines of Envoy's access log that cilia-proxy discarded")
+    damaged: int = counter("incomplete lines of Envoy's access log; each marks a gap of unknown length")
 
 
 class Consumers(NamedTuple):

@@ -98,7 +98,7 @@ class RecordExporter:
                         await self._send(stream, backlog.take(everything=True))
                 await self._rest()
         except MapError as error:
-            log.warning("failed to scan the conntrack table for flow records: %s", error)
+            log.warning("failed to scan the conntrack table for per-connection traffic counts: %s", error)
         for backlog in self._backlogs.values():
             backlog.is_new = False
 

@@ -96,7 +96,9 @@ class ExportWriter:
         if lost.failed and now < self._warn_until:
             problems.append(f"events lost in failed writes: {lost.failed}")
         if lost.dropped and now < self._warn_until:
-            problems.append(f"flows lost in its full queue: {lost.dropped}; narrow its filters or raise event_share")
+            problems.append(
+                f"flows lost in the full export queue: {lost.dropped}; narrow the export filters or raise event_share"
+            )
         return f"flow export to {self._name}: {'; '.join(filter(None, problems))}" if any(problems) else ""
 
     async def run(self) -> None:

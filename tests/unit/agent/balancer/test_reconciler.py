@@ -285,4 +285,4 @@ async def test_a_service_with_more_backend_ports_than_the_map_holds_stays_as_it_
     assert rig.served(4096) == PODS[:1]
     await rig.apply(service_view([f"10.1.0.{number}" for number in range(1, 101)], ports=ports))
     assert rig.served(4096) == PODS[:1]
-    assert "its backends have 409,600 ports" in rig.reconciler.unreadable["default/web"]
+    assert "the Service's backends have 409,600 ports" in rig.reconciler.unreadable["default/web"]

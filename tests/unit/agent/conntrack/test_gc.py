@@ -252,7 +252,7 @@ async def test_the_loop_sweeps_soon_after_a_purge_and_goes_on_after_a_refusal(
     table.ct4.refusals = 1
     async with running(table.gc.run):
         table.gc.purge(POD)
-        await until(lambda: "failed to sweep the conntrack table" in caplog.text)
+        await until(lambda: "failed to garbage-collect the conntrack table" in caplog.text)
         table.enter(OTHER, WORLD)
         table.gc.purge(OTHER)
         await until(lambda: not table.ct4.held)

@@ -178,7 +178,7 @@ def test_a_step_that_the_kernel_refuses_is_named_and_the_link_is_removed(kernel:
 
 def test_a_node_gets_no_pods_device_into_its_own_namespace(kernel: Kernel) -> None:
     kernel.devices[True, "cilia_host"] = 3
-    with pytest.raises(NoNetworkNamespace, match="it belongs to a node"):
+    with pytest.raises(NoNetworkNamespace, match="this network namespace belongs to a node"):
         links(kernel).connect(LINK)
     assert "node: new" not in kernel.journal
 

@@ -113,7 +113,7 @@ async def test_a_hung_disk_loses_only_the_flows_beyond_the_queue() -> None:
     await asyncio.sleep(0)
     writer.add((), [TRACED] * (QUEUE_FLOWS + 3))
     now = 60.0
-    assert "blocked for 60 s; flows lost in its full queue: 3" in writer.warning()
+    assert "blocked for 60 s; flows lost in the full export queue: 3" in writer.warning()
     disk.set()
     await wait_until(lambda: writer.counters.written == QUEUE_FLOWS)
     now += WARNING_SECONDS

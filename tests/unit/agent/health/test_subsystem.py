@@ -182,7 +182,7 @@ async def test_want_of_sockets_changes_no_verdict(
         await sleep(30)
         network.loses = refuse
         await sleep(100)
-    assert (network.told, caplog.text.count("failed to send probe pods/tcp/ipv4")) == (told, 1)
+    assert (network.told, caplog.text.count("failed to send health probe pods/tcp/ipv4")) == (told, 1)
 
 
 @in_fake_time

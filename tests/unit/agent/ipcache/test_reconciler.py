@@ -201,7 +201,7 @@ async def test_a_table_of_prefixes_that_does_not_come_delays_policy_only_so_long
     agent = Agent(FakeIpcacheMap(WORLD_LOCATIONS))
     await agent.reconciler.write_new_prefixes()
     assert agent.inherited == {}
-    assert "the prefixes table has not synced after 0.01 s" in caplog.text
+    assert "the CIDRs in policies have not arrived after 0.01 s" in caplog.text
 
 
 async def test_gateways_of_pods_are_addresses_of_the_host() -> None:

@@ -53,8 +53,8 @@ def test_a_pod_gets_the_pool_with_the_highest_precedence(pod: dict[str, Any], ex
         ({"pools": PoolChoice("red", "red")}, "no such IPv6 pool; known pools: default6, blue$"),
         ({"pools": PoolChoice("old")}, "was deleted"),
         ({"labels": {"cilia.io/pool": "old"}}, "was deleted"),
-        ({"pools": PoolChoice(requires_match=True)}, "no IPv4 pool selects it"),
-        ({**SELECTED, "name": "db-0"}, "several IPv4 pools select it: blue, red"),
+        ({"pools": PoolChoice(requires_match=True)}, "no IPv4 pool selects this pod"),
+        ({**SELECTED, "name": "db-0"}, "several IPv4 pools select this pod: blue, red"),
     ],
 )
 def test_a_pod_without_exactly_one_usable_pool_gets_no_address(pod: dict[str, Any], message: str) -> None:

@@ -348,7 +348,7 @@ async def test_no_address_is_given_of_a_network_before_its_pool_is_known(tmp_pat
     setting.start()
     await setting.registration.incarnation()
     wish = Wish(fixed={4: "10.2.0.5"})
-    with pytest.raises(PoolExhausted, match=r"10\.2\.0\.0/28 has not synced to this node yet"):
+    with pytest.raises(PoolExhausted, match=r"not yet received the address pool that contains 10\.2\.0\.0/28"):
         await setting.registration.addresses(wish)
     setting.ipam.blocks = iter(["10.2.0.0/28"])  # a grant that the node doesn't say it knows
     creation = asyncio.create_task(setting.registration.addresses(wish))
@@ -357,7 +357,7 @@ async def test_no_address_is_given_of_a_network_before_its_pool_is_known(tmp_pat
     grown = Pool("10.1.0.0/16", 28, excluded=("10.2.0.5/32",), further=("10.2.0.0/16",))
     setting.pool.set_pools({"four": grown}, ["four"])
     setting.registration.pools_heard.notify()
-    with pytest.raises(AddressTaken, match="the pool excludes it"):
+    with pytest.raises(AddressTaken, match="the address pool excludes it"):
         await creation
     await setting.stop()
 

@@ -179,9 +179,9 @@ async def test_a_repair_without_room_is_said_and_others_go_on(
 
     monkeypatch.setattr(maps, "perform", refuse_entries)
     assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 5"]
-    assert "failed to repair the policy of slot 1, will retry" in caplog.text
+    assert "failed to repair the BPF policy maps at index 1, will retry" in caplog.text
     assert await looker.drift.look() == []
-    assert looker.drift.error.startswith("failed to repair the policy of slot 1, will retry: ")
+    assert looker.drift.error.startswith("failed to repair the BPF policy maps at index 1, will retry: ")
     monkeypatch.setattr(maps, "perform", perform)
     (drift,) = await looker.drift.look()
     assert looker.drift.error == ""
