@@ -1,7 +1,8 @@
 """``cilia-control-plane``: runs the control-plane components on one event loop.
 
-Most of a small component's memory is the interpreter and its libraries, which they share here. Each
-keeps its own settings, certificate, connections and election, and they talk only through the bus.
+Most of a small component's memory is the Python interpreter and its libraries, so sharing a process
+saves memory. Each component keeps its own settings, certificate, connections and leader election.
+The components still communicate only through NATS.
 """
 
 import asyncio

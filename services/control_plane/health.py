@@ -1,4 +1,4 @@
-"""Combines the health checks and the metrics of the process's components."""
+"""Combines the health checks and metrics of all components in ``cilia-control-plane``."""
 
 from collections.abc import Sequence
 

@@ -1,7 +1,7 @@
-"""Divides the process's flags and environment variables among its components.
+"""Divides the flags and environment variables of ``cilia-control-plane`` among its components.
 
-A later source overrides an earlier one: the component's file, shared variables, its own variables,
-shared flags, its own flags.
+From lowest to highest priority, a component's settings come from: its configuration file, variables
+for all components, its own variables, flags for all components, and its own flags.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -126,4 +126,6 @@ def _check_listeners(config: Config, components: Sequence[Component]) -> None:
         address = each.config.telemetry.listen
         if address and (other := users.setdefault(address, each.name)) != each.name:
             source = each.config.sources.by_setting[_LISTEN]
-            raise BadConfig(_LISTEN, address, source=source, reason=f"{each.name} and {other} cannot both listen there")
+            raise BadConfig(
+                _LISTEN, address, source=source, reason=f"{each.name} and {other} cannot both listen on this address"
+            )

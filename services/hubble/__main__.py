@@ -1,7 +1,7 @@
-"""The hubble component: relays all nodes' flows; serves Hubble's API, the web page and history.
+"""The hubble component: collects all nodes' flows for Hubble's API, the web page and the history.
 
-It is optional and read-only, with an observer's permissions and no access to etcd. Replicas record
-their histories separately, and merge them for each query.
+The component is optional. It has read-only permissions on NATS, and no access to etcd. Each replica
+records its own history of flows, and a query merges the histories of all replicas.
 """
 
 from collections.abc import Callable

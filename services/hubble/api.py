@@ -39,7 +39,10 @@ class ApiConfig(Struct, frozen=True, kw_only=True):
             raise ValueError(f"keepalive_seconds must be above 0, got {self.keepalive_seconds:g}")
         is_tcp = self.listen and not self.listen.startswith(UNIX)
         if is_tcp and not (ip_address(self.address[0]).is_loopback or self.tls or self.anonymous):
-            raise ValueError(f"listen {self.listen!r} would expose all flows to any client; set tls or anonymous")
+            raise ValueError(
+                f"listen {self.listen!r} would expose all flows to any client; "
+                "set tls to require client certificates, or set anonymous to accept the exposure"
+            )
 
     @property
     def address(self) -> tuple[str, int]:

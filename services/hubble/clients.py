@@ -1,4 +1,4 @@
-"""Authorises clients by their TLS certificates.
+"""Decides from a client's TLS certificate whether it may read flows from the hubble component.
 
 A valid signature is not enough: the CA also signs node certificates, and neither a node nor a
 revoked user may read other nodes' flows.
@@ -28,5 +28,5 @@ class Clients:
         name = common_name(certificate)
         with suppress(ValueError):  # a third-party CA may use names that are not Cilia's principals
             if read_principal(name).role not in PEOPLE:
-                return f"{name} is neither an admin nor an observer"
+                return f"{name} is neither an admin nor an observer, so its certificate does not permit reading flows"
         return f"the certificate of {name} is revoked" if int(certificate["serialNumber"], 16) in self._revoked else ""

@@ -1,7 +1,7 @@
 """The identity component: assigns numeric identities to label sets, and records endpoints.
 
-It writes the tables identities, endpoints and prefixes. All state is in etcd, so any number of
-replicas can run, and each can be killed at any time.
+It publishes the tables ``identities``, ``endpoints`` and ``prefixes`` on NATS. All state is in
+etcd, so any number of replicas can run, and each can be killed at any time.
 """
 
 from random import Random
@@ -45,7 +45,7 @@ async def run(config: Config) -> None:
     metrics.count("identity_gc", collected)
     text = "identities allocated in this cluster"
     metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
-    text = "identities in the previous ID range that remain after renumbering"
+    text = "identities that remain in the old range after a change of the cluster ID"
     metrics.gauge("stray_identities", text, lambda: len(cache.strays))
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election

@@ -1,7 +1,8 @@
-"""Remembers which pods recently had each address, and which changes to announce. No I/O.
+"""Remembers which pods recently had each IP address, so that flows name the right pod. No I/O.
 
 Agents look up the pod names of a flow some time after its packet. By then, the address may already
-belong to another pod.
+belong to another pod. This module also collects the address changes that agents must be notified
+of, because they cache those names.
 """
 
 import time

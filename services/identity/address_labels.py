@@ -27,7 +27,9 @@ def prefix_labels(prefix: str) -> str:
     except ValueError as error:
         raise BadField("prefixes", prefix, str(error)) from error
     if not network.prefixlen:
-        raise BadField("prefixes", prefix, "a /0 prefix uses the reserved identity 'world'")
+        raise BadField(
+            "prefixes", prefix, "a /0 prefix cannot get its own identity, because it uses the reserved identity 'world'"
+        )
     return canonical(labels_of_prefix(network))
 
 

@@ -1,7 +1,7 @@
-"""Stores the labels of node and API server addresses, after allocating their identities.
+"""Stores the labels by which policies match the IP addresses of nodes and API servers.
 
-An address keeps its stored labels until the new ones have identities. It therefore never loses a
-label in between, even if this component restarts.
+When the labels of an address change, the old labels stay in etcd until identities are allocated for
+the new ones. The address therefore never loses a label in between, even if this component restarts.
 """
 
 import asyncio
@@ -76,7 +76,10 @@ class AddressWriter:
             key = held_key(self.keys, criterion)
             outcome = await self.etcd.txn(Txn((unchanged(key, revision),), (delete(key),)))
             if outcome.succeeded and criterion.kind in SERVER_KINDS:
-                log.info("removed %s from the entity kube-apiserver", criterion.value)
+                log.info(
+                    "%s is no longer an API server address; removed it from the policy entity kube-apiserver",
+                    criterion.value,
+                )
 
     async def _write_labels(self) -> None:
         """Write one batch. Its events start the next round."""
@@ -121,7 +124,7 @@ async def reserve_criteria(etcd: Etcd, keys: Keys, cache: IdentityCache, criteri
 
 def _check(criterion: Criterion) -> Criterion:
     if criterion.kind in SERVER_KINDS:
-        raise BadField("node_criteria", criterion.kind, "a policy cannot add an API server")
+        raise BadField("node_criteria", criterion.kind, "a policy cannot declare an address to be an API server")
     try:
         return read_criterion(*criterion)
     except ValueError as error:

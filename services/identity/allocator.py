@@ -1,19 +1,8 @@
-"""Allocates cluster-wide unique identities for label sets, each in one etcd transaction.
+"""Allocates a cluster-wide unique identity for each label set, in one etcd transaction.
 
-The transaction also writes the *use* of the identity, which is an endpoint's row or a reference.
-Replicas allocate concurrently. A replica's cache may be stale, so the transaction verifies it::
-
-    labels cached as n  if value/<labels> = n:          put the use
-    labels not cached   if no value/<labels>, no id/n:  put id/n, value/<labels>, the use
-                        else the existing value gives the identity, or n is already taken
-
-An identity from a previous ID range counts as missing. Its labels get a replacement, provided that
-the value key is unchanged (renumbering.py). Nothing is allocated in a superseded range.
-
-The transaction that starts using an identity also removes its garbage collection mark (gc_plan.py).
-
-The pods of a new Deployment arrive together. One request creates the identity while the others
-wait. They only read its keys, so they can then commit as a batch (cilia.kvstore.group_commit).
+The same transaction records what uses the identity: an endpoint or another reference. It also
+cancels any pending garbage collection of the identity (gc_plan.py). All replicas can allocate
+concurrently.
 """
 
 import asyncio
@@ -55,7 +44,23 @@ class _AnyOf(Container[Identity]):
 
 @dataclass(frozen=True, slots=True)
 class Allocator:
-    """Finds or creates the identity of a label set."""
+    """Finds or creates the identity of a label set.
+
+    A replica's cache may be stale, so the transaction verifies it. Below, ``n`` is an identity, and
+    the *use* is the endpoint or reference that needs it::
+
+        labels cached as n  if value/<labels> = n:          put the use
+        labels not cached   if no value/<labels>, no id/n:  put id/n, value/<labels>, the use
+                            else the existing value gives the identity, or n is already taken
+
+    An identity from a previous ID range counts as missing. Its labels get a replacement, provided
+    that ``value/<labels>`` is unchanged (renumbering.py). Nothing is allocated in a superseded
+    range.
+
+    The pods of a new Deployment arrive together. One request creates the identity while the others
+    wait. The waiting requests only read the identity's keys, so they can then commit as a batch
+    (cilia.kvstore.group_commit).
+    """
 
     etcd: Etcd
     keys: Keys

@@ -1,7 +1,8 @@
-"""Notifies all agents of the addresses whose cached pod names are out of date.
+"""Notifies all agents when the pod behind an IP address changes, because they cache pod names.
 
-Every replica announces a change after applying it. This needs no leader, and it also corrects the
-responses that a lagging replica gave in the meantime. An idle cluster sends nothing.
+Every replica of the identity component sends the notification once it has seen the change, so no
+leader is needed. If a lagging replica gave an agent an outdated name, its own notification corrects
+that later. An idle cluster sends nothing.
 """
 
 import asyncio
@@ -40,7 +41,7 @@ async def announce_changes(bus: Bus, history: AddressHistory, loaded: asyncio.Ev
         try:
             await bus.publish(bus.subjects.pod_changes(), msgspec.json.encode(changes))
         except Unavailable as error:
-            log.info("failed to announce changed pods, will retry: %s", error)
+            log.info("failed to notify agents of changed pod addresses, will retry: %s", error)
             history.invalidate_all()
             await asyncio.sleep(BATCH_SECONDS)
         await asyncio.sleep(URGENT_SECONDS if is_urgent else 0)

@@ -1,4 +1,6 @@
-"""Builds the identity component's tables from etcd's keys. It has one writer and does no I/O.
+"""In-memory copy of the identities, endpoints and CIDR prefixes in etcd. No I/O.
+
+Only one task updates this cache.
 
 The cache may lag behind etcd, so a transaction verifies every decision based on it.
 """
@@ -309,7 +311,9 @@ class IdentityCache:
         if key.startswith(self._keys.remote_endpoints):
             row, named = _ENDPOINT.decode(value), _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
             if EndpointKey(row.node, row.id) != named or not cluster_of(row.node):
-                raise ValueError(f"endpoint {row.node}/{row.id} does not belong under this key")
+                raise ValueError(
+                    f"endpoint {row.node}/{row.id} is stored under an etcd key that does not match its cluster, node or ID"
+                )
             return self.endpoints.put(row, revision)
         if key.startswith(self._keys.remote_identities):
             from_canonical(canonical := value.decode())  # unreadable labels are not kept

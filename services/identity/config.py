@@ -61,7 +61,9 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         self.require_positive("gc_seconds", "gc_per_second", "renumber_seconds", "kube_apiserver_linger_seconds")
         for mode in self.policy_cidr_match_mode:
             if mode != "nodes":
-                raise BadConfig("policy_cidr_match_mode", mode, source="configuration", reason="must be nodes or empty")
+                raise BadConfig(
+                    "policy_cidr_match_mode", mode, source="configuration", reason="must be 'nodes' or empty"
+                )
         for address in self.kube_apiserver_addresses:
             _read_server(address)
 

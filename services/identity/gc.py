@@ -1,4 +1,4 @@
-"""Runs the rounds of identity garbage collection, on the leader only."""
+"""Periodically deletes unused identities from etcd. Only the leading replica does this."""
 
 import asyncio
 import logging

@@ -1,19 +1,8 @@
-"""Plans which identities a round of garbage collection marks and deletes. No I/O.
+"""Decides which unused identities the garbage collector deletes. No I/O.
 
-Deleting an unused identity takes three rounds, so that a concurrent new use is never lost::
-
-    round n      put unused/<n>                 (if the identity is still the one that was seen)
-                 allocate or publish of it: delete unused/<n>, in the transaction of the use
-    round n+1    the mark is seen
-    round n+2    delete id, value and mark      (if the mark is still that one, and no ref exists)
-
-A use that committed before the mark reaches the cache before the mark does. A use that commits
-later removes the mark, so the delete transaction fails. Use and deletion therefore exclude each
-other without per-endpoint references or a write to the master key.
-
-A mark also removes a prefix from the nodes' ipcaches, so it must not hit a prefix that a policy is
-about to name. Reserving an unused prefix therefore rewrites its master key, and a prefix is marked
-only after that key has stayed the same for a whole round.
+The collector runs in periodic rounds. It first marks an identity as unused in etcd, and deletes the
+identity two rounds later. If a pod starts to use the identity in between, the mark is removed and
+the identity stays.
 """
 
 from collections.abc import Mapping
@@ -64,6 +53,21 @@ def plan_round(
     known: Mapping[Identity, str],
 ) -> list[Step]:
     """Plan one round.
+
+    Deleting an identity takes three rounds. Its *master key* is ``id/<identity>``::
+
+        round 1    put the mark unused/<identity>, if the master key is unchanged
+        round 2    the mark is seen
+        round 3    delete the identity and the mark, if the mark is unchanged and no reference
+                   exists
+
+    A use that committed before the mark reaches the cache before the mark does. A use that commits
+    later removes the mark in the same transaction, so the deletion fails. Use and deletion
+    therefore exclude each other without per-endpoint references or a write to the master key.
+
+    A mark also removes a prefix from the nodes' ipcaches, so it must not hit a prefix that a policy
+    is about to name. Reserving an unused prefix therefore rewrites its master key, and a prefix is
+    marked only after that key has stayed the same for a whole round.
 
     Args:
         unused: Identities without a user -> revision of their master key.

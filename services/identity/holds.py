@@ -1,9 +1,11 @@
-"""Temporarily keeps the *criteria* by which node and API server addresses get identity labels.
+"""Keeps temporary etcd records that give identity labels to node and API server addresses.
 
-A criterion is a node label or a CIDR that a policy selects, or an API server's address. An API
-server leaves its EndpointSlice before its connections end, so its address is held for a while
-longer. A policy's criteria are held before the policy is stored, so that nodes have their labels
-first.
+Such a record (a *held criterion*) is needed in two cases:
+
+- A new policy selects nodes by label or CIDR. The label or CIDR is recorded before the policy is
+  stored, so that the nodes already match when the policy takes effect.
+- An API server leaves its EndpointSlice before its connections end. Its address stays recorded for
+  a while, so that policies still allow those connections.
 """
 
 from collections.abc import Mapping, Set

@@ -1,4 +1,4 @@
-"""Fences a node's writes: its registration must be current, and addresses must be in its blocks.
+"""Rejects writes from a node that is no longer registered, or for pod addresses it does not own.
 
 A node that was declared dead may not know it yet, while another node already has its addresses.
 """

@@ -1,7 +1,7 @@
-"""Compares the stored labels of node and API server addresses with the desired ones. No I/O.
+"""Finds the node and API server addresses whose identity labels in etcd need an update. No I/O.
 
-A change marks only the addresses that it can affect, so an idle cluster costs nothing. Addresses
-are written as prefixes, such as ``192.0.2.1/32``.
+After a change, only the addresses that it can affect are checked again, so an idle cluster costs
+nothing. Addresses are written as prefixes, such as ``192.0.2.1/32``.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -1,8 +1,9 @@
-"""Stores the cluster ID and its width (the *numbering*) in etcd. They define the identity range.
+"""Stores ``cluster_id`` and ``cluster_id_bits`` in etcd. They define the range of identities.
 
-Each replica compares its settings with the stored numbering at startup. A different numbering is
-accepted only if the settings name the stored one as the previous numbering and no remote cluster is
-connected. A replica with outdated settings therefore cannot change it back.
+The code calls this pair the *numbering*. At startup, each replica compares its settings with the
+stored values. It may change them only if ``former_cluster_id`` and ``former_cluster_id_bits`` match
+the stored values, and no remote cluster is connected. A replica with outdated settings therefore
+cannot undo a change.
 """
 
 import logging
@@ -32,7 +33,7 @@ def check_change(stored: Numbering, wanted: Numbering, previous: Numbering, remo
         reason = f"{has} and is connected to {', '.join(remotes)}; run `cilia mesh disconnect` before changing the ID"
     elif previous != stored:
         consent = f"former_cluster_id={stored.cluster_id} and former_cluster_id_bits={stored.cluster_id_bits}"
-        reason = f"{has}, and all replicas must agree; to renumber it, also set {consent}"
+        reason = f"{has}, and all replicas must agree; to change the ID, also set {consent}"
     else:
         return
     raise BadConfig(field, getattr(wanted, field), source="configuration", reason=reason)

@@ -1,15 +1,17 @@
-"""Moves the pods of a running cluster from legacy identities (*strays*) to a new identity range.
+"""Moves running pods to identities in a new range, after the cluster ID has changed.
+
+Each identity of the old range (a *stray* in the code) is replaced in four steps.
 
 ::
 
     allocate    the same labels get an identity in the new range, which new pods use immediately
     wait        all nodes whose policy selects the new identity program it next to the old one
     move        each agent republishes its pods and switches them, as for a change of labels
-    collect     unused legacy identities are garbage-collected, in rounds of a few seconds
+    collect     unused old identities are garbage-collected, in rounds of a few seconds
 
-Both identities are equivalent between the steps, so no step has a deadline. A pod whose agent is
-down keeps its old identity until the agent returns. Each round starts from the cache, so a new
-leader can continue the work.
+The old and the new identity are equivalent between the steps, so no step has a deadline. A pod
+whose agent is down keeps its old identity until the agent returns. Progress is derived from the
+cached state of etcd, so a new leader can continue the work.
 """
 
 import asyncio
@@ -64,7 +66,7 @@ class Renumbering:
                 else:
                     marks = {}
             except (Refused, Unavailable) as error:
-                log.warning("failed to renumber identities, will retry: %s", error)
+                log.warning("failed to move identities to the range of the new cluster ID, will retry: %s", error)
 
     async def _move_pods(self) -> None:
         """Move pods off each legacy identity whose replacement the nodes have programmed.
@@ -91,9 +93,9 @@ class Renumbering:
                 await self._move(rows, absent)
             else:
                 log.warning(
-                    "renumbering of the pods with identity %d is waiting for %s",
+                    "pods keep their old identity %d until its replacement for the new cluster ID is applied by %s",
                     stray,
-                    ", ".join(known.stragglers) or "policy",
+                    ", ".join(known.stragglers) or "the policy component",
                 )
 
     async def _move(self, rows: Sequence[Endpoint], absent: set[NodeName]) -> None:
@@ -106,7 +108,11 @@ class Renumbering:
             try:
                 await self.bus.request(subject, EndpointReference(row.id), Empty, timeout=ANSWER_SECONDS)
             except (Refused, Unavailable) as error:
-                log.warning("failed to renumber the pods of node %s, will retry: %s", row.node, error)
+                log.warning(
+                    "failed to move the pods of node %s to identities of the new cluster ID, will retry: %s",
+                    row.node,
+                    error,
+                )
                 absent.add(row.node)
 
         for first in range(0, len(rows), AT_ONCE):

@@ -149,7 +149,11 @@ class Requests:
         """Return the current and recent pods of addresses, as far as this replica knows."""
         if request.search is not None:
             if request.addresses:
-                raise BadField("addresses", request.addresses[0], "addresses cannot be combined with a search")
+                raise BadField(
+                    "addresses",
+                    request.addresses[0],
+                    "a request can look up pods by address or search by name, but not both",
+                )
             return await in_steps(search_endpoints(self.cache.endpoints, request.search))
         pods, history = tuple(self.cache.endpoints.at(request.addresses)), self.cache.history
         ages = {address: round(age, 4) for address in request.addresses if (age := history.age(address)) is not None}
@@ -164,7 +168,7 @@ class Requests:
             Unavailable: This replica has not reached the caller's revision.
         """
         if self.sequence() < request.at_least:
-            raise Unavailable("identity", f"this replica has not reached revision {request.at_least} yet")
+            raise Unavailable("identity", f"this replica has not reached etcd revision {request.at_least} yet")
         return OwnersChanged(tuple(self.cache.endpoints.other_owners(request.owners)))
 
     async def prefixes(self, request: AllocatePrefixes) -> Revised:
@@ -211,7 +215,11 @@ def labels_that_count(label_filter: LabelFilter, texts: tuple[str, ...]) -> Labe
     """
     labels = label_filter.identity_labels(read_labels(texts))
     if not labels:
-        raise BadField("labels", ",".join(texts), "none of the labels is identity-relevant")
+        raise BadField(
+            "labels",
+            ",".join(texts),
+            "none of the labels is identity-relevant: the label filter (setting 'labels') excludes them all",
+        )
     return labels
 
 
@@ -244,7 +252,11 @@ def check_vouched(labels: Labels, row: Endpoint) -> None:
         if label.source not in WORKLOAD_SOURCES and str(label) not in WORKLOAD_RESERVED:
             raise BadField("labels", str(label), "this label source is not allowed for workloads")
         if label.key in (NAMESPACE, NAMESPACE_LABELS + NAME_OF_NAMESPACE) and label.value != row.namespace:
-            raise BadField("labels", str(label), f"the endpoint's namespace is {row.namespace!r}")
+            raise BadField(
+                "labels",
+                str(label),
+                f"this label names another namespace; the endpoint's namespace is {row.namespace!r}",
+            )
 
 
 def check_holder(holder: str) -> None:
@@ -254,7 +266,9 @@ def check_holder(holder: str) -> None:
         BadField: The name is invalid.
     """
     if not holder or "/" in holder or not is_text(holder):
-        raise BadField("holder", holder, f"a holder must be {TEXT_IN_WORDS}, without '/'")
+        raise BadField(
+            "holder", holder, f"the name of the client that holds an identity must be {TEXT_IN_WORDS}, without '/'"
+        )
 
 
 def check_node(field: str, node: str) -> None:
@@ -273,7 +287,7 @@ def _check_names(row: Endpoint) -> None:
     if row.name and not is_subdomain(row.name):
         raise BadField("endpoint.name", row.name, f"an endpoint name must consist of {SUBDOMAIN_IN_WORDS}")
     if row.owner and not is_owner(row.owner):
-        raise BadField("endpoint.owner", row.owner, f"an owner must be {OWNER_IN_WORDS}")
+        raise BadField("endpoint.owner", row.owner, f"the workload that owns an endpoint must be {OWNER_IN_WORDS}")
 
 
 def check_endpoint(row: Endpoint) -> None:
@@ -294,7 +308,7 @@ def check_endpoint(row: Endpoint) -> None:
             raise BadField("endpoint.named_ports", f"{name}/{protocol}/{port}", reason)
     if len(row.dns_names) > MAX_NAMES or not all(map(is_dns_name, row.dns_names)):
         raise BadField(
-            "endpoint.dns_names", ",".join(row.dns_names), f"expected up to {MAX_NAMES} names of {NAME_IN_WORDS}"
+            "endpoint.dns_names", ",".join(row.dns_names), f"expected up to {MAX_NAMES} DNS names of {NAME_IN_WORDS}"
         )
     if not 1 <= row.id <= 65_535:
         raise BadField("endpoint.id", str(row.id), "an endpoint ID must be 1 to 65535")

@@ -1,4 +1,4 @@
-"""Finds endpoints by namespace and name, so that a command need not read the table. No I/O."""
+"""Finds endpoints by namespace and name, so that the CLI need not download them all. No I/O."""
 
 from operator import attrgetter
 from typing import Final

@@ -1,7 +1,8 @@
-"""Lists the rows to write again after an etcd restore (:mod:`cilia.owner.survivors`).
+"""Lists the records that the identity component rewrites after etcd is restored from a backup.
 
-These are the endpoints, their identities and the numbering, because the pods are still running.
-Rows of remote clusters are left out, because the mesh component imports them again.
+These are the endpoints, their identities, and the cluster ID with its bit width. They must not
+revert to the backup, because the pods are still running. Records of remote clusters are left out,
+because the mesh component imports them again. See :mod:`cilia.owner.survivors`.
 """
 
 from collections.abc import Iterator

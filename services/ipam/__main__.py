@@ -1,7 +1,8 @@
 """The ipam component: registers nodes, tracks their liveness, and grants pod address blocks.
 
-It writes the tables nodes, stale and pools. All state is in etcd, so any number of replicas can
-run, and each can be killed at any time.
+It publishes three tables on NATS: ``nodes``, ``pools`` and ``stale`` (the nodes that have stopped
+sending heartbeats). All state is in etcd, so any number of replicas can run, and each can be killed
+at any time.
 """
 
 from random import Random

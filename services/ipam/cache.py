@@ -1,6 +1,7 @@
-"""Cache of the nodes, blocks and pools in etcd. It has one writer and does no I/O.
+"""In-memory copy of the nodes, pod address pools and address blocks in etcd. No I/O.
 
-The cache may lag behind etcd, so a transaction verifies every grant chosen from it.
+Only one task updates this cache. It may lag behind etcd, so the transaction that gives a block to a
+node checks again that the block is free.
 """
 
 from collections.abc import Iterable, Mapping
@@ -50,7 +51,7 @@ def read_node(value: bytes) -> Node:
 def _read_pool_object(name: str, value: bytes) -> PodPoolSpec:
     spec = msgspec.json.decode(value, type=ServiceObject).spec
     if not isinstance(spec, PodPoolSpec) or spec.name != name:
-        raise ValueError(f"it contains a different object, {spec.key}")
+        raise ValueError(f"the etcd key contains a different object, {spec.key}")
     check_stored(spec)
     for family in spec.families:
         AddressPool.from_row(name, family)

@@ -1,7 +1,8 @@
-"""Expires the last-grant records that let a removed node get its blocks back when it returns.
+"""Deletes old records of which address blocks a removed node had.
 
-A record is timestamped in one round and deleted in a later one. Both writes require the record to
-be unchanged, because a returning node rewrites it.
+Such a record lets a node get the same blocks back if it returns. One periodic pass adds a timestamp
+to the record, and a later pass deletes it. Both writes require the record to be unchanged, because
+a returning node rewrites it.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Errors with which ipam rejects a request.
+"""Errors with which the ipam component rejects a request.
 
 ::
 
@@ -10,7 +10,7 @@
     +-- NodeConflict        the name belongs to another machine
     +-- NotRegistered       the node was removed and must register again
     +-- NoSuchNode
-    +-- NodeLives           the node is not stale, which guards it against accidental removal
+    +-- NodeLives           the node to be removed still sends heartbeats
     +-- BlockNotHeld        the node returns a block that it does not own
     +-- BlockInUse          the node returns a block that a pod still uses
     +-- BlockTaken          the block that Kubernetes assigned still belongs to another node

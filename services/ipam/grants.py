@@ -1,8 +1,11 @@
-"""Registers nodes and grants blocks in etcd transactions, so that no block is granted twice.
+"""Registers nodes, and allocates blocks of pod addresses to them.
 
-A node keeps its blocks until it is removed (:mod:`services.ipam.removal`). Its *incarnation*, the
-etcd revision that created its key, identifies the registration. Requests with an old incarnation
-are rejected. A node's last grant is kept under a separate key, and is preferred when it returns.
+Each allocation is an etcd transaction, so no block goes to two nodes. A node keeps its blocks until
+it is removed (:mod:`services.ipam.removal`). If a removed node returns, it preferably gets its
+previous blocks, which are remembered under a separate key.
+
+Each registration has an ID, the *incarnation*: the etcd revision that created the node's key.
+Requests with the ID of an earlier registration are rejected.
 """
 
 import time

@@ -42,7 +42,7 @@ MARKS_AT_ONCE: Final = 128
 class LivenessCounters:
     """Counts the nodes that became stale, recovered, or were removed."""
 
-    fell_silent: int = counter("nodes that became stale")
+    fell_silent: int = counter("nodes that became stale because their heartbeats stopped")
     returned: int = counter("stale nodes that resumed sending heartbeats")
     declared_dead: int = counter("nodes removed after dead_seconds without a heartbeat")
 
@@ -134,7 +134,7 @@ class Heartbeats:
                     if isinstance(step, Dead):
                         await self._declare_dead(step)
             except (Unavailable, Refused) as error:  # the next sweep repeats these steps
-                log.warning("failed to update the state of stale nodes, will retry: %s", error)
+                log.warning("failed to record which nodes have stopped sending heartbeats, will retry: %s", error)
 
     def _forget_removed(self) -> None:
         """Drop nodes that are missing in two sweeps in a row. A new node can be missing in one."""

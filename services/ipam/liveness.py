@@ -1,10 +1,11 @@
 """Decides from missed heartbeats when a node is stale or dead. No I/O.
 
-The stale state is only informational. A node is declared dead much later, and a control-plane fault
-must not cause that. The node's timer therefore:
+A silent node is first reported as *stale*, which is only informational. Much later, it is declared
+*dead* and removed. A control-plane fault must not cause that removal, so the timer that measures a
+node's silence:
 
-- restarts after a leader change, a stall of this process, or a bus outage;
-- pauses while heartbeats arrive from fewer than half of the nodes.
+- restarts after a leader change, a stall of this process, or a NATS outage; - pauses while
+heartbeats arrive from fewer than half of the nodes.
 """
 
 from collections.abc import Collection, Set

@@ -1,4 +1,4 @@
-"""Cleans up endpoints and blocks whose node does not exist.
+"""Cleans up endpoints and pod address blocks whose node does not exist.
 
 Only etcd corruption or a direct write to etcd creates such orphans, which would leak addresses. The
 missing node is shown as stale in ``cilia status``. Its data is removed after ``dead_seconds``, or

@@ -1,4 +1,4 @@
-"""Synchronises the pools in etcd with the CiliumPodIPPool objects, on the leader.
+"""Keeps the pod address pools in etcd in sync with the CiliumPodIPPool objects, on the leader.
 
 The pool of a deleted object is *retired*: it accepts no new pods, and is deleted when its last
 block is released.

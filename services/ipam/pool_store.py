@@ -1,4 +1,4 @@
-"""Stores the configured pod address pools in etcd, so that all replicas and nodes use the same."""
+"""Stores the configured pod address pools in etcd, so that all replicas and nodes agree."""
 
 import logging
 from collections.abc import Collection, Mapping, Sequence
@@ -104,7 +104,10 @@ async def _implicit_pools(etcd: Etcd, keys: Keys, stored: Mapping[str, AddressPo
     for pools in (parse_pools([DEFAULT_POOL]), parse_pools([OLD_DEFAULT_POOL])):
         if all(map(pools[DEFAULT_NAME].contains, blocks)):
             return pools
-    reason = f"etcd has lost pool {DEFAULT_NAME!r}, of which nodes hold blocks such as {blocks[0]}; configure that pool"
+    reason = (
+        f"etcd has lost pool {DEFAULT_NAME!r}, but nodes still have address blocks from it, "
+        f"such as {blocks[0]}; add that pool to this setting"
+    )
     raise BadConfig("pools", "", source="configuration", reason=reason)
 
 
@@ -136,7 +139,10 @@ async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, A
         cidr = block.replace("-", "/")
         other = next((pool for pool in pools.values() if name not in pools and pool.overlaps(cidr)), None)
         if other is not None:
-            reason = f"it overlaps block {cidr} of pool {name!r}; keep that pool name, or wait until no node uses it"
+            reason = (
+                f"this pool overlaps block {cidr} of pool {name!r}; "
+                "keep the old pool's name, or wait until no node uses the old pool"
+            )
             raise BadConfig("pools", str(other), source="configuration", reason=reason)
 
 
@@ -153,7 +159,7 @@ async def _refuse_networks_of_remotes(
             claims = remote.membership
             for pool, network in product(pools, (*claims.pod_networks, *claims.node_networks)):
                 if pool.overlaps(network):
-                    reason = f"it overlaps {network} of the remote cluster {claims.name}; choose another network"
+                    reason = f"this pool overlaps {network} of the remote cluster {claims.name}; choose another network"
                     raise BadConfig("pools", str(pool), source="configuration", reason=reason)
 
 

@@ -159,12 +159,12 @@ def check_assigned(cidrs: Sequence[str], pools: Sequence[AddressPool]) -> None:
     for pool in pools:
         block = blocks[pool.version]
         if str(block) not in cidrs:
-            raise BadField("podCIDRs", ",".join(cidrs), f"write it as {block}")
+            raise BadField("podCIDRs", ",".join(cidrs), f"is not in canonical form; write it as {block}")
         if not any(lies_in(block, network) for network in pool.networks):
-            reason = f"is outside ipam's pool {pool}; the pool's network must match Kubernetes' --cluster-cidr"
+            reason = f"is outside the pod address pool {pool}; the pool's network must match Kubernetes' --cluster-cidr"
             raise BadField("podCIDR", str(block), reason)
         if block.prefixlen != pool.block_prefix:
-            reason = f"ipam's pool {pool} has /{pool.block_prefix} blocks; they must match --node-cidr-mask-size"
+            reason = f"the pod address pool {pool} has /{pool.block_prefix} blocks; that size must match --node-cidr-mask-size"
             raise BadField("podCIDR", str(block), reason)
 
 

@@ -1,4 +1,4 @@
-"""Removes a node's row, labels, blocks and endpoints in one transaction.
+"""Removes a node with its labels, pod address blocks and endpoints, in one etcd transaction.
 
 A block is therefore never granted again while endpoints of its previous owner remain.
 """

@@ -1,6 +1,7 @@
-"""Takes back the blocks of pools that are replaced, provided that no pod uses them.
+"""Frees the nodes' address blocks when a pod address pool is reconfigured with other ranges.
 
-An agent that sees a block leave its node's row registers again, and gets a block of the new pool.
+This is allowed only if no pod uses the old pool. An agent that sees its node lose a block registers
+again, and gets a block of the new pool.
 """
 
 import asyncio
@@ -110,5 +111,5 @@ def _refuse_node_addresses(pool: AddressPool, nodes: Iterable[Node]) -> None:
     for node in nodes:
         for address in filter(None, (node.ipv4, node.ipv6)):
             if pool.block_of(address) and not pool.excludes(address):
-                reason = f"it contains the address {address} of node {node.name}; choose another network"
+                reason = f"this pool contains the address {address} of node {node.name}; choose another network"
                 raise BadConfig("pools", str(pool), source="configuration", reason=reason)

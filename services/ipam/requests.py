@@ -1,4 +1,4 @@
-"""Stateless request handlers of ipam: validate, execute in etcd, and reply."""
+"""Stateless request handlers of the ipam component: validate, execute in etcd, and reply."""
 
 import re
 import time
@@ -88,7 +88,9 @@ class Requests:
         """Store the addresses of a node's devices."""
         _check_name("node", request.node)
         if len(request.addresses) > MAX_NODE_ADDRESSES:
-            raise BadField("addresses", str(len(request.addresses)), f"at most {MAX_NODE_ADDRESSES} are allowed")
+            raise BadField(
+                "addresses", str(len(request.addresses)), f"at most {MAX_NODE_ADDRESSES} addresses are allowed per node"
+            )
         for address in request.addresses:
             _check_address("addresses", address)
         return Revised(await self.grants.tell_addresses(request.node, request.incarnation, request.addresses))

@@ -1,6 +1,6 @@
 """Caches the status summaries in agents' heartbeats, so that clients need not query every node.
 
-They are kept in the leader's memory, for one term. No I/O.
+The summaries are kept only in the leader's memory, and are dropped when the leader changes. No I/O.
 """
 
 from collections.abc import Container, Iterable, Mapping

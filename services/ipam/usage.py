@@ -1,6 +1,7 @@
-"""Computes each pool's usage, and forecasts when it will be exhausted. No I/O.
+"""Computes the usage of each pod address pool, and forecasts when it will be exhausted. No I/O.
 
-Each block stores its grant time, so all replicas give the same forecast, even just after a start.
+The forecast uses the allocation time that is stored with each address block. All replicas therefore
+give the same forecast, even just after a start.
 """
 
 from typing import Final

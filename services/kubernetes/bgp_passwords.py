@@ -1,6 +1,6 @@
 """Gives each node the TCP MD5 passwords of its own BGP sessions, from Kubernetes Secrets.
 
-Passwords are not stored in etcd or published in a table, where observers could read them. Secrets
+Passwords are not stored in etcd or broadcast on NATS, where read-only users could see them. Secrets
 are fetched by name, so this component needs no permission to list them.
 """
 

@@ -82,7 +82,9 @@ class IgnoredObjects:
         except NotFound:
             return ""
         except Rejected as error:
-            return f"Cilia ignores each {resource.kind}, and failed to list them: {error.status.reason}"
+            return (
+                f"Cilia ignores {resource.kind} objects, and failed to check whether any exist: {error.status.reason}"
+            )
         names = ", ".join(each.metadata.key for each in page.items or ())
         more = " and more" if page.metadata.rest else ""
         return names and f"Cilia ignores {resource.kind} {names}{more}; see 'cilia migrate check'"

@@ -1,4 +1,7 @@
-"""Mirrors Cilia's tables into stores that are keyed like the corresponding Kubernetes objects."""
+"""Caches Cilia's own records, such as nodes and endpoints, under their Kubernetes names.
+
+Each record can then be compared with the corresponding Kubernetes object.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable

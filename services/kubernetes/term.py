@@ -1,4 +1,7 @@
-"""Runs leader-only work for the duration of a leadership term, with that term's resources."""
+"""Starts tasks when this replica becomes the leader, and stops them when it no longer leads.
+
+That period is a *term*. The tasks get an API client that refuses to write once the term is over.
+"""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

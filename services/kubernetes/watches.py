@@ -30,7 +30,7 @@ class Watches:
         self, resource: Resource, read: Callable[[Raw], T | None], *, metadata_only: bool = False
     ) -> Reflector[T]:
         """Create the reflector of a kind. Each kind may be registered only once."""
-        assert resource.plural not in self._reflectors, f"{resource.plural} are watched once"
+        assert resource.plural not in self._reflectors, f"{resource.plural} are already being watched"
         found = self._reflectors[resource.plural] = Reflector(self._client, resource, read, metadata_only=metadata_only)
         metrics, kind = self._metrics, resource.kind
         metrics.gauge(

@@ -1,7 +1,8 @@
 """The loadbalancer component: stores Services, allocates their addresses, and computes backends.
 
-It writes the tables services, backends, announcements and conditions. All state is in etcd, so any
-number of replicas can run, and each can be killed at any time.
+It publishes four tables on NATS: ``services``, ``backends``, ``announcements`` (each node's L2 and
+BGP configuration) and ``conditions`` (the status of objects). All state is in etcd, so any number
+of replicas can run, and each can be killed at any time.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,8 @@
-"""Watches etcd, as the only writer of the loadbalancer's cache and tables.
+"""Watches etcd, and updates the Services and backends that the loadbalancer component publishes.
 
-Both the informer and the planning of a change yield to the event loop during large steps, so they
-run under mutual exclusion.
+No other task writes the component's cache. A large update yields to the event loop, and so does the
+validation of a large request. A lock keeps the two apart, so that a request never sees a
+half-updated cache.
 """
 
 import asyncio
@@ -77,7 +78,7 @@ class Informer:
         if now <= self.publishers[0].changelog.heads.start or not await self._reaches(now, WATCH_SECONDS):
             now = await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b"")
             if not await self._reaches(now, REACH_SECONDS):
-                raise Unavailable(Role.LOADBALANCER, f"it has not received etcd revision {now} yet")
+                raise Unavailable(Role.LOADBALANCER, f"this replica has not received etcd revision {now} yet")
         return self.revision
 
     async def _reaches(self, revision: int, seconds: float) -> bool:

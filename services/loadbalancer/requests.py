@@ -1,4 +1,4 @@
-"""Request handlers that change and return load-balancing objects and backend state overrides."""
+"""Handles requests to read or change Services and related objects, or a backend's state."""
 
 import asyncio
 import time

@@ -1,7 +1,8 @@
-"""Deletes the state overrides of removed backends, and retries Services that lack an address.
+"""Background maintenance of Services, on the leader of the loadbalancer component.
 
-The leader runs this in the background. Concurrent runs are safe, because each write is conditional
-on the state that it was planned from.
+It retries the allocation for Services that still lack an address. It also deletes the state
+overrides of backends that no longer exist. Concurrent runs are safe, because a write succeeds only
+if the data that it is based on is unchanged.
 """
 
 import logging
@@ -49,7 +50,11 @@ class Upkeep:
                     await self.store.change(partial(plan_objects, self.config, {}), cause)
                     tried = now
             except (Refused, KvstoreError) as error:
-                log.warning("failed to clean up backend marks or allocate pending Services, will retry: %s", error)
+                log.warning(
+                    "failed to delete the state overrides of removed backends, "
+                    "or to allocate addresses to pending Services, will retry: %s",
+                    error,
+                )
             await wait_for_beat(ROUND_SECONDS)
 
     async def _collect_marks(self) -> None:

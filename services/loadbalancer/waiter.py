@@ -1,4 +1,4 @@
-"""Lets clients wait until every node has programmed a revision of the Services.
+"""Lets clients wait until every node has programmed a given change of Services.
 
 Nodes are polled only while a client waits. At most one request per node is in flight, and all
 waiting clients share its response. All nodes are asked at once, so hung agents delay no others.
@@ -72,7 +72,9 @@ class Waiter:
                 if (now := await self._informer.catch_up()) >= revision:
                     return revision or now
             except Unavailable as error:
-                log.info("failed to catch up with etcd during a wait, will retry: %s", error)
+                log.info(
+                    "failed to catch up with etcd while a client waits for a Service change, will retry: %s", error
+                )
             await asyncio.sleep(PAUSE_SECONDS)
 
     @contextmanager
@@ -106,7 +108,7 @@ class Waiter:
         def record(node: NodeName, answer: ServicesInForce | Failure) -> None:
             self._asked.discard(node)
             if isinstance(answer, Failure):
-                log.debug("failed to get the programmed Service revision of node %s: %s", node, answer)
+                log.debug("failed to ask node %s which Service changes it has programmed: %s", node, answer)
             elif answer.complete:
                 self._answers[node] = revision, answer
                 self._answered.notify()

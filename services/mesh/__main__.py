@@ -1,7 +1,7 @@
 """The mesh component: exports this cluster's state and imports that of others (docs/mesh.md).
 
-It writes the tables clusters and remote-nodes. All state is in etcd, so any number of replicas can
-run, and each can be killed at any time.
+It publishes the tables ``clusters`` and ``remote-nodes`` on NATS. All state is in etcd, so any
+number of replicas can run, and each can be killed at any time.
 """
 
 from typing import NoReturn

@@ -1,4 +1,7 @@
-"""The mesh component's etcd cache: the local cluster, its connections, and the imported rows."""
+"""The mesh component's in-memory copy of the local etcd.
+
+It holds this cluster's state, the list of connected clusters, and the data imported from them.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain

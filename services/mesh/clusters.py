@@ -1,6 +1,7 @@
-"""Maintains the rows of the clusters and remote-nodes tables. No I/O.
+"""Maintains the lists of remote clusters and their nodes that agents receive. No I/O.
 
-A cluster's row is published only if it has changed, because every agent receives the update.
+These are the tables ``clusters`` and ``remote-nodes``. A cluster's entry is published only if it
+has changed, because every agent receives the update.
 """
 
 from collections import Counter

@@ -1,7 +1,8 @@
 """Handles requests to connect and disconnect remote clusters, on any replica.
 
-A connection is written only if the other connections, the pools and the numbering are unchanged
-since validation. One of two conflicting requests is therefore rejected, even on different replicas.
+A new cluster is validated against the clusters that are already connected, the local pod address
+pools and the local cluster ID. It is stored only if none of those has changed in the meantime. If
+two requests conflict, one is therefore rejected, even if different replicas handle them.
 """
 
 import asyncio

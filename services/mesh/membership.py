@@ -82,7 +82,8 @@ def _describe_outside(claims: Membership, outside: Collection[Identity]) -> str:
     numbers = claims.numbering.numbers
     return (
         f"cluster {claims.name} has identities outside of {numbers[0]} to {numbers[-1]}, the range of its ID "
-        f"({len(outside):,} in all, such as {min(outside)}); wait until its identity component has renumbered its pods"
+        f"({len(outside):,} in all, such as {min(outside)}); "
+        "wait until its identity component has moved all pods to identities in that range"
     )
 
 

@@ -1,4 +1,4 @@
-"""Deletes all stored data of a remote cluster in one etcd revision."""
+"""Atomically deletes all data about a remote cluster from the local etcd."""
 
 from cilia.contracts.keys import Keys
 from cilia.kvstore import Op, delete, delete_prefix

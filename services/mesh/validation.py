@@ -1,4 +1,7 @@
-"""Validates connect and disconnect requests. No I/O. Error messages never include secrets."""
+"""Validates requests to connect or disconnect a remote cluster. No I/O.
+
+Error messages never include secrets.
+"""
 
 import re
 from typing import Final

@@ -1,6 +1,6 @@
 """The operator component: detects cluster-wide problems that no single component can see.
 
-It compares the other components' state and writes warnings to the findings table, which
+It compares the other components' state and publishes warnings (the table ``findings``), which
 ``cilia status`` prints. It changes nothing else, because each component garbage-collects its own
 data. All state is in etcd, so any number of replicas can run.
 """

@@ -1,6 +1,6 @@
 """Caches the nodes, pools and policies that the operator checks, and its stored warnings.
 
-It has one writer and does no I/O.
+Only one task updates this cache. No I/O.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
 """Computes the operator's warnings (*findings*) from the state of several components. No I/O.
 
-The text contains no values that change over time, such as the time left, so that a lasting finding
-is written only once.
+A warning's text contains no values that change over time, such as the time left. A lasting warning
+is therefore written to etcd only once.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -1,4 +1,7 @@
-"""Periodically checks the cluster and stores the findings, on the operator's leader."""
+"""Periodically checks the cluster for problems, and stores warnings for ``cilia status``.
+
+Only the leader of the operator component does this.
+"""
 
 import asyncio
 import logging

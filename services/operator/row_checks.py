@@ -1,4 +1,7 @@
-"""Runs the operator's checks of address blocks and policies in a thread, and caches the results."""
+"""Finds inconsistent pod address blocks and unreadable policies, for the operator's warnings.
+
+The checks run in a thread, and their results are cached.
+"""
 
 import asyncio
 

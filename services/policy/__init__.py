@@ -1,1 +1,1 @@
-"""The policy component, which stores policies and resolves them once for the whole cluster."""
+"""The policy component, which stores policies and computes all nodes' policy map entries."""

@@ -1,4 +1,7 @@
-"""The policy component: stores network policies and resolves them once for the whole cluster."""
+"""Entry point of the policy component, which stores network policies.
+
+It resolves their selectors to identities once for the whole cluster, so agents do not have to.
+"""
 
 from ipaddress import ip_network
 from typing import NoReturn

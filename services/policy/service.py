@@ -1,8 +1,8 @@
 """Assembles the policy component around a policy engine and a policy parser.
 
-The component publishes two tables: ``policies`` with the documents, and ``resolved`` with the
-policy map entries. All state is in etcd, so any number of replicas can run, and each can be killed
-at any time.
+The component publishes two tables on NATS: ``policies`` with the documents, and ``resolved`` with
+the policy map entries. All state is in etcd, so any number of replicas can run, and each can be
+killed at any time.
 """
 
 import time
@@ -125,8 +125,14 @@ def _measure(metrics: Metrics, informer: PolicyInformer) -> None:
     policies, resolved = informer.policies, informer.resolved
     metrics.gauges("cilium_policy", "policies stored", lambda: [({}, len(policies.changelog.rows.get(ONE_SHARD, {})))])
     metrics.gauge(
-        "policy_subjects", "subject identities with resolved policy", lambda: len(informer.resolver.current().subjects)
+        "policy_subjects",
+        "identities for which policy map entries are computed",
+        lambda: len(informer.resolver.current().subjects),
     )
-    metrics.gauge("policy_resolved_revision", "latest resolved revision", lambda: resolved.changelog.sequence)
+    metrics.gauge(
+        "policy_resolved_revision",
+        "latest etcd revision for which policy map entries are computed",
+        lambda: resolved.changelog.sequence,
+    )
     measure_unreadable(metrics, informer.unreadable)
     metrics.count("policy", informer.resolver.counters)

@@ -1,7 +1,9 @@
-"""The recorder component: stores the cluster's distinct flows, and evaluates shadow policies.
+"""The recorder component: stores a summary of the cluster's flows, for testing policies on them.
+
+It also evaluates shadow policies, which report verdicts without being enforced.
 
 The flows are in etcd, so a replica can be killed at any time. Another replica continues from the
-stored state, and agents resend unacknowledged batches.
+stored state, and agents resend the flows that were not acknowledged.
 """
 
 import asyncio

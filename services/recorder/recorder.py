@@ -1,4 +1,6 @@
-"""Stores the flows that agents report, serves queries, and evaluates shadow policies.
+"""Stores the flows that agents report, and serves queries for them.
+
+It also evaluates the flows against shadow policies, which are stored but not enforced.
 
 Only the leader records, so there is one writer. A new leader loads the flows from etcd.
 """

@@ -1,6 +1,6 @@
 """Evaluates flows against shadow policies, which report verdicts without being enforced.
 
-It tracks the policies table, and the Services in etcd that those policies refer to.
+It tracks the stored policies, and the Services in etcd that those policies refer to.
 """
 
 import asyncio

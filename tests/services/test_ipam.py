@@ -114,7 +114,7 @@ async def test_addresses_that_make_no_sense_are_refused(stage: Stage) -> None:
         node = await register(stage.bus, "n1")
         with pytest.raises(Refused, match=r"addresses: '192\.0\.2'"):
             await tell(stage, node, "192.0.2.1", "192.0.2")
-        with pytest.raises(Refused, match="at most 64 are allowed"):
+        with pytest.raises(Refused, match="at most 64 addresses are allowed"):
             await tell(stage, node, *(f"192.0.2.{each}" for each in range(65)))
         with pytest.raises(Refused, match="not_found"):
             await tell(stage, structs.replace(node, incarnation=Incarnation(1)), "192.0.2.1")

@@ -1,4 +1,6 @@
-"""Runs an SQLite database in its own thread, and tolerates a full, slow, damaged or wiped disk.
+"""Runs each SQLite database of the flow and policy history in its own thread.
+
+The hubble component keeps running if the disk is full, slow, damaged or wiped.
 
 Rows are passed in bulk as one JSON value (``json_each``, ``json_group_array``), because sqlite3
 releases the GIL for each row, and reacquiring it from a busy event loop takes 5 ms.

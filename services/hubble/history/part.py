@@ -1,4 +1,4 @@
-"""Connects the history's loops, request handlers and metrics to the hubble component."""
+"""Plugs the flow and policy history into the hubble component: tasks, handlers and metrics."""
 
 import asyncio
 import time

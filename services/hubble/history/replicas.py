@@ -1,9 +1,9 @@
-"""Answers a history request with the help of the other replicas.
+"""Answers queries for past flows and policies from the data of all hubble replicas.
 
-Replicas record independently, and the bus can deliver any request or page to any of them. Each
-replica therefore announces its time ranges. Only hubble may use the NATS subjects involved.
-
-Flows are merged from all replicas. A timeline request goes to the replica that covers its time.
+Each replica records its own history, but NATS can deliver a query to any replica. The replicas
+therefore announce which periods they have recorded, on NATS subjects that only they may use. A
+query for flows merges the results of all replicas. A query for past policies or endpoints is
+forwarded to the replica that recorded the requested time.
 """
 
 import asyncio
@@ -83,7 +83,7 @@ class Replicas:
         with suppress(msgspec.DecodeError):
             coverage, valid = msgspec.json.decode(message.data, type=Coverage), self._valid()
             if coverage.replica not in (self._name, *valid):
-                log.info("found another replica that records history")
+                log.info("found another replica that records history; queries will include its data")
                 self._joined.set()
             self._heard = valid | {coverage.replica: (time.monotonic() + VALID_SECONDS, coverage)}
 
@@ -100,7 +100,9 @@ class Replicas:
             except (Refused, Unavailable) as error:
                 if isinstance(error, Refused) and error.problem.code is not ProblemCode.UNAVAILABLE:
                     raise
-                log.debug("failed to query a replica that has more history: %s", error)
+                log.debug(
+                    "failed to query a hubble replica that has more history, so another replica answers: %s", error
+                )
         return await self._own[call][1](request)
 
     async def _merge_flows(self, request: RecallFlows) -> RecalledFlows:
@@ -118,7 +120,9 @@ class Replicas:
         if pages := [each for each in results if isinstance(each, RecalledFlows)]:
             return merge_pages(request, pages)
         raise (
-            Unavailable("history", "no replica responded in time") if isinstance(errors[0], TimeoutError) else errors[0]
+            Unavailable("history", "no hubble replica responded in time")
+            if isinstance(errors[0], TimeoutError)
+            else errors[0]
         )
 
     async def _recall_from(self, coverage: Coverage, request: RecallFlows, timeout: float) -> RecalledFlows:

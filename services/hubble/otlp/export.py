@@ -46,7 +46,9 @@ class ExportCounters:
     exported: int = counter("flows accepted by the OTLP collector")
     failed: int = counter("flows that the OTLP collector rejected or did not acknowledge")
     lost: int = counter("flows lost before export because a buffer was full or the rate limit was exceeded")
-    refusals: int = counter("flow streams for the OTLP export that an agent refused at its stream limit")
+    refusals: int = counter(
+        "times that an agent refused to send flows to the OTLP export because it had too many subscribers"
+    )
 
 
 class FlowExport:

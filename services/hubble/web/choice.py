@@ -1,4 +1,4 @@
-"""Parses the flow selection in the page's URL: ``cilia observe`` filters and a time."""
+"""Parses the web page's URL, which selects flows by ``cilia observe`` filters and a time."""
 
 import argparse
 import shlex

@@ -1,4 +1,4 @@
-"""Joins the flows that two nodes report for one connection, so that it takes one row. No I/O.
+"""Merges two nodes' flows for the same connection into one row of the web page's table. No I/O.
 
 The client's node knows the egress verdict and the Service. The server's node knows the ingress
 verdict. Both report the same addresses and ports, because flows are reported after DNAT.

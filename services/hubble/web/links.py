@@ -1,4 +1,7 @@
-"""Aggregates recorded and individual flows into the edges of a viewer's service map. No I/O."""
+"""Aggregates flows into the edges of the service map on the web page. No I/O.
+
+The input is both individual flows and the recorder component's summary of earlier flows.
+"""
 
 import time
 from collections import Counter

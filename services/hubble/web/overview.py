@@ -1,4 +1,4 @@
-"""Collects the cluster status that ``cilia status`` shows, once for all viewers."""
+"""Collects the data of ``cilia status`` for the web page, once for all connected browsers."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Formats flows as rows of the page's table, with the same wording as the CLI. No I/O."""
+"""Formats flows as rows of the web page's table, with the same wording as the CLI. No I/O."""
 
 from collections.abc import Sequence
 from typing import Final

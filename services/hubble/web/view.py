@@ -30,7 +30,7 @@ PERIODS: Final = 5
 """Number of record intervals over which traffic volumes are averaged."""
 _PROBLEMS: Final = {
     NodeState.UNAVAILABLE: "the agent does not respond",
-    NodeState.BUSY: "the agent has too many observers",
+    NodeState.BUSY: "the agent already streams flows to too many clients",
 }
 
 

@@ -1,4 +1,4 @@
-"""Caches the cluster's WireGuard encryption plan, and indexes the nodes' public keys. No I/O."""
+"""Caches the cluster's current and desired WireGuard state, and nodes' public keys. No I/O."""
 
 import msgspec
 
@@ -16,7 +16,7 @@ def read_plan(value: bytes) -> Plan:
         ValueError: The value is not a plan. Without a step, any JSON object would decode as OFF.
     """
     if "step" not in msgspec.json.decode(value, type=dict[str, msgspec.Raw]):
-        raise ValueError("it has no field 'step'")
+        raise ValueError("the stored encryption state has no field 'step'")
     return msgspec.json.decode(value, type=Plan)
 
 

@@ -1,11 +1,13 @@
 """Enables or disables WireGuard encryption, or rotates its keys, one cluster-wide step at a time.
 
-The *plan* in etcd holds the current step and the target. This loop runs on the ipam leader. It
-advances the plan when the nodes have acknowledged a step, and reports the nodes that it waits for.
+A record in etcd, the *plan*, holds the desired encryption state and the current step towards it.
+The leader of the ipam component starts the next step when the nodes have acknowledged the current
+one, and reports which nodes it is waiting for. Acknowledgements are kept in memory, so a new leader
+polls the agents again.
 
-Acknowledgements are kept in memory, so a new leader polls the agents again. The loop reads the plan
-and the nodes from the same cache. A node that is missing there registered after the plan was
-written, and received that plan with its registration.
+A new node cannot miss a step, because the plan and the node list come from the same cache. A node
+that is not in the cache yet registered after the plan was written, and received the plan when it
+registered.
 """
 
 import asyncio
@@ -67,7 +69,7 @@ class EncryptionLeader:
                     try:
                         must_retry = await self._reconcile(poller)
                     except (Unavailable, Refused) as error:
-                        log.warning("failed to update the encryption plan, will retry: %s", error)
+                        log.warning("failed to update the cluster's encryption state, will retry: %s", error)
                         must_retry = True
                     await self.cache.encryption.changed.wait(RETRY_SECONDS if must_retry else None)
                     await asyncio.sleep(BATCH_SECONDS)
@@ -132,7 +134,9 @@ class EncryptionLeader:
             return bool(self._blockers)  # the cache does not watch the keys of remote nodes
         is_written = await self.store.write(plan, revision, self.leader_fence)
         if is_written and plan.step != stored.step:
-            log.info("encryption: starting phase %s, key step %d", plan.step.phase, plan.step.key_step)
+            log.info(
+                "encryption: starting phase %s on all nodes (key rotation step %d)", plan.step.phase, plan.step.key_step
+            )
         return not is_written
 
     async def _decide(self, stored: Plan, lagging: Mapping[NodeName, str]) -> tuple[Plan, list[Straggler]]:
@@ -170,4 +174,7 @@ class EncryptionLeader:
 def _skip_warnings(plan: Plan) -> Iterator[str]:
     if plan.skipped:
         more = f" and {len(plan.skipped) - MAX_NAMES} more" if len(plan.skipped) > MAX_NAMES else ""
-        yield f"skipped {', '.join(plan.skipped[:MAX_NAMES])}{more}: their pods may be unreachable until they catch up"
+        yield (
+            f"the change of encryption skipped {', '.join(plan.skipped[:MAX_NAMES])}{more}: "
+            "their pods may be unreachable until they catch up"
+        )

@@ -1,7 +1,7 @@
 """Coordinates changes of encryption between the clusters of a mesh. No I/O.
 
-A cluster takes its next step only if its nodes can then still exchange traffic with the nodes of
-the connected clusters.
+Encryption is enabled, disabled or rekeyed in several steps. A cluster takes its next step only if
+its nodes can then still exchange traffic with the nodes of the connected clusters.
 """
 
 from collections.abc import Iterator, Mapping
@@ -80,6 +80,6 @@ def _reason(plan: Plan, name: str, remote: Progress) -> str:
     if remote.is_enabled != is_enabled:
         return f"{'enable' if is_enabled else 'disable'} encryption in cluster {name}"
     return (
-        f"it last reported phase {remote.previous.phase} and key step {remote.key_step}; "
+        f"it last reported phase {remote.previous.phase} and key rotation step {remote.key_step}; "
         f"check 'cilia mesh status' here and 'cilia encrypt status' in cluster {name}"
     )

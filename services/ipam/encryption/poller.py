@@ -1,4 +1,4 @@
-"""Sends agents requests to apply the current encryption plan, until each has acknowledged it."""
+"""Asks each agent to apply the cluster's current WireGuard state, until the agent confirms."""
 
 import asyncio
 from collections.abc import Set
@@ -19,7 +19,7 @@ FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 2.0
 MAX_SKIPPED_PAUSE_SECONDS: Final = 10.0
 MAX_REASON_LENGTH: Final = 500
-PENDING: Final = "it has not applied the step yet"
+PENDING: Final = "its agent has not applied the current encryption step yet"
 
 
 class Poller:
@@ -58,7 +58,7 @@ class Poller:
                 except Unavailable as error:
                     reason, is_slow = f"its agent does not respond: {error.reason}", True
                 except (Refused, ValueError) as error:
-                    reason = f"its agent failed to apply the step: {error}"
+                    reason = f"its agent failed to apply the current encryption step: {error}"
             if not reason:
                 break
             self.lagging[name] = reason[:MAX_REASON_LENGTH]

@@ -1,4 +1,7 @@
-"""The encryption calls that every replica serves: a node's keys, and a user's changes."""
+"""Handles requests to publish a node's WireGuard keys, or to change the cluster's encryption.
+
+Any replica of the ipam component can handle them.
+"""
 
 from dataclasses import dataclass
 
@@ -48,7 +51,7 @@ class EncryptionRequests:
         for _ in range(ATTEMPTS):
             if (plan := await self._try_change(request)) is not None:
                 return plan
-        raise TooContended("change the encryption plan", ATTEMPTS)
+        raise TooContended("change the cluster's encryption state", ATTEMPTS)
 
     def _with_keys(self, row: Node, keys: tuple[WireguardKey, ...]) -> Node:
         since_ns, now_ns = {key.public_key: key.since_ns for key in row.wireguard}, self.store.stamp().now_ns
@@ -63,10 +66,13 @@ class EncryptionRequests:
         cache = self.grants.cache
         for other in cache.encryption.holders.get(public_key, ()):
             if other != row.name:
-                raise _conflict("public_key", public_key, f"node {other!r} already has this key")
+                raise _conflict("public_key", public_key, f"node {other!r} already has this WireGuard key")
         for other in cache.encryption.holders.get(row.ipv4, ()):
             if other != row.name and other not in cache.stale:
-                text = f"node {other!r} already has a key for this address; if it is gone: cilia node delete {other}"
+                text = (
+                    f"node {other!r} already has a WireGuard key for this address; "
+                    f"if that node is gone, run: cilia node delete {other}"
+                )
                 raise _conflict("ipv4", row.ipv4, text)
 
     async def _check(self, request: ChangeEncryption) -> None:
@@ -74,7 +80,10 @@ class EncryptionRequests:
             if request.phase not in (Phase.OFF, Phase.STRICT, Phase.NODES_STRICT):
                 raise BadField("phase", request.phase.value, "must be off, strict or nodes-strict")
             if self.settings.phase not in (None, request.phase):
-                text = f"ipam's setting encryption is {self.settings.mode!r}; change it, or set it to 'keep'"
+                text = (
+                    f"the ipam component's setting encryption is {self.settings.mode!r}; "
+                    "change that setting, or set it to 'keep' to control encryption with 'cilia encrypt'"
+                )
                 raise _conflict("phase", request.phase.value, text)
         for name in request.skip:
             if not await self._exists(name):
@@ -118,7 +127,11 @@ def _changed(stored: Plan, request: ChangeEncryption, stamp: steps.Stamp) -> Pla
         raise _conflict("rotate", "true", "encryption is disabled, so there are no keys to rotate")
     plan = steps.with_target(stored, phase, rotate=request.rotate)
     if plan.is_settled and (names := set(request.skip) - set(plan.skipped)):
-        raise _conflict("skip", min(names), "no change of encryption is in progress; start the change first")
+        raise _conflict(
+            "skip",
+            min(names),
+            "no change of encryption is in progress, so there is nothing to skip; start the change first",
+        )
     if stored.is_settled and not plan.is_settled:
         plan = replace(plan, changed_ns=stamp.now_ns)
     return steps.with_skipped(plan, request.skip, stamp)

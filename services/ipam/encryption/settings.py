@@ -1,4 +1,4 @@
-"""Applies ipam's encryption settings (mode and ports) to the cluster's stored encryption plan."""
+"""Applies the configured encryption mode and ports to the cluster's WireGuard state in etcd."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -33,7 +33,10 @@ class Settings:
         """
         ports = sorted({*config.encryption_exempt_ports, *_control_plane_ports(config)})
         if len(ports) > MAX_EXEMPT_PORTS:
-            reason = f"with those of NATS and etcd these are {len(ports)} ports; at most {MAX_EXEMPT_PORTS} are allowed"
+            reason = (
+                f"{len(ports)} ports would be exempt from encryption, "
+                f"including those of NATS and etcd; at most {MAX_EXEMPT_PORTS} are allowed"
+            )
             value = config.encryption_exempt_ports
             raise BadConfig("encryption_exempt_ports", value, source="configuration", reason=reason)
         return cls(config.encryption, config.wireguard_port, tuple(ports))
@@ -59,7 +62,7 @@ class Settings:
         """Describe the settings that cannot take effect."""
         if plan.step.phase is not Phase.OFF and plan.port != self.port:
             yield (
-                f"ipam's setting wireguard_port is {self.port}, but the cluster keeps port {plan.port} "
+                f"the ipam component's setting wireguard_port is {self.port}, but the cluster keeps port {plan.port} "
                 "until encryption is disabled and enabled again"
             )
 

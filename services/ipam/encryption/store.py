@@ -1,4 +1,8 @@
-"""Reads and writes the encryption plan in etcd, and reads the keys that a step depends on."""
+"""Reads and writes the cluster's current and desired WireGuard state (the *plan*) in etcd.
+
+It also checks that all nodes have published a new public key before the cluster relies on those
+keys.
+"""
 
 import logging
 import secrets
@@ -26,7 +30,7 @@ class UnreadablePlan(Unavailable):
 
     def __init__(self, key: str, revision: int) -> None:
         advice = "replace it with 'cilia encrypt enable' or 'cilia encrypt disable'"
-        super().__init__("the encryption plan", f"etcd key {key} is unreadable; {advice}")
+        super().__init__("the cluster's encryption state", f"etcd key {key} is unreadable; {advice}")
         self.revision = revision
 
 
@@ -82,7 +86,7 @@ class PlanStore:
         try:
             plan, revision = await self.read()
         except UnreadablePlan as error:
-            log.warning("failed to apply the setting encryption: %s", error)
+            log.warning("failed to apply the configured encryption mode: %s", error)
             return
         wanted = settings.apply(plan, self.stamp())
         if wanted.step.phase is not wanted.target.phase:
@@ -101,5 +105,5 @@ class PlanStore:
                     continue
                 revisions[cluster] = max(revisions.get(cluster, 0), record.mod_revision)
                 if node.name not in skipped and all(key.slot != slot for key in node.wireguard):
-                    missing[node.name] = "it has not published its new key"
+                    missing[node.name] = "it has not published its new WireGuard key"
         return PublishedKeys(tuple(revisions.items()), [Straggler(*each) for each in missing.items()])

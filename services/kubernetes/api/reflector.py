@@ -1,10 +1,12 @@
 """Lists and then watches one resource kind, like client-go's reflector.
 
-A watch resumes from the last resource version received, including bookmarks. The kind is listed
-again if that version has expired, or if the server may have changed. A server that was unreachable
-may have been restored from a backup, and would send no events until it reached that version. A list
-is applied as a diff: unchanged objects trigger nothing, and missing ones are removed after the last
-page.
+A watch resumes from the last resource version received, including bookmarks. All objects are listed
+again if that version has expired, or if the API server may have changed. For example, a server that
+was unreachable may have been restored from a backup. A resumed watch would then miss all events
+until the server reached that resource version again.
+
+A new list is compared with the cache. Unchanged objects trigger nothing, and missing objects are
+removed after the last page.
 """
 
 import asyncio

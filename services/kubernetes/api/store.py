@@ -1,4 +1,7 @@
-"""Caches the relevant fields of one kind's objects, and notifies listeners of changes. No I/O."""
+"""Caches the Kubernetes objects of one kind, and notifies listeners of changes. No I/O.
+
+Only the fields that Cilia uses are kept.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

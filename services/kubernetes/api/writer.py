@@ -1,8 +1,9 @@
 """Writes Kubernetes objects while this replica is the leader.
 
-The API server cannot check Cilia's election, so a write is sent only while the lease is valid by
-the local clock. A write that depends on an object's content includes its ``resourceVersion``, so
-that a delayed request cannot overwrite a later leader's change.
+The API server cannot check which replica is Cilia's leader. A write is therefore sent only while
+this replica's leader lease is valid according to its own clock. A write that depends on an object's
+content includes its ``resourceVersion``, so that a delayed request cannot overwrite a later
+leader's change.
 """
 
 from collections.abc import Callable

@@ -1,12 +1,12 @@
 """Helpers for building structural CRD schemas that never drop a field silently.
 
-The API server prunes unknown fields, and reports that only on request. A typo such as ``egres:``
-would thus change a policy's meaning. Every mapping here therefore preserves unknown fields, and
-rejects them by limiting the field count to that of the known fields. Anything that passes this
-check reaches Cilia's parser unchanged.
+The API server normally drops unknown fields, and reports that only on request. A typo such as
+``egres:`` would thus change a policy's meaning. These schemas therefore make the server keep
+unknown fields, and reject an object whose field count exceeds that of the known fields. Anything
+that passes this check reaches Cilia's parser unchanged.
 
-CEL rules give readable errors, but the server accepts them only where the enclosing lists are
-short. OpenAPI checks work anywhere.
+There are two ways to write such a check. CEL rules give readable errors, but the server accepts
+them only where the enclosing lists are short. OpenAPI constraints work anywhere.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

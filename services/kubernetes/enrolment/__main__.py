@@ -1,4 +1,4 @@
-"""Entry point of the certificate issuer."""
+"""Entry point of the issuer, which creates and renews Cilia's certificates on Kubernetes."""
 
 from signal import SIGINT, SIGTERM
 

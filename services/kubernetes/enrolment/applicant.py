@@ -1,7 +1,8 @@
-"""The applicant runs beside an agent and keeps the node's certificate current.
+"""Obtains and renews a node's TLS certificate. This process runs next to each agent.
 
-It sends the certificate to an issuer and stores any replacement, which the agent reads at its next
-TLS handshake. The files stay on the node, so an agent can restart while no issuer is available.
+It sends the current certificate to Cilia's certificate issuer, and stores the replacement if it
+gets one. The agent reads the new files at its next TLS handshake. The files stay on the node, so an
+agent can restart while no issuer is available.
 """
 
 import asyncio
@@ -71,9 +72,9 @@ def apply(config: Config, issuer: str) -> None:
         if answer.status == HTTPStatus.OK:
             _keep(config.directory, msgspec.json.decode(body, type=dict[str, bytes]))
         elif answer.status != HTTPStatus.NO_CONTENT:
-            raise Unavailable(f"the issuer at {issuer}", body.decode(errors="replace"))
+            raise Unavailable(f"the certificate issuer at {issuer}", body.decode(errors="replace"))
     except (OSError, HTTPException) as error:
-        raise Unavailable(f"the issuer at {issuer}", str(error)) from error
+        raise Unavailable(f"the certificate issuer at {issuer}", str(error)) from error
 
 
 def _usable_certificate(config: Config) -> bytes:

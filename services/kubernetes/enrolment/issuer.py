@@ -1,4 +1,7 @@
-"""The issuer's loops, which maintain credentials and the users and permissions of NATS and etcd."""
+"""Background tasks that renew Cilia's certificates, and update access to NATS and etcd.
+
+They run in the certificate issuer, and keep the users and permissions of both servers up to date.
+"""
 
 import asyncio
 import logging
@@ -104,7 +107,7 @@ class Issuer:
             for member in members:
                 if member.is_learner:
                     await etcd.promote(member)
-                    log.info("promoted the etcd member at %s", member.peer_url)
+                    log.info("promoted the etcd member at %s from learner to voting member", member.peer_url)
 
         await self.is_serving.wait()
         async with connect_membership(self._etcd) as etcd:

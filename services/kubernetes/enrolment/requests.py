@@ -1,7 +1,8 @@
 """Handles certificate requests from nodes.
 
-A request does not name its node. The API server reports which node runs the pod whose token is
-presented. If the client's certificate needs no renewal, the API server is not contacted.
+A client cannot choose the node name. It presents its pod's service account token, and the API
+server reports which node runs that pod. If the client's certificate needs no renewal, the API
+server is not contacted.
 """
 
 import asyncio
@@ -108,7 +109,7 @@ class Enrolment:
             raise web.HTTPForbidden(text=f"there is no Node {node}")
         if member.name != node:
             raise web.HTTPForbidden(
-                text=f"Node {node} maps to {member.principal}, which Node {member.name} already uses"
+                text=f"Node {node} would get the certificate name {member.principal}, which Node {member.name} already uses"
             )
         log.info("issued a certificate", extra={"node": node, "to": request.remote})
         files = keyring.signer.issue(member.principal, member.generation, now)
@@ -116,7 +117,7 @@ class Enrolment:
 
     async def _review(self, token: str) -> str:
         if not token.isascii() or not token:
-            raise web.HTTPForbidden(text="the token is missing")
+            raise web.HTTPForbidden(text="the service account token is missing")
         if self._reviews.locked():
             raise web.HTTPTooManyRequests(text="too many concurrent certificate requests; try again")
         spec = {"token": token, "audiences": [AUDIENCE]}

@@ -1,7 +1,7 @@
 """Tracks the existing Kubernetes Nodes, which are the only nodes that may have a certificate.
 
-A certificate's generation is derived from its Node's UID. Deleting a Node therefore revokes its
-certificates, even if a Node with the same name is created later.
+Each certificate carries a value (its *generation*) that is derived from its Node's UID. Deleting a
+Node therefore revokes its certificates, even if a Node with the same name is created later.
 """
 
 import hashlib

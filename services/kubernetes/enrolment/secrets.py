@@ -1,7 +1,7 @@
-"""Creates the installation's missing Secrets, and renews those that are about to expire.
+"""Creates the Kubernetes Secrets with Cilia's certificates, and renews them before they expire.
 
-Issuers may do this concurrently. Each write includes the resource version that was read, so one
-issuer succeeds and the others read again.
+Several replicas of the certificate issuer may do this concurrently. Each write includes the
+resource version that was read, so one issuer succeeds and the others read again.
 """
 
 import logging
@@ -67,7 +67,9 @@ async def keep_secrets(client: Client, config: Config, now: datetime) -> Keyring
     try:
         of_cluster, of_peers = (Issued(keys[f"{name}.crt"], keys[f"{name}.key"]) for name in NAMES)
     except KeyError as error:
-        raise BadConfig("data", error.args[0], source="Secret cilia-authority", reason="the key is missing") from None
+        raise BadConfig(
+            "data", error.args[0], source="Secret cilia-authority", reason="the Secret lacks this entry"
+        ) from None
     signer = Signer(of_cluster, config.hosts, also_trusted=also_trusted(keys, "cluster"))
     peer_signer = Signer(of_peers, config.hosts, is_of_peers=True, also_trusted=also_trusted(keys, "peers"))
     # This is a separate Secret, because a node can read all of a Secret if its pod mounts any part.

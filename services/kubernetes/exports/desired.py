@@ -1,4 +1,4 @@
-"""Converts table rows into CiliumEndpoint, CiliumIdentity and CiliumNode objects. No I/O."""
+"""Builds CiliumEndpoint, CiliumIdentity and CiliumNode objects from Cilia's state. No I/O."""
 
 from collections.abc import Mapping
 from hashlib import blake2b

@@ -1,8 +1,9 @@
-"""Emits Events on pods with denied flows, as a hint in ``kubectl describe``, not a complete log.
+"""Emits Kubernetes Events on pods whose traffic is denied, as a hint in ``kubectl describe``.
 
-The leader samples flows in rounds, as an ordinary observer. It unsubscribes when it reaches a
-round's flow limit, so a flood costs the same on 5,000 nodes as on 50. Events per round are limited
-too, and a pod gets at most one in ten minutes, even across leader changes.
+The Events are not a complete log. The leader periodically subscribes to flows like any other
+client, and unsubscribes after a fixed number. A flood of denials therefore costs the same on 5,000
+nodes as on 50. The number of Events per sample is limited too. A pod gets at most one Event in ten
+minutes, even across leader changes.
 """
 
 import asyncio

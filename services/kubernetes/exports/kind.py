@@ -1,5 +1,6 @@
-"""Reconciles the exported Kubernetes objects of one kind, such as CiliumEndpoint, at a limited
-rate.
+"""Creates, updates and deletes the Kubernetes objects that show Cilia's state in kubectl.
+
+Each instance handles one kind, such as CiliumEndpoint, and writes at a limited rate.
 """
 
 import asyncio

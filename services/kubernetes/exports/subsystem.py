@@ -1,7 +1,7 @@
-"""Keeps CiliumEndpoints, CiliumIdentities and CiliumNodes in sync with the tables, if enabled.
+"""Keeps CiliumEndpoints, CiliumIdentities and CiliumNodes in sync with Cilia's state, if enabled.
 
-Only the leader writes, and only once all tables and lists are complete. Every replica watches the
-existing objects, so a new leader writes only differences.
+Only the leader writes, and only once it has fully loaded both Cilia's state and the Kubernetes
+objects. Every replica watches the existing objects, so a new leader writes only differences.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Computes an object's desired status conditions, and the patch that sets them. No I/O."""
+"""Computes the status conditions of an imported Kubernetes object, as a patch. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -26,7 +26,7 @@ _REASONS: Final = {ProblemCode.CONFLICT: "Conflict", ProblemCode.EXHAUSTED: "NoR
 _WITHOUT_EFFECT: Final = {
     inspection.Condition.UNREADABLE: ("Unreadable", "this Cilia version cannot read the policy, so it fails closed"),
     inspection.Condition.SHADOW: ("Shadow", "it is a shadow policy: its verdicts are reported but not enforced"),
-    inspection.Condition.OFF: ("EnforcementOff", "the enforcement mode is never"),
+    inspection.Condition.OFF: ("EnforcementOff", "no policy is enforced, because the enforcement mode is 'never'"),
     inspection.Condition.AUDITED: (
         "Audited",
         "it is in audit mode: traffic that it would deny is reported and allowed",

@@ -198,7 +198,7 @@ class Importer:
                     if await self._sources.is_unwanted(key):
                         return True
             except Unavailable as error:
-                log.info("failed to confirm the deletion of %s, will retry: %s", key, error)
+                log.info("failed to confirm with the API server that %s was deleted, will retry: %s", key, error)
             self._rounds.retry(key)
             return False
 

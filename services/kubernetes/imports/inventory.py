@@ -1,7 +1,8 @@
 """Watches etcd for the objects that have been imported from Kubernetes.
 
-The importer compares against this inventory instead of remembering what it sent. A new leader
-therefore resends nothing, and changes lost in an etcd restore are sent again.
+The kubernetes component compares the API server's objects with this inventory, instead of
+remembering what it sent. A new leader therefore resends nothing, and changes lost in an etcd
+restore are sent again.
 """
 
 import asyncio
@@ -97,7 +98,9 @@ class Inventory:
             async with asyncio.timeout(REACH_SECONDS):
                 await self._advanced.wait_until(lambda: self.revision >= revision)
         except TimeoutError:
-            raise Unavailable("etcd", f"timed out waiting for the watch to reach revision {revision}") from None
+            raise Unavailable(
+                "etcd", f"timed out waiting for the watch of imported Kubernetes objects to reach revision {revision}"
+            ) from None
 
     async def run(self) -> None:
         """Watch etcd until cancelled.
@@ -108,7 +111,9 @@ class Inventory:
         keys, is_first = self._keys, True
         async for step in replicate(self._etcd, keys.root, (keys.policies, keys.services, keys.allocations)):
             if isinstance(step, Reset) and not is_first:
-                raise Unavailable("etcd", "the watch cannot resume from its last revision")
+                raise Unavailable(
+                    "etcd", "the watch of imported Kubernetes objects cannot resume from its last revision"
+                )
             await self._take(
                 (Event(each, removed=False) for each in step.records) if isinstance(step, Reset) else step.events
             )

@@ -1,7 +1,7 @@
-"""Reduces a Kubernetes object to its status and the document that Cilia stores. No I/O.
+"""Strips a Kubernetes object down to its status and the fields that Cilia stores. No I/O.
 
-The document is exactly the stored text and has only relevant fields. A text comparison therefore
-shows whether an update is needed, and changes to status or third-party annotations cause none.
+The fields are serialised exactly as they are stored in etcd, so a text comparison shows whether the
+stored copy needs an update. Changes to the status or to third-party annotations cause no update.
 """
 
 import json

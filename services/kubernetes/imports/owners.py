@@ -71,7 +71,7 @@ class TermOver(Unavailable):
     """The leader key in etcd no longer belongs to this replica's term."""
 
     def __init__(self, term: Revision) -> None:
-        super().__init__("leadership", f"term {term} has ended")
+        super().__init__("leadership", f"this replica is no longer the leader (its term {term} has ended)")
 
 
 class Client:

@@ -1,4 +1,7 @@
-"""Deduplicating queue of keys that a loop processes in batches, with delayed retries."""
+"""Work queue of Kubernetes objects to import or to poll for status, processed in batches.
+
+An object's key is queued at most once. Failed keys are retried after a delay.
+"""
 
 import asyncio
 import heapq

@@ -1,4 +1,7 @@
-"""The desired state of imports: all watched Kubernetes objects, indexed by their keys in Cilia."""
+"""Caches the Kubernetes objects that Cilia should import, such as policies and Services.
+
+They are indexed by the keys under which Cilia stores them.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping

@@ -1,4 +1,4 @@
-"""Reports the result of each import to Kubernetes, as status conditions and Events.
+"""Reports whether Cilia accepted each Kubernetes object, as status conditions and Events.
 
 It compares against the object's current status, so it writes once per state change and repeats
 nothing after a failover.

@@ -1,4 +1,4 @@
-"""Assembles and runs the import loops for each leadership term."""
+"""Runs the tasks that import Kubernetes objects into Cilia, while this replica is the leader."""
 
 import asyncio
 import logging

@@ -1,8 +1,9 @@
 """Polls the policy component for the number of nodes that enforce each policy.
 
-A new generation is polled immediately, and then with backoff until all nodes have it. Other
-policies are polled round-robin at a fixed rate, because their pods change. A node or pod event
-therefore never triggers a status write directly.
+The result goes into the policy's status in Kubernetes. A changed policy is polled immediately, and
+then with backoff until all nodes enforce it. Other policies are polled in turn at a fixed rate,
+because the pods that they select come and go. A node or pod event therefore never triggers a status
+write directly.
 """
 
 import asyncio

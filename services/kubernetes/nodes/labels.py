@@ -1,4 +1,4 @@
-"""Sends the labels of each Kubernetes Node to ipam, which stores them for node selectors.
+"""Sends each Kubernetes Node's labels to the ipam component, for use by node selectors.
 
 The leader compares the Nodes with etcd instead of remembering what it sent. A new leader therefore
 resends nothing, and labels that were deleted with a node return when the node registers again.

@@ -1,6 +1,7 @@
 """Reconciles Kubernetes Nodes with Cilia's registered nodes, on the leader.
 
-A Node is *marked* if its taint or condition keeps pods off it (:mod:`~.marks`).
+A Node is *marked* if its taint or condition keeps pods off it (:mod:`~.marks`). A node is *stale*
+if its agent has stopped sending heartbeats.
 
 =========  ========  ============================================================================
 Node       in Cilia  action

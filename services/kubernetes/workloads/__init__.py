@@ -1,4 +1,6 @@
-"""Publishes pods, namespaces and nodes as the tables that agents read (cilia.contracts.workloads).
+"""Publishes data about Kubernetes pods, namespaces and nodes to the agents, through NATS.
+
+:mod:`cilia.contracts.workloads` defines the published tables and their rows.
 
 =========  =======================================================================================
 pods       extracts the relevant fields of pods and namespaces; no I/O

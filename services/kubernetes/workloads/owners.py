@@ -1,6 +1,7 @@
-"""Derives a pod's workload from its controller, by Cilium's rules. No I/O.
+"""Finds the workload that a pod belongs to, such as a Deployment, by Cilium's rules. No I/O.
 
-The controller's own owner follows from naming conventions, so ReplicaSets and Jobs need no watch.
+The owner of a pod's ReplicaSet or Job is inferred from naming conventions, so ReplicaSets and Jobs
+need not be watched.
 """
 
 import re

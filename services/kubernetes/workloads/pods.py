@@ -1,7 +1,8 @@
 """Extracts the fields of pods and namespaces that agents need. No I/O.
 
-A pod is about 5 kB of JSON that changes with every container state. The extracted data changes with
-readiness and with the labels, which the pods of one workload share in memory.
+A pod is about 5 kB of JSON that changes with every container state. The extracted fields change
+less often, for example when the pod's readiness or labels change. The pods of one workload share
+one copy of their labels in memory.
 """
 
 import sys

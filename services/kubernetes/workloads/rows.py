@@ -1,4 +1,7 @@
-"""Derives the rows of the workloads table, and finds those that a change affects. No I/O."""
+"""Builds the records about Kubernetes pods that agents receive (table ``workloads``). No I/O.
+
+It also finds the records that must be rebuilt when a Kubernetes object changes.
+"""
 
 import sys
 from collections.abc import Iterable, Mapping

@@ -1,1 +1,4 @@
-"""Derives what each node announces by L2 and BGP, and the conditions of those objects."""
+"""Computes each node's configuration for announcing addresses by L2 (ARP, NDP) and BGP.
+
+It also computes the status conditions of the pools, L2 announcement policies and BGP objects.
+"""

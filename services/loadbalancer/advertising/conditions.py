@@ -1,4 +1,4 @@
-"""Computes the status conditions of pools, L2 policies and BGP objects. No I/O."""
+"""Computes the status conditions of LoadBalancer pools, L2 policies and BGP objects. No I/O."""
 
 from collections.abc import Collection, Iterator
 from heapq import nsmallest
@@ -29,7 +29,10 @@ def of_objects(objects: Objects, matches: Nodes, conflicts: Nodes) -> Iterator[t
         missing = _name_some({each.peer_config for each in config.peerings} - {"", *objects.peer_configs})
         missing = missing and f"there is no CiliumBGPPeerConfig {missing}, so the peers that use it get no session"
         lost = _name_some(conflicts[config.key])
-        lost = lost and f"it has no effect on {lost}, where a CiliumBGPClusterConfig with an earlier name applies"
+        lost = (
+            lost
+            and f"it has no effect on {lost}, where another CiliumBGPClusterConfig wins because its name sorts first"
+        )
         others = _problem("cilium.io/MissingPeerConfigs", missing), _problem("cilium.io/ConflictingClusterConfig", lost)
         yield config.key, (no_node(config.key), *others)
     for name, peer_config in objects.peer_configs.items():
@@ -39,10 +42,21 @@ def of_objects(objects: Objects, matches: Nodes, conflicts: Nodes) -> Iterator[t
         yield peer_config.key, (_problem(IDLE, idle),)
     used = {each.name for pairs in objects.selected.values() for _, each in pairs}
     for name, each in objects.advertisements.items():
-        idle = "; ".join(describe_idle_parts(each)) if name in used else "no CiliumBGPPeerConfig selects its labels"
+        idle = (
+            "; ".join(describe_idle_parts(each))
+            if name in used
+            else "no CiliumBGPPeerConfig selects this advertisement's labels"
+        )
         yield each.key, (_problem(IDLE, idle),)
     for override in objects.overrides.values():
-        yield override.key, (no_node(override.key, "no node of this name has all the instances and peers in it"),)
+        yield (
+            override.key,
+            (
+                no_node(
+                    override.key, "no node of this name has all the BGP instances and peers that this override lists"
+                ),
+            ),
+        )
 
 
 def of_pool(silent: Collection[str], *, has_announcer: bool) -> Condition:
@@ -53,9 +67,9 @@ def of_pool(silent: Collection[str], *, has_announcer: bool) -> Condition:
     """
     if not has_announcer:
         advice = "add a CiliumL2AnnouncementPolicy or BGP objects, or route the pool to the nodes"
-        return Condition(ANNOUNCED, False, "NothingAnnounces", f"nothing announces its addresses; {advice}")
+        return Condition(ANNOUNCED, False, "NothingAnnounces", f"no node announces this pool's addresses; {advice}")
     if silent:
-        return Condition(ANNOUNCED, False, "ServicesLeftOut", f"nothing announces the address of {_name_some(silent)}")
+        return Condition(ANNOUNCED, False, "ServicesLeftOut", f"no node announces the address of {_name_some(silent)}")
     return Condition(ANNOUNCED, True, "Announced")
 
 

@@ -1,6 +1,8 @@
-"""Updates the tables ``announcements`` and ``conditions`` incrementally.
+"""Keeps each node's L2 and BGP configuration, and the related status conditions, up to date.
 
-A changed node or Service costs one row. A changed L2 policy or BGP object recomputes all nodes.
+The results are the tables ``announcements`` and ``conditions``. When a node or Service changes,
+only one row is recomputed. When an L2 announcement policy or a BGP object changes, all nodes are
+recomputed.
 """
 
 from collections import Counter

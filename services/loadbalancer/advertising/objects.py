@@ -1,4 +1,4 @@
-"""Resolves L2 policies and BGP objects into the row of one node. No I/O."""
+"""Computes what one node announces, from the L2 policies and BGP objects for it. No I/O."""
 
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple, TypeVar

@@ -1,4 +1,8 @@
-"""Publishes the tables ``announcements`` and ``conditions`` once the bus permits it."""
+"""Publishes the nodes' L2 and BGP configuration, and objects' status conditions, on NATS.
+
+These are the tables ``announcements`` and ``conditions``. If the NATS permissions do not include
+them yet, publishing waits until ``cilia pki init`` has updated the permissions.
+"""
 
 from typing import Final
 

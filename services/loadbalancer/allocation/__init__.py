@@ -1,1 +1,4 @@
-"""Allocates Service IDs, addresses and ports in an uncommitted draft of the state. No I/O."""
+"""Allocates IDs, addresses and ports to Services. No I/O.
+
+The allocations are tentative until the change that needs them is stored in etcd.
+"""

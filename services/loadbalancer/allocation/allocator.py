@@ -1,7 +1,7 @@
-"""Allocates the addresses and ports for one change, in two passes.
+"""Allocates addresses and ports to the Services in one request, in two passes.
 
 Requested and existing values are reserved first, so that automatic allocation cannot take a value
-that another Service in the same change requests.
+that another Service in the same request asks for.
 """
 
 import zlib
@@ -130,5 +130,5 @@ def _serve_pending(draft: Draft, max_pending: int) -> Steps[None]:
 
 def _free_id(draft: Draft) -> int:
     number = draft.next_free(IDS, ID_SPAN, lambda number: Claim(IDS, number) not in draft.catalog.holders)
-    assert number is not None, "far fewer services are admitted than there are numbers"
+    assert number is not None, "no Service ID is free, although the limit on Services should prevent that"
     return number

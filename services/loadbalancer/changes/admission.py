@@ -1,4 +1,4 @@
-"""Checks that a change fits into the Service maps of every node. No I/O."""
+"""Checks that new or changed Services fit into the BPF maps of every node. No I/O."""
 
 from collections import Counter
 from collections.abc import Mapping

@@ -1,4 +1,8 @@
-"""Plans *marks*, the backend states that users or health checks set, and their cleanup. No I/O."""
+"""Computes the etcd writes that override a backend's state or weight. No I/O.
+
+Users and health checks set these overrides, which the code calls *marks*. This module also finds
+the overrides that are no longer needed.
+"""
 
 from collections.abc import Collection
 from contextlib import suppress
@@ -32,7 +36,7 @@ def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
         wanted = address_at(number_of(wanted))
     members = [each for each in cache.tables.rosters[name] if wanted and wanted in (each.listed.address, each.pod_name)]
     if not members:
-        raise Missing(key, "backend", request.backend, "is not one of its backends")
+        raise Missing(key, "backend", request.backend, "is not one of this Service's backends")
     writes, warnings = {}, set()
     for member in members:
         old, _ = cache.catalog.marks[name].get(member.tag, (UNMARKED, 0))
@@ -42,7 +46,10 @@ def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
         if new != old:
             writes[keys.mark(name, member.tag)] = None if new == UNMARKED else new
         if request.state and SEVERITY(member.listed.state) > SEVERITY(request.state):
-            warnings.add(f"{key}: {wanted} stays {member.listed.state}, because its source lists it in that state")
+            warnings.add(
+                f"{key}: {wanted} stays {member.listed.state}, "
+                "because the pod or object that defines this backend gives it that state"
+            )
         yield
     document = cache.catalog.objects[key].document
     change = PolicyChange(key, ChangeAction.CHANGED if writes else ChangeAction.UNCHANGED, document, document)

@@ -1,4 +1,7 @@
-"""Rejects a CiliumPodIPPool that ipam could not apply, or that overlaps Service addresses."""
+"""Rejects a CiliumPodIPPool that overlaps Service addresses or cannot be used for pods.
+
+The second check covers the conflicts for which the ipam component could not apply the pool.
+"""
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

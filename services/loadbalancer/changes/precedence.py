@@ -1,7 +1,7 @@
-"""Prevents a stream of small changes on other replicas from starving a large change.
+"""Keeps a large change of Services from always losing etcd write conflicts to small changes.
 
-After a transaction conflict, a replica writes a key that asks the others to wait. The key is
-advisory: correct allocation does not depend on it.
+After a transaction conflict, a replica writes an etcd key that asks the other replicas to wait. The
+key is advisory: addresses and ports are allocated correctly even if a replica ignores it.
 """
 
 import asyncio

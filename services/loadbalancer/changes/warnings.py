@@ -1,4 +1,4 @@
-"""Produces warnings about objects that are valid but may be mistakes. No I/O."""
+"""Warns about Services and related objects that are valid but may be mistakes. No I/O."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -56,15 +56,15 @@ def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Ite
             yield f"the Service has no port named {name!r}"
         return
     if service.pending:
-        yield f"it is pending: {service.pending}"
+        yield f"the Service is pending: {service.pending}"
     choices = service.balancing
     if not choices.is_global and (choices.clusters or choices.cluster_affinity is not Affinity.NONE):
-        yield f"it uses no remote-cluster backends: that needs {GLOBAL}: 'true'"
+        yield f"the Service uses no remote-cluster backends, because it lacks the annotation {GLOBAL}: 'true'"
     if previous := cache.tables.services.get(service_of(spec)):
         for address in sorted(
             {*previous.cluster_ips, *previous.balancer_ips} - {*service.cluster_ips, *service.balancer_ips}
         ):
-            yield f"it releases the address {address}"
+            yield f"this change releases the address {address}"
     if spec.selector and not spec.is_imported:
         yield from _of_selector(cache, spec, service)
 

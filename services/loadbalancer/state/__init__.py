@@ -1,1 +1,1 @@
-"""The loadbalancer's in-memory indexes of etcd: objects, allocations, pods and nodes. No I/O."""
+"""In-memory indexes of the Services, allocated addresses, pods and nodes in etcd. No I/O."""

@@ -1,4 +1,7 @@
-"""Decodes etcd values, raising ValueError for data that would later fail here or in an agent."""
+"""Decodes and validates the values that the loadbalancer component reads from etcd.
+
+A bad value raises ValueError immediately, so that it cannot break this component or an agent later.
+"""
 
 import logging
 from typing import NamedTuple
@@ -44,7 +47,7 @@ def read_object(key: str, value: bytes) -> ServiceObject:
     """Read an object, which must be the one that its key names."""
     found = decode(value, type=ServiceObject)
     if found.spec.key != key:
-        raise ValueError(f"it contains a different object, {found.spec.key}")
+        raise ValueError(f"the etcd key contains a different object, {found.spec.key}")
     if isinstance(found.spec, PoolSpec):
         BalancerPool.of(found.spec)
         if label := _find_null_label(found.document):
@@ -104,7 +107,7 @@ def read_endpoint(value: bytes) -> Endpoint:
     found = decode(value, type=Endpoint)
     _check(*filter(None, (found.ipv4, found.ipv6)))
     if any(number >> 32 for number in (found.id, found.identity, *(port for _, _, port in found.named_ports))):
-        raise ValueError("its ID, identity or a port exceeds 32 bits")  # JSON numbers are unbounded
+        raise ValueError("the endpoint's ID, identity or named port exceeds 32 bits")  # JSON numbers are unbounded
     return found
 
 

@@ -1,4 +1,6 @@
-"""Indexes the backends that remote clusters share, and tracks which clusters are draining.
+"""Indexes the Service backends that remote clusters share with this cluster.
+
+It also tracks the remote clusters whose backends are being drained.
 
 The mesh component has already checked that each cluster may share those addresses.
 """
@@ -23,15 +25,15 @@ def read_shared(key: str, value: bytes) -> SharedBackend:
     """
     found, (cluster, _, rest) = decode(value, type=SharedBackend), key.partition("/")
     if not is_label(cluster) or rest != f"{found.service}/{found.address}":
-        raise ValueError(f"its key does not match backend {found.address} of {found.service}")
+        raise ValueError(f"the etcd key does not match backend {found.address} of {found.service}")
     if address_at(number_of(found.address)) != found.address:
         raise ValueError(f"{found.address} is not in canonical form")
     if not all(0 <= number <= 0xFFFF for number in (found.weight, *(port for _, _, port in found.ports))):
-        raise ValueError("a port or the weight exceeds 16 bits")
+        raise ValueError("the remote backend's port or weight is not in the range 0 to 65535")
     if found.pod and not is_subdomain(found.pod):  # it becomes part of the key of a mark
-        raise ValueError("its pod name is invalid")
+        raise ValueError("the remote backend's pod name is invalid")
     if max(len(found.node), len(found.zone)) > MAX_NAME_LENGTH:
-        raise ValueError(f"its node or zone has more than {MAX_NAME_LENGTH} characters")
+        raise ValueError(f"the remote backend's node or zone name has more than {MAX_NAME_LENGTH} characters")
     return found
 
 

@@ -1,8 +1,6 @@
-"""Tracks each address's node, each node's zone, and which node health-checks a backend.
+"""Finds the node and zone of each Service backend, and the node that health-checks it.
 
-A backend depends on its address, the hash of its node's name, and its position on the hash ring of
-checkers. All three are points in one integer space. A node change yields the affected ranges of
-that space.
+When a node changes, this module also reports which backends must be recomputed.
 """
 
 from bisect import bisect_left, insort
@@ -52,7 +50,12 @@ class Site(NamedTuple):
 
 
 class Topology:
-    """Nodes, and which of them are stale."""
+    """Nodes, and which of them are stale.
+
+    A backend depends on three values: its address, the hash of its node's name, and its position on
+    the hash ring that assigns health checks to nodes. All three are mapped into one integer space,
+    so that the backends affected by a node change can be described as ranges of integers.
+    """
 
     def __init__(self) -> None:
         self.sites: dict[str, Site] = {}

@@ -1,1 +1,1 @@
-"""Incrementally derives the services and backends tables from the stored state. No I/O."""
+"""Computes the Services and backends that agents receive, from the objects in etcd. No I/O."""

@@ -1,7 +1,8 @@
 """Keeps the connections of a Kubernetes API server that is shutting down. No I/O.
 
 Unlike a pod, an API server leaves its EndpointSlice without a terminating state, and then finishes
-its requests. It stays an unready backend for as long as the entity ``kube-apiserver`` keeps it.
+its requests. Cilia therefore keeps it as an unready backend, for as long as its address still
+belongs to the policy entity ``kube-apiserver``.
 """
 
 from collections.abc import Collection, Set

@@ -1,8 +1,8 @@
-"""Applies etcd's keys to the loadbalancer's state, and derives the tables from that state.
+"""Caches etcd's load-balancing data, and derives the Services and backends that agents receive.
 
-An undecodable value counts as absent even if an earlier version was valid, because replicas must
-agree regardless of when they started. Its Service is then frozen: nodes keep their last state,
-which a replica may not know.
+A value that cannot be decoded is treated as missing, even if this replica saw a valid version
+earlier. Otherwise, replicas that started at different times would disagree. The affected Service is
+then published as *frozen*, which makes each node keep the version that it already has.
 """
 
 from collections.abc import Callable, Iterable

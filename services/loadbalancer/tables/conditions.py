@@ -21,7 +21,7 @@ def readiness(reason: str, problem: str, remark: str = "") -> Condition:
 def of_pod_pool(spec: PodPoolSpec, space: AddressSpace) -> Condition:
     """Return whether ipam has applied a pod pool."""
     try:
-        pending = "ipam has not applied it yet" if space.changes_for(spec.name, spec) else ""
+        pending = "the ipam component has not applied this pool yet" if space.changes_for(spec.name, spec) else ""
     except PoolConflict as conflict:
         return readiness("Conflict", str(conflict))
     return readiness("Pending", pending, "; ".join(describe_idle_parts(spec)))

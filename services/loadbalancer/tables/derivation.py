@@ -1,7 +1,8 @@
-"""Updates the services and backends tables incrementally.
+"""Recomputes the Services and backends that agents receive, but only the parts that changed.
 
-Events mark data as outdated, and ``settle`` recomputes it. A changed object or mark invalidates the
-entire Service. A changed pod, node or remote backend invalidates only individual addresses.
+Events flag data as outdated, and ``settle`` recomputes it. A whole Service is recomputed when one
+of its objects or backend state overrides changes. When a pod, node or remote backend changes, only
+the affected backend addresses are recomputed.
 """
 
 from bisect import bisect_left, insort
@@ -37,7 +38,7 @@ FROZEN: Final = Service(
     cluster_ips=(),
     has_backends=True,
     pending=(
-        "it can't be read from etcd; until it is applied again or deleted, nodes keep its last state, "
+        "the Service can't be read from etcd; until it is applied again or deleted, nodes keep its last state, "
         "and commands that wait for the nodes time out"
     ),
 )
@@ -226,11 +227,18 @@ class Derivation:
             if spec.service:
                 condition = readiness("NoFrontend", describe_unmatched(spec, row))
             elif owner := self.suspended.get(name):
-                condition = readiness("Conflict", f"it is suspended, because {spec.address} belongs to {owner}")
+                condition = readiness(
+                    "Conflict", f"the redirect is suspended, because {spec.address} belongs to {owner}"
+                )
             else:
                 held = self._catalog.allocations.get(name)
                 row = replace(held.service, is_imported=spec.is_imported) if held else None
-                condition = readiness("Unreadable", "" if held else "its ID cannot be read; apply it again")
+                condition = readiness(
+                    "Unreadable",
+                    ""
+                    if held
+                    else "the ID allocated to this redirect policy cannot be read from etcd; apply the policy again",
+                )
             self.conditions.set(spec.key, condition)
         if row is None or row is FROZEN:
             return row

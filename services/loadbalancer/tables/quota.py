@@ -1,9 +1,11 @@
-"""Limits remote-cluster backends to the spare map capacity, because they bypass admission.
+"""Limits the number of backends from remote clusters, so that they fit into the nodes' BPF maps.
 
-Together with local backends they fill at most half of each map, which leaves the rest for updates.
-If they do not fit, all clusters get the same *limit* per Service and address family: the largest
-power of two that fits. The cluster with the most backends is thus cut first, and cannot displace a
-smaller one. The limit depends only on the current state, because replicas must agree.
+A local Service that does not fit is rejected when it is applied, but remote backends get no such
+check. They are therefore used only until a map is half full, which leaves space for updates.
+
+If they do not all fit, every cluster gets the same limit per Service and address family: the
+largest power of two that fits. The cluster with the most backends is thus cut first, and cannot
+displace a smaller one. The limit depends only on the current state, so all replicas agree on it.
 """
 
 from bisect import bisect_left, insort

@@ -1,4 +1,4 @@
-"""Resolves the ports of a local redirect policy against its Service. No I/O."""
+"""Matches the ports of a CiliumLocalRedirectPolicy to the Service that it redirects. No I/O."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Groups one Service's candidate backends by address, and derives the table row for each."""
+"""Groups a Service's candidate backends by address, and builds the records that agents get."""
 
 from collections.abc import Container, Iterator, Mapping
 from operator import attrgetter

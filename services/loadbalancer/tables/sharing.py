@@ -1,4 +1,4 @@
-"""Summarises the backends of Services by cluster, on request. No I/O."""
+"""Reports how many backends each cluster of a mesh contributes to a Service. No I/O."""
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field

@@ -1,17 +1,7 @@
-"""Writes the export and its sync marker (the *pulse*) to etcd, on the leader.
+"""Writes the state that remote clusters read (the *export*) to the local etcd, on the leader.
 
-A change is written immediately, or in the next transaction if one is in flight. Each transaction
-has three conditions, which ensure that the backlog's view of etcd is correct:
-
-- This replica is the leader.
-- The membership key is the one that this run wrote first. This fences writes of earlier runs.
-- This run's last write and last pulse are present, which detects a restore from a backup. Checking
-  a deletion would not be enough, because the backup may predate the deleted row.
-
-The pulse is written with a transaction that empties the backlog. It is outside the cluster's root
-prefix, so it triggers no local watch. It does advance etcd's revision, which components learn at
-different times, and agents wait for one component to reach another's revision. An occasional write
-under the root therefore brings all components to the same revision.
+A change is written immediately, or in the next transaction if one is in flight. The leader also
+writes a periodic heartbeat (the *pulse*), which shows remote clusters that the export is complete.
 """
 
 import asyncio
@@ -54,12 +44,25 @@ class ExportCounters:
     """Counts of the exporter's work."""
 
     writes: int = counter("records written to or removed from the state exported to other clusters")
-    pulses: int = counter("heartbeats written to mark the export as complete")
+    pulses: int = counter("heartbeats that tell other clusters that this cluster's exported state is complete")
 
 
 @dataclass(kw_only=True, slots=True)
 class Exporter:
     """Writes the export.
+
+    Each transaction has three conditions, which ensure that the queued writes are based on what
+    etcd really contains:
+
+    - This replica is the leader.
+    - The membership key is the one that this run wrote first. This fences writes of earlier runs.
+    - This run's last write and last pulse are present, which detects a restore from a backup.
+      Checking a deletion would not be enough, because the backup may predate the deleted row.
+
+    The pulse is written with a transaction that empties the queue. It is outside the cluster's root
+    prefix, so it triggers no local watch. It does advance etcd's revision, which components learn
+    at different times, and agents wait for one component to reach another's revision. An occasional
+    write under the root therefore brings all components to the same revision.
 
     Attributes:
         revision: Returns the etcd revision that the cache has reached.
@@ -106,7 +109,9 @@ class Exporter:
             due = max(self._started + FIRST_PULSES * self.config.pulse_seconds, clock())
             if last.epoch != pulse.epoch:
                 log.warning(
-                    "etcd was restored: waiting %g s before marking the export as complete", self.config.restore_seconds
+                    "etcd was restored: "
+                    "waiting %g s before telling remote clusters that this cluster's exported state is complete",
+                    self.config.restore_seconds,
                 )
                 due = max(due, clock() + self.config.restore_seconds)
             while self.etcd.history == history and self.is_numbered():
@@ -153,7 +158,10 @@ class Exporter:
         operations = [delete(key) if value is None else put(key, value) for key, value in writes]
         outcome = await self.etcd.txn(Txn((self.leader_fence, *self._fences.values()), operations))
         if not outcome.succeeded:
-            raise Unavailable(Role.MESH, "this replica is no longer the leader, or another writer changed the export")
+            raise Unavailable(
+                Role.MESH,
+                "this replica is no longer the leader, or another writer changed the state exported to remote clusters",
+            )
         if writes[0][0] == self.keys.export.membership:
             self._fences["run"] = unchanged(writes[0][0], outcome.revision)
         key, value = writes[-1]

@@ -1,6 +1,7 @@
-"""Receives Services and backends from the loadbalancer, so that global Services can be exported.
+"""Receives the local Services and backends, to share global Services with remote clusters.
 
-Every replica subscribes to these tables, so that a new leader needs no snapshot.
+The loadbalancer component publishes this data. Every replica of the mesh component subscribes to
+it, so that a new leader does not have to load it first.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
-"""Finds the local backends of global Services in the services and backends tables. No I/O.
+"""Finds the local backends of global Services, which are shared with remote clusters. No I/O.
 
-A Service is updated only while both tables are complete and consistent for it. Until then it keeps
-its previous export, so that a local outage does not remove backends from other clusters.
+Services and backends arrive separately from the loadbalancer component. A Service's shared backends
+are updated only when both kinds of data are complete and agree. Until then, the previous backends
+stay shared, so that a local outage does not remove them from other clusters.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,7 @@
-"""Authorises remote clusters by certificate, because the CA also signs for other principals."""
+"""Checks that a client of the mesh gateway has the certificate of a connected remote cluster.
+
+A valid signature is not enough, because the same CA also signs for nodes, components and users.
+"""
 
 import ssl
 import time
@@ -33,7 +36,7 @@ class Peers:
         """
         role, _, name = common_name(certificate).partition(".")
         if not certificate or role != Role.PEER:
-            raise Denied("a peer certificate is required")
+            raise Denied("a peer certificate is required: only remote clusters may use the mesh gateway")
         if int(certificate["serialNumber"], 16) in self._revoked:
             raise Denied(f"this certificate of {name} is revoked")
         if _read_time(certificate["notAfter"]) < time.time():  # a connection may outlive it

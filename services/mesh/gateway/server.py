@@ -62,7 +62,7 @@ class Gateway:
         try:
             with bounded_requests(stream):
                 if (request := await stream.recv_message()) is None:
-                    raise GRPCError(Status.INVALID_ARGUMENT, "the request is missing")
+                    raise GRPCError(Status.INVALID_ARGUMENT, "the gRPC call contains no request message")
                 self._peers.admit(certificate)  # access may have been revoked while the client delayed
                 await answer(stream, request, certificate)
         except DecodeError as error:

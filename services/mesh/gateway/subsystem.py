@@ -1,4 +1,7 @@
-"""Runs a replica's gateway, and determines the addresses advertised to remote clusters."""
+"""Runs the gateway through which remote clusters read this cluster's shared state.
+
+It also determines the gateway addresses that are advertised to those clusters.
+"""
 
 import asyncio
 from collections.abc import Callable

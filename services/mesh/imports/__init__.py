@@ -1,6 +1,7 @@
 """Imports the nodes, identities, endpoints and backends of remote clusters into the local etcd.
 
-On the leader, each remote cluster's export passes through these modules::
+The data that a cluster shares is its *export*, and each record in it is a *row*. On the leader,
+each export passes through these modules::
 
     follower   lists and watches the export
     proof      holds rows back until the export is marked as complete

@@ -1,8 +1,9 @@
-"""Decides which of a remote cluster's rows to accept, and returns the changes to store. No I/O.
+"""Decides which nodes, identities, endpoints and backends of a remote cluster to accept. No I/O.
 
-A row that is valid on its own (:mod:`.rows`) can still depend on other state. An endpoint needs its
-identity and its node's blocks, a node needs unique addresses, and every row needs quota. When that
-state changes, only the dependent rows are re-evaluated.
+:mod:`.rows` validates each record on its own. This module checks the rules that involve other
+records. An endpoint needs a known identity, and an address within its node's blocks. A node needs
+unique addresses. The cluster must stay within its quota. After a change, only the records that
+depend on it are checked again.
 """
 
 from collections import Counter, OrderedDict
@@ -164,17 +165,17 @@ class Admission:
     def _verdict(self, kind: Kind, row: Candidate) -> Candidate | Refusal:
         if kind is Kind.NODES:
             if holder := next((self._blocks[each] for each in row.blocks if each in self._blocks), ""):
-                return Refusal(f"one of its address blocks belongs to {holder}")
+                return Refusal(f"one of the node's address blocks belongs to {holder}")
             if any(map(self._is_contested, row.addresses)):
                 return without_addresses(row, self._is_contested)
         elif kind is Kind.ENDPOINTS:
             if missing := next((need for need in row.needs if need not in self.admitted), ""):
-                return Refusal(f"it refers to {missing}, which is missing or refused")
+                return Refusal(f"the endpoint refers to {missing}, which is missing or refused")
             blocks = self.admitted[row.needs[0]].blocks
             if not all(any(first <= each <= last for first, last in blocks) for each in row.addresses):
-                return Refusal("it has an address outside of its node's blocks")
+                return Refusal("the endpoint has an address outside of its node's blocks")
         elif not all(self._addresses[each] for each in row.addresses):
-            return Refusal("its address belongs to no pod or node of its cluster")
+            return Refusal("the backend's address belongs to no pod or node of its cluster")
         return row
 
     def _is_contested(self, address: int) -> bool:

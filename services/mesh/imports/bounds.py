@@ -1,6 +1,7 @@
-"""Defines the networks and identities that a remote cluster may use in the rows that it exports.
+"""Defines the IP ranges and identities that this cluster accepts from a remote cluster.
 
-These are the ranges that it declared when it was connected, minus the blocks of local nodes.
+These are the ranges that the remote cluster declared when it was connected, minus the pod address
+blocks of local nodes.
 """
 
 from collections.abc import Iterable
@@ -68,7 +69,7 @@ class Bounds:
         try:
             found = msgspec.json.decode(exported, type=Membership)
         except (ValueError, RecursionError) as error:
-            return f"failed to decode its membership record ({shown(error)})"
+            return f"failed to decode the record with the remote cluster's name, ID and networks ({shown(error)})"
         pinned = self.membership
         for field, was, now in (
             ("version", pinned.version, found.version),

@@ -1,4 +1,4 @@
-"""Connects to a remote cluster's export without writing its credentials to disk."""
+"""Opens a connection to a remote cluster, without writing the TLS credentials to disk."""
 
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
@@ -54,5 +54,8 @@ class Dialler:
         try:
             found = msgspec.json.decode(self.secret, type=PeerCredentials)
         except ValueError:
-            raise BadInput("stored credentials", "they are corrupt; reconnect the cluster") from None
+            raise BadInput(
+                "stored credentials",
+                "the certificate and key for the remote cluster are corrupt; reconnect the cluster",
+            ) from None
         return Pair(found.authorities.encode(), found.certificate.encode(), found.key.encode())

@@ -1,7 +1,8 @@
-"""Lists and watches one remote cluster's export, and resumes after a disconnection.
+"""Lists and watches the state that one remote cluster shares, and reconnects after a failure.
 
-Each attempt opens a new connection, so that only this module's backoff applies. A watch resumes
-only if the remote etcd still has the last events received. Otherwise the export is listed again.
+Each attempt opens a new connection, so that only this module's backoff delays a retry. A watch
+resumes only if the remote etcd still has the last events received. Otherwise, everything is listed
+again.
 """
 
 import asyncio
@@ -35,7 +36,7 @@ MIN_PAGE: Final = 100
 QUICK_SECONDS: Final = 1.0
 """A cluster that takes longer than this for one page permanently moves to ``slow_lists``."""
 MAX_TIMEOUT_FACTOR: Final = 16
-NO_PULSE: Final = "it is reachable, but its mesh component has not marked its export as complete"
+NO_PULSE: Final = "the cluster is reachable, but its mesh component has not marked its exported state as complete"
 Page: TypeAlias = tuple[list[Record], int]
 Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
 """Connects to a remote cluster; the attempt's number chooses among its endpoints."""
@@ -119,9 +120,9 @@ class Follower:
         if isinstance(error, Overflow):
             trouble = str(error)
         elif isinstance(error, NotAuthorised):
-            trouble = "it denies access to its export; connect it to this cluster"
+            trouble = "the remote cluster denies access; run 'cilia mesh connect' there to connect it to this cluster"
         else:
-            trouble = f"failed to read its export: {shown(getattr(error, 'reason', error))}"
+            trouble = f"failed to read its exported state: {shown(getattr(error, 'reason', error))}"
         if trouble != self.news.trouble:
             bug = None if isinstance(error, Failure) else error
             log.warning("cluster %s: %s", self.bounds.membership.name, trouble, exc_info=bug)

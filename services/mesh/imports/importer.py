@@ -1,8 +1,8 @@
-"""Runs the import of one remote cluster: its watch, its timers and the loop that stores rows.
+"""Copies one remote cluster's nodes, identities, endpoints and backends into the local etcd.
 
-It starts from the rows in the local etcd, as if the remote cluster had sent them. A new leader
-therefore writes only differences, and enforces bounds and timers even if the cluster is
-unreachable.
+At startup, the records that were imported earlier are processed as if the remote cluster had just
+sent them. A new leader therefore writes only differences. It also applies the allowed ranges and
+the timeouts to those records, even if the remote cluster is unreachable.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ MAX_REFUSALS: Final = 10
 """Maximum number of refused rows that a report lists."""
 JUDGEMENT_BYTES: Final = 20
 """Rate-limit cost of evaluating one row, in bytes. One change can trigger many evaluations."""
-UNREAD: Final = "its export has not been read yet"
+UNREAD: Final = "the cluster's exported state has not been read yet"
 _FORGOTTEN: Final = (Kind.ENDPOINTS, Kind.BACKENDS)
 
 

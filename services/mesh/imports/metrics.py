@@ -1,4 +1,4 @@
-"""Defines the import metrics of each remote cluster. Only the leader reports values."""
+"""Metrics about the data imported from each remote cluster. Only the leader reports values."""
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -41,14 +41,26 @@ def measure_imports(
     metrics.gauges("cilia_mesh_remote_ready", "1 while a remote cluster is synced and sends heartbeats", is_ready)
     age = reported(lambda each: each.age_seconds)
     metrics.gauges("cilia_mesh_remote_age_seconds", "time since a remote cluster's last heartbeat", age)
-    metrics.gauges("cilia_mesh_remote_rows", "rows accepted from a remote cluster", rows)
+    metrics.gauges(
+        "cilia_mesh_remote_rows", "records (such as nodes and endpoints) accepted from a remote cluster", rows
+    )
     refused = reported(lambda each: each.refused)
-    metrics.gauges("cilia_mesh_remote_refused_rows", "rows rejected from a remote cluster", refused)
+    metrics.gauges(
+        "cilia_mesh_remote_refused_rows",
+        "records (such as nodes and endpoints) rejected from a remote cluster",
+        refused,
+    )
     metrics.counters(
         "cilia_mesh_remote_failures_total", "failed or interrupted connections to a remote cluster", counted("failures")
     )
-    metrics.counters("cilia_mesh_remote_lists_total", "full reads of a remote cluster's export", counted("lists"))
-    metrics.counters("cilia_mesh_remote_changes_total", "imported rows written or removed", counted("changes"))
+    metrics.counters(
+        "cilia_mesh_remote_lists_total", "full reads of the state that a remote cluster exports", counted("lists")
+    )
+    metrics.counters(
+        "cilia_mesh_remote_changes_total",
+        "records of a remote cluster written to or removed from the local etcd",
+        counted("changes"),
+    )
     waited = counted("throttled_seconds")
     metrics.counters(
         "cilia_mesh_remote_throttled_seconds_total",

@@ -1,4 +1,7 @@
-"""Represents remote addresses and networks as integers, to check a million rows quickly."""
+"""Represents IP addresses and networks as integers, to validate remote clusters' data quickly.
+
+A mesh can have a million records to check.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable

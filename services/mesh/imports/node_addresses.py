@@ -1,4 +1,6 @@
-"""Assigns each node address to one cluster, because clusters may share a network. No I/O.
+"""Decides which cluster owns an IP address that nodes of several clusters claim. No I/O.
+
+Such conflicts are possible because clusters may share a node network.
 
 The local cluster always wins a conflict. Between remote clusters, the first claim wins.
 """

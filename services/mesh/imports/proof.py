@@ -1,9 +1,10 @@
-"""Holds back a listed export until a new sync marker (*pulse*) shows it to be complete. No I/O.
+"""Holds back the data read from a remote cluster until that cluster marks it as complete. No I/O.
 
-The remote etcd may have been wiped or restored, and its exporter may still be rewriting it. A pulse
-in the list could come from the backup. All rows therefore wait until a pulse is *written*, and are
-then applied in one step. No valid row disappears meanwhile, and no restored row replaces a newer
-one.
+The remote etcd may have been wiped or restored from a backup, and may still be being refilled. The
+remote cluster signals completeness by writing a heartbeat key (the *pulse*). A heartbeat that
+already exists could come from the backup, so this module waits for a new one, and then applies all
+data in one step. Valid records thus never disappear temporarily, and records from a backup never
+replace newer ones.
 """
 
 from dataclasses import dataclass, field
@@ -26,7 +27,10 @@ class Overflow(Failure):
     """A remote cluster's export exceeds the memory limit."""
 
     def __init__(self, max_bytes: int) -> None:
-        super().__init__(f"its export needs more than {max_bytes:,} bytes of memory; raise mesh's setting most_bytes")
+        super().__init__(
+            f"the cluster's exported state needs more than {max_bytes:,} bytes of memory; "
+            "raise the mesh component's setting most_bytes"
+        )
 
 
 @dataclass(slots=True)

@@ -40,7 +40,10 @@ class Quota:
         """Describe the limit that an additional row would exceed; empty if the row fits."""
         for name, cost in _costs(kind, key, row):
             if self.used[name] + cost > self._limits[name]:
-                return f"its cluster exceeds the limit of {self._limits[name]:,} {name} (mesh's setting most_{name})"
+                return (
+                    f"its cluster exceeds the limit of {self._limits[name]:,} "
+                    f"{name} (the mesh component's setting most_{name})"
+                )
         return ""
 
     def add(self, kind: Kind, key: str, row: Candidate, times: int) -> None:

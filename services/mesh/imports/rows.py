@@ -1,6 +1,6 @@
-"""Validates each row of a remote export on its own, and translates it to local names. No I/O.
+"""Validates each record from a remote cluster, and translates its names for local use. No I/O.
 
-Stored rows are re-encoded from the validated fields, so untrusted bytes are never copied through.
+A record is re-encoded from its validated fields, so untrusted bytes never reach the local etcd.
 """
 
 import re
@@ -92,13 +92,13 @@ def read_row(bounds: Bounds, key: str, value: bytes) -> Candidate | Refusal:
     """Check a row of a known kind against its cluster's bounds."""
     kind, _, name = key.partition("/")
     if value == OVERSIZED or len(value) > MAX_VALUE_BYTES:
-        return Refusal(f"its value is larger than {MAX_VALUE_BYTES:,} bytes")
+        return Refusal(f"the record is larger than {MAX_VALUE_BYTES:,} bytes")
     try:
         return _READERS[kind](bounds, name, value)
     except _Bad as error:
         return Refusal(str(error))
     except (ValueError, RecursionError) as error:
-        return Refusal(f"failed to decode it ({shown(error)})")
+        return Refusal(f"failed to decode the record ({shown(error)})")
 
 
 def unknown_pod(bounds: Bounds) -> tuple[str, bytes]:

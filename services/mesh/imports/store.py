@@ -1,8 +1,8 @@
-"""Stores one remote cluster's rows and status (its *standing*) in the local etcd.
+"""Stores the records imported from one remote cluster, and its status, in the local etcd.
 
-Each write requires that this replica is the leader, and that the connection and the status are
-unchanged. The status acts as a fence. If a write gets no response, the next one rewrites the
-status, so that the lost write cannot arrive late and undo newer changes.
+A write succeeds only if this replica is the leader, and the cluster's connection settings and
+status key (its *standing*) are unchanged. If a write gets no response, the next write also rewrites
+the status key. The unanswered write then fails if it arrives late, so it cannot undo newer changes.
 """
 
 import logging
@@ -141,7 +141,7 @@ class Store:
                 outcome = await self._etcd.txn(txn)
             except Unavailable as error:
                 if not backoff.failures:
-                    log.warning("failed to store the rows of cluster %s, will retry: %s", self._name, error)
+                    log.warning("failed to store the data imported from cluster %s, will retry: %s", self._name, error)
                 with_standing |= not isinstance(error, OutOfSpace)
             else:
                 if outcome.succeeded:

@@ -1,7 +1,8 @@
-"""Runs one importer for each connected cluster, on the leader.
+"""Runs one task for each connected cluster, which copies its shared state into the local etcd.
 
-An importer restarts when its connection is rewritten. A restore of the local etcd changes all
-revisions, so every importer restarts and finds the lost rows, as it would on a new leader.
+Only the leader runs these tasks. A task restarts when its cluster's connection settings are
+rewritten. All tasks restart when the local etcd is restored from a backup, and then import the lost
+records again.
 """
 
 import asyncio

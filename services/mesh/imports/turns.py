@@ -1,7 +1,8 @@
-"""Schedules the importers' CPU-heavy work, one piece per iteration of the event loop.
+"""Keeps the mesh component responsive while it imports data from many remote clusters.
 
-If 255 importers paced themselves independently, an iteration would take seconds and the replica
-would lose its leadership.
+Each remote cluster has its own import task. The tasks take turns, so that only one piece of
+CPU-heavy work runs per iteration of the event loop. Otherwise, an iteration with 255 clusters would
+take seconds, and this replica would lose its leadership.
 """
 
 import asyncio

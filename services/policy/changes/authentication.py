@@ -1,6 +1,7 @@
 """Refuses policies that require authentication while the cluster does not encrypt.
 
-The check only guards against an outage. The data plane enforces such a rule in any case.
+Without encryption, the data plane drops the traffic of such a rule between nodes. Refusing the
+policy protects the user from that outage; security does not depend on it.
 """
 
 from collections.abc import Mapping

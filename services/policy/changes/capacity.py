@@ -1,13 +1,12 @@
 """Checks that a policy change fits into every node's policy map before it is stored.
 
-An agent writes the new entries of all changed subjects before it removes their old ones. The peak
-is therefore the node's current entries plus those new entries. A change that does not fit is
-rejected with an error that names the node. If it stops fitting after this check, the agent rejects
-the entire update.
+An agent writes the new map entries before it removes the old ones, so the map must hold both for a
+moment. A change that does not fit is rejected with an error that names the node. If the change
+stops fitting after this check, the agent rejects the entire update.
 
-New identities alone, especially from a remote cluster, can overflow a map. The agent then has fewer
-entries than were resolved. A change after which everything fits again is accepted regardless of its
-peak.
+A map can also overflow without a policy change, when new identities appear, especially from a
+remote cluster. The node then lacks some entries. A change that ends such an overflow is accepted,
+even if the old and new entries do not fit together.
 """
 
 import logging

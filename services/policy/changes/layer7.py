@@ -1,6 +1,7 @@
 """Rejects HTTP and TLS rules if their nodes lack Envoy, or if they use another namespace's secret.
 
-The checks only guard against an outage. If such a rule is stored anyway, it allows nothing.
+Such a rule would allow no traffic. Rejecting it protects the user from that outage; security does
+not depend on it.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
@@ -64,7 +65,7 @@ async def stored_layer7_warnings(informer: PolicyInformer, keys: Collection[str]
         found = {key: _examine(informer, [engine.policy(key)])[key] for key in wanted}
         for each in found.values():
             if not all(rules.rules for some in set(map(engine.listeners_of, each.subjects)) for _, rules in some):
-                each.warnings += (f"a port of its pods allows no requests, because {OVERFLOW}",)
+                each.warnings += (f"a port of the selected pods allows no requests, because {OVERFLOW}",)
         return found
 
     found = await informer.turns.run(examine)
@@ -132,7 +133,7 @@ async def _check_nodes(informer: PolicyInformer, findings: Collection[_Findings]
             text = (
                 f"{each.path}.toPorts: HTTP and TLS rules need Envoy, and allow nothing without it on "
                 f"{', '.join(missing[:_NAMED_NODES])}{more}; install Envoy there, and put it in the agent's PATH or "
-                "its setting proxy.envoy (docs/http.md); if Envoy is already set up, upgrade the agent and ipam"
+                "its setting proxy.envoy (docs/http.md); if Envoy is already set up, upgrade the agent and the ipam component"
             )
             each.problems.append(Problem(ProblemCode.INVALID, text, f"{each.path}.toPorts", missing[0]))
 

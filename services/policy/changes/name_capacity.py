@@ -1,8 +1,9 @@
 """Checks that the DNS name patterns of a policy change fit into the BPF maps of every node.
 
-An agent compiles one matching automaton for each distinct value of ``PolicyEntry.names``. It writes
-the new automata before it removes the old ones. A compilation can take seconds, so the check needs
-no access to the engine, runs in a thread, and caches the sizes that it has computed.
+An agent compiles each distinct list of patterns (``PolicyEntry.names``) into a state machine that
+matches DNS names. It writes the new state machines before it removes the old ones, so both must
+fit. This check compiles them too, which can take seconds. It therefore runs in a thread, does not
+lock the policy engine, and caches the computed sizes.
 """
 
 from collections import Counter

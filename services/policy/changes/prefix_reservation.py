@@ -1,7 +1,7 @@
 """Allocates and distributes the identities of a policy's new CIDRs before the policy is stored.
 
-A node that received the policy first would classify those addresses as the world. Traffic that the
-policy denies for the CIDR but allows for the world would briefly pass. This module therefore
+A node that received the policy first would classify those addresses as ``world``. Traffic that the
+policy denies for the CIDR but allows for ``world`` would briefly pass. This module therefore
 requests the identities, waits until the current policies are resolved with them, and then waits for
 the nodes' ipcaches. A node that does not confirm in time is skipped, because it is disconnected or
 starting. The same applies to the prefixes and labels by which a policy distinguishes nodes.
@@ -88,7 +88,8 @@ class PrefixReservation:
                 await self.reach(revision)
         except TimeoutError:
             log.warning(
-                "the new CIDR identities of revision %d are not resolved after %g s; continuing anyway",
+                "existing policies have not been updated with the new CIDR identities (revision %d) after %g s; "
+                "continuing with the policy change anyway",
                 revision,
                 WAIT_SECONDS,
             )

@@ -1,7 +1,7 @@
 """Stores policies in etcd, with one atomic transaction per request.
 
-Policies are stored exactly as accepted, so every replica resolves the same result, also after a
-restart.
+Policies are stored exactly as accepted, so every replica computes the same policy map entries from
+them, also after a restart.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -96,8 +96,8 @@ class Store:
             The revision that contains all the policies, and the action for each policy.
 
         Raises:
-            TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended, Unavailable: Nothing
-                was stored.
+            TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended: Nothing was stored.
+            Unavailable: A dependency did not respond. The change may have been stored.
         """
         author = objects[0].author if objects else ""
         cause = read_cause(request, "apply", author)
@@ -109,8 +109,9 @@ class Store:
         """Replace an owner's policies with ``rows``, but keep those from its unreadable files.
 
         Raises:
-            OwnedByOthers, TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended,
-                Unavailable: Nothing was changed.
+            OwnedByOthers, TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended:
+                Nothing was changed.
+            Unavailable: A dependency did not respond. The change may have been stored.
         """
         records, revision = await self.etcd.range(self.keys.policies)
         planned = plan_sync(request, rows, read_stored(self.keys, records))
@@ -130,8 +131,8 @@ class Store:
         """Remove policies, all or none.
 
         Raises:
-            NoSuchPolicies, TooManyPolicies, ChangeTooLarge, PoliciesContended, Unavailable: Nothing
-            was removed.
+            NoSuchPolicies, TooManyPolicies, ChangeTooLarge, PoliciesContended: Nothing was removed.
+            Unavailable: A dependency did not respond. The policies may have been removed.
         """
         cause = read_cause(request, "delete", request.author)
         return await self._change(ChangeRequest(desired=dict.fromkeys(request.keys), cause=cause, must_exist=True))
@@ -140,8 +141,9 @@ class Store:
         """Restore all policies to their state at a revision, except those from Kubernetes.
 
         Raises:
-            HistoryTooShort, TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended,
-                Unavailable: Nothing was changed.
+            HistoryTooShort, TooManyPolicies, ChangeTooLarge, TooManyEntries, PoliciesContended:
+                Nothing was changed.
+            Unavailable: A dependency did not respond. The change may have been stored.
         """
         rows = await History(self.etcd, self.keys.policy_revisions).since(request.revision)
         cause = read_cause(request, f"rollback to {request.revision}", request.author)

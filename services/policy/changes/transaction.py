@@ -1,4 +1,4 @@
-"""Builds the etcd transaction that stores a change's policies, cause and revision. No I/O."""
+"""Builds the etcd transaction that stores a policy change and its history entry. No I/O."""
 
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,7 @@
 """Handles queries about the current effect of policies (:mod:`cilia.contracts.inspection`).
 
-A query can cover all policies. It releases the engine after every few policies, so that a long
-listing does not delay a change.
+A query can cover all policies. It releases the lock on the policy engine after every few policies,
+so that a long listing does not delay a change.
 """
 
 import asyncio

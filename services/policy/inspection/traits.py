@@ -1,4 +1,4 @@
-"""Derives a policy's properties, and the reasons why it is not fully enforced. No I/O."""
+"""Finds the reasons why a policy is not fully enforced, such as audit mode. No I/O."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,7 @@
-"""Receives the agents' policy acknowledgements, on every replica."""
+"""Receives the messages in which agents confirm the policy revision that they enforce.
+
+Every replica of the policy component receives them.
+"""
 
 import asyncio
 import logging
@@ -28,14 +31,14 @@ async def receive_acknowledgements(
             acknowledgement = decoder.decode(message.data)
             if message.subject != bus.subjects.ack(acknowledgement.node):
                 log.warning(
-                    "ignoring an acknowledgement on %s that is for another node, %r",
+                    "ignoring a policy acknowledgement on NATS subject %s, because it names another node, %r",
                     message.subject,
                     acknowledgement.node,
                 )
                 return
             ledger.acknowledge(acknowledgement)
         except (msgspec.DecodeError, OverflowError) as error:
-            log.warning("ignoring an invalid acknowledgement on %s: %s", message.subject, error)
+            log.warning("ignoring an invalid policy acknowledgement on NATS subject %s: %s", message.subject, error)
             return
         learn_capacity(acknowledgement.node, acknowledgement.capacity)
         progressed.notify()

@@ -1,9 +1,11 @@
-"""Tracks which nodes have realised each policy revision, from their acknowledgements. No I/O.
+"""Tracks which nodes enforce each policy revision, from their agents' acknowledgements. No I/O.
 
-A revision affects the nodes with endpoints whose resolved policy it changed. It also affects nodes
-that lag behind an earlier revision, which may already have resolved to the same entries. Every
-replica receives all acknowledgements, so any replica can respond. A newly started replica does not
-know which nodes were lagging, so each node has to confirm its state once.
+A node must acknowledge a revision if that revision changes the policy map entries of its pods. A
+node that still lacks an earlier revision is waited for too, because the new revision may rely on
+entries that the earlier one added.
+
+Every replica receives all acknowledgements, so any replica can report progress. A newly started
+replica does not know which nodes were lagging, so each node has to confirm its state once.
 """
 
 from bisect import bisect_right

@@ -1,4 +1,4 @@
-"""Metrics of the latest policy revision: affected nodes, stragglers and propagation times."""
+"""Metrics of how many nodes enforce the latest policy change, and how long they took."""
 
 import asyncio
 import time

@@ -1,7 +1,9 @@
-"""Tracks which nodes have each shared peer set, and at which sequence. No I/O.
+"""Tracks which version of each shared peer set the nodes have applied. No I/O.
 
-A set has no endpoints, so only acknowledgements show where it is. Agents of earlier releases send
-none. A new replica has missed some, so it waits for every node once.
+A shared peer set is a list of peer identities that the policies of several pods can refer to,
+instead of each repeating it. Only the agents' acknowledgements show which nodes use a set, and
+agents of earlier releases do not report sets. A newly started replica has missed some
+acknowledgements, so it waits for every node once.
 """
 
 from collections.abc import Mapping

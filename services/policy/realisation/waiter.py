@@ -1,7 +1,7 @@
-"""Lets clients wait until a policy revision is realised on all affected nodes.
+"""Lets clients wait until all affected nodes enforce a policy revision.
 
-Agents push acknowledgements, but one can be lost or predate this replica. Nodes that appear to be
-late are therefore polled.
+Agents send acknowledgements on their own, but an acknowledgement can be lost, or sent before this
+replica started. Nodes that appear to be late are therefore polled.
 """
 
 import asyncio
@@ -86,7 +86,7 @@ class RevisionWaiter:
         try:
             await self.confirm()
         except Restored as error:
-            log.info("failed to confirm the revision during a wait, will retry: %s", error)
+            log.info("failed to check whether the nodes enforce a policy change, will retry: %s", error)
             await asyncio.sleep(RESTORED_PAUSE_SECONDS)
             return False
         return True
@@ -152,7 +152,7 @@ class RevisionWaiter:
             if isinstance(outcome, Empty):
                 self.ledger.prove(node, revision, time.time_ns())
             else:
-                log.debug("failed to confirm that node %s enforces revision %d: %s", node, revision, outcome)
+                log.debug("failed to confirm that node %s enforces policy revision %d: %s", node, revision, outcome)
                 pause_seconds = ASK_AFTER_SECONDS
 
         request = AwaitPolicy(revision, ASK_TIMEOUT_SECONDS - ASK_AFTER_SECONDS)

@@ -1,6 +1,6 @@
-"""Maps one node's endpoint IDs to values, in 16 bytes per endpoint.
+"""A compact replacement for a dictionary keyed by one node's endpoint IDs.
 
-A dictionary needs up to 120 bytes per endpoint once pods have come and gone.
+It takes 16 bytes per endpoint. A dictionary needs up to 120 once pods have come and gone.
 """
 
 from array import array

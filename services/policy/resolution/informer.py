@@ -1,10 +1,12 @@
-"""Watches policies, identities, endpoints and Services in etcd, and updates resolved policy.
+"""Watches etcd, and recomputes the policy map entries that agents receive.
 
-It is the only writer of resolved policy, which is a function of etcd's state at a revision. Each
-revision is one commit to both tables, and is identical on every replica.
+The entries depend on the policies, identities, endpoints and Services in etcd, and no other task
+writes them. Each etcd revision becomes one update of the published tables ``policies`` and
+``resolved``. That update is identical on every replica.
 
-For remote clusters it watches only identities, whose labels contain everything that a rule can
-match. Remote pod churn therefore costs nothing, and remote nodes are never waited for.
+For remote clusters, only identities are watched, because their labels contain everything that a
+rule can match. Remote pod churn therefore costs nothing, and a policy change never waits for remote
+nodes.
 """
 
 import asyncio
@@ -168,7 +170,9 @@ class PolicyInformer:
             async with asyncio.timeout(REACH_SECONDS):
                 await self.reach(revision)
         except TimeoutError:
-            raise Unavailable("policy", f"revision {revision} is not resolved yet") from None
+            raise Unavailable(
+                "policy", f"this replica has not computed the policy map entries for revision {revision} yet"
+            ) from None
 
     async def explain(self, request: ExplainFlow) -> Explained:
         """Handle ``policy.explain``.

@@ -1,6 +1,7 @@
-"""Keeps a list of the latest policy updates and deletions in memory, for ``policy.edits``.
+"""Keeps the latest policy updates and deletions in memory, for the policy events in Hubble's API.
 
-Agents cannot report these changes, because they receive only resolved policy map entries.
+Agents fetch the list with the request ``policy.edits``. They cannot derive it themselves, because
+they receive only policy map entries, not the policies.
 """
 
 from collections import deque

@@ -1,11 +1,12 @@
-"""Makes agents reload resolved policy when the replicas start to resolve it differently.
+"""Makes agents reload their policy map entries after an upgrade or a change of settings.
 
-Resolved policy depends on the release and on some settings, not only on etcd. After a rolling
-restart, deltas would therefore be applied to rows that they do not fit. A starting replica records
-what it resolves with, and every replica discards its changelog at the revision of that write.
+Agents normally receive only incremental updates. Another release or other settings can produce
+different entries from the same policies, so the updates would not match what the agents have. A
+starting replica therefore records in etcd how it computes entries (its *layout*). That write makes
+every replica discard its log of updates, which forces the agents to reload.
 
-An old replica may still answer the reload. Each replica that starts during the rollout therefore
-repeats the write, and the last one starts when no old replica is left.
+During a rolling restart, an old replica may still serve the reload. Each replica that starts
+therefore repeats the write. The last one starts when no old replica is left.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""Caches parsed policies by their stored row.
+"""Caches parsed policies, keyed by the record that is stored in etcd.
 
 A policy that was parsed for a request is not parsed again when the etcd watch delivers it.
 """

@@ -1,12 +1,8 @@
-"""Feeds etcd events to the policy engine, and converts its output into rows of RESOLVED.
+"""Feeds etcd changes to the policy engine, and returns the policy map entries for the agents.
 
-Before a change is stored, the engine resolves it tentatively, as a *trial*. If that change is the
-next etcd event, the trial's result is committed without resolving again. Concurrent trials are
-stacked, and are reused if their events arrive in the same order. Any other event rolls back all
-trials.
-
-A prefix without an identity, as in a dry run, gets a provisional one so that its entries are
-counted. Such a trial is never committed.
+Before a policy change is stored, the engine applies it tentatively (a *trial*) to count the entries
+that it needs. If that change is the next one to arrive from etcd, the result is reused instead of
+being computed again.
 """
 
 from collections import Counter
@@ -48,8 +44,8 @@ from services.policy.resolution.trial import DesiredPolicies, Sizes
 class ResolverCounters:
     """Metrics of the engine's work on policy changes."""
 
-    resolutions: int = counter("policy changes that the engine resolved, in a dry run or for enforcement")
-    trials_adopted: int = counter("policy changes enforced from their dry run, without a second resolution")
+    resolutions: int = counter("policy changes for which map entries were computed, in a dry run or for enforcement")
+    trials_adopted: int = counter("policy changes that reused the map entries computed in their dry run")
     trials_dropped: int = counter("dry runs of policy changes that were discarded")
 
 
@@ -104,7 +100,14 @@ class Rows(Mapping[str, Mapping[SubjectKey, PolicyEntry]]):
 
 
 class EngineResolver:
-    """Implements :class:`services.policy.resolution.informer.Resolver` with the policy engine."""
+    """Implements :class:`services.policy.resolution.informer.Resolver` with the policy engine.
+
+    Concurrent trials are stacked, and are reused if their etcd events arrive in the same order. Any
+    other event rolls back all trials.
+
+    A prefix without an identity, as in a dry run, gets a provisional one so that its entries are
+    counted. Such a trial is never committed.
+    """
 
     def __init__(self, parsed: ParseCache, options: Options) -> None:
         self._options = options

@@ -1,4 +1,7 @@
-"""Reads the policy engine's view of Services, for policy changes and for evaluating flows."""
+"""Looks up the Services that ``toServices`` rules refer to, in the policy engine.
+
+They are needed to prepare a policy change, and to evaluate flows against policies.
+"""
 
 import asyncio
 from collections.abc import Mapping, Set

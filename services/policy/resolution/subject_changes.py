@@ -1,7 +1,8 @@
-"""Encodes changes to a subject's resolved policy in bulk, for peers with identical changes.
+"""Encodes many similar changes of policy map entries quickly, for sending to the agents.
 
-A policy that allows thousands of identities changes as many rows per subject. The rows differ only
-in the identity, so they are built from a byte template, thirty times faster than one by one.
+A policy that allows thousands of peer identities changes thousands of entries for each identity
+that it applies to (each *subject*). Those entries differ only in the peer identity. They are
+therefore built from a byte template, which is thirty times faster than encoding them one by one.
 """
 
 from collections.abc import Collection, Iterator, Mapping

@@ -1,4 +1,4 @@
-"""Interface for dry runs that count each subject's map entries before a change is stored."""
+"""Interface for counting the policy map entries that a change needs, before it is stored."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Set

@@ -1,7 +1,7 @@
 """Serialises access to the policy engine, and runs it in a thread to keep the event loop free.
 
-Resolving can take seconds. The informer, dry runs, explanations and snapshots each wait for
-exclusive access, so none of them sees a partial update.
+Computing policy map entries can take seconds. Updates from etcd, dry runs, verdict explanations and
+snapshots for agents each wait for exclusive access, so none of them sees a partial update.
 """
 
 import asyncio

@@ -1,8 +1,10 @@
 """Keeps secrets in etcd, under a prefix that only the policy component may read.
 
 Each change also writes a version key. A replica reads that key before it uses its cache, so it
-needs no watch and never serves a stale value. Until the first secret is stored, the prefix is not
-touched, because etcd roles from before an upgrade do not permit it.
+needs no watch and never serves a stale value.
+
+The prefix is not accessed until the first secret is stored. An upgraded cluster may still have
+older etcd roles, which deny access to it.
 """
 
 import asyncio

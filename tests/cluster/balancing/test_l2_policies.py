@@ -21,14 +21,14 @@ def test_a_policy_chooses_the_nodes_interfaces_and_addresses(site, policies):
     segment, apply = Segment(site), site.services.apply
     ipv4, ipv6 = site.expose(externalIPs=EXTERNAL_IPS).balancer_ips
     assert not segment.arping(ipv4)
-    assert "nothing announces" in policies.cilia("service", "pools").stderr
+    assert "no node announces" in policies.cilia("service", "pools").stderr
 
     for node in ("node2", "node3"):
         apply(l2_policy(interfaces=["^eth[0-9]+"], **on(node)))
         block_until(lambda node=node: segment.arping(ipv4) == [node])
         assert all(ask(site.world, Target(each, PORT)) for each in (ipv4, ipv6))
     assert not segment.arping(EXTERNAL_IPS[0])
-    assert "nothing announces" not in policies.cilia("service", "pools").stderr
+    assert "no node announces" not in policies.cilia("service", "pools").stderr
 
     apply(l2_policy(loadBalancerIPs=False, externalIPs=True, **on("node1")))
     block_until(lambda: segment.arping(EXTERNAL_IPS[0]) == ["node1"] and not segment.arping(ipv4))

@@ -99,7 +99,9 @@ async def test_status_names_ignored_objects_with_the_charts_role(apiserver: ApiS
     async with connect_api(ApiConfig(kubeconfig=kubeconfig)) as client:
         without_role = IgnoredObjects(client, ("CiliumEnvoyConfig", "CiliumNodeConfig"))
         await without_role.refresh()
-    assert without_role.warnings == ("Cilia ignores each CiliumFuture, and failed to list them: Forbidden",)
+    assert without_role.warnings == (
+        "Cilia ignores CiliumFuture objects, and failed to check whether any exist: Forbidden",
+    )
     apiserver.apply(*(each for each in objects.values() if "Role" in each["kind"]))
 
     async def warnings() -> list[str]:

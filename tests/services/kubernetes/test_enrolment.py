@@ -84,7 +84,9 @@ async def test_a_node_gets_its_own_name_whatever_it_shows(issuer: RunningIssuer,
     await wait_until(lambda: "agent.node-2" in issuer.users)
     await issuer.enrol(tmp_path / "thief", "node1")
     assert str(identify(stolen)) == "agent.node1"
-    with pytest.raises(Unavailable, match=r"maps to agent\.node-2, which Node node-2 already uses"):
+    with pytest.raises(
+        Unavailable, match=r"would get the certificate name agent\.node-2, which Node node-2 already uses"
+    ):
         await issuer.enrol(tmp_path / "twin", "node.2")
 
 

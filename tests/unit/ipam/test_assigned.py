@@ -55,7 +55,7 @@ async def test_two_nodes_that_were_given_each_others_both_get_them() -> None:
 @pytest.mark.parametrize(
     ("assigned", "said"),
     [
-        (("10.9.0.0/26",), "outside ipam's pool default=10.244.0.0/24/26"),
+        (("10.9.0.0/26",), "outside the pod address pool default=10.244.0.0/24/26"),
         (("10.244.0.0/25",), "has /26 blocks"),
         (("10.244.0.0/255.255.255.192",), "write it as 10.244.0.0/26"),
         (("fd00::/64",), "one block from each"),

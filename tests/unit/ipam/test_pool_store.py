@@ -150,5 +150,5 @@ async def test_a_lost_pool_that_was_no_default_must_be_configured() -> None:
     etcd = cluster(default="172.16.0.0/16/26")
     await Replica(etcd).grants.register(request())
     etcd.remove(KEYS.pool("default"))
-    with pytest.raises(BadConfig, match=r"blocks such as 172\.16\."):
+    with pytest.raises(BadConfig, match=r"blocks from it, such as 172\.16\."):
         await store_pools(etcd, KEYS, {})

@@ -127,7 +127,7 @@ async def test_a_node_tells_its_addresses_anew_and_the_same_ones_write_nothing()
         (("192.0.2.1", "eth0"), "'eth0'"),
         (("192.0.2.0/24",), "'192.0.2.0/24'"),
         (("",), "addresses ''"),
-        (("192.0.2.1",) * (MAX_NODE_ADDRESSES + 1), f"at most {MAX_NODE_ADDRESSES} are allowed"),
+        (("192.0.2.1",) * (MAX_NODE_ADDRESSES + 1), f"at most {MAX_NODE_ADDRESSES} addresses are allowed"),
     ],
 )
 def test_impossible_addresses_are_refused_and_the_former_ones_stay(addresses: tuple[str, ...], message: str) -> None:

@@ -165,7 +165,7 @@ def test_a_damaged_service_stays_on_nodes_with_its_marks_and_is_named(world: Wor
     world.write({key: b"{"})
     assert not any(is_whole(world.row(), each.values()) for each in (backends, world.backends()))
     assert world.restarted().tables.services == world.tables.services
-    assert world.apply(service("other")).warnings[0].startswith("Service/shop/web: it can't be read")
+    assert world.apply(service("other")).warnings[0].startswith("Service/shop/web: the Service can't be read")
     world.collect()
     world.write({key: sound})
     assert world.backends() == backends

@@ -48,7 +48,7 @@ def test_only_a_global_service_of_the_same_namespace_and_name_merges(mesh: Mesh)
     assert (mesh.column("cluster", "db"), mesh.row("db").has_backends) == ({IN_B: "b"}, True)
     plan = mesh.apply(service("db", {"service.cilium.io/affinity": "remote"}, selector=None))
     assert (mesh.backends("db"), mesh.row("db").has_backends) == ({}, False)
-    assert "that needs service.cilium.io/global" in plan.warnings[0]
+    assert "lacks the annotation service.cilium.io/global" in plan.warnings[0]
 
 
 def test_a_cluster_serves_no_service_that_lists_others(mesh: Mesh) -> None:

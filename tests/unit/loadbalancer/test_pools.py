@@ -84,7 +84,7 @@ def test_a_service_moves_to_the_pool_that_it_names(world: World) -> None:
     world.apply(pool(), pool(20, 29, "second"), balancer())
     plan = world.apply(balancer("web", {"service.cilia.io/pool": "second"}, selector=None))
     assert world.row().balancer_ips == ("203.0.113.20",)
-    assert plan.warnings == ("Service/shop/web: it releases the address 203.0.113.1",)
+    assert plan.warnings == ("Service/shop/web: this change releases the address 203.0.113.1",)
 
 
 def test_a_pool_is_split_under_its_services(world: World) -> None:

@@ -1,4 +1,7 @@
-"""Bounded queue of flows waiting to be written, shared fairly between nodes. No I/O."""
+"""Queues flows until they are written to the flow history on disk. No I/O.
+
+The queue is bounded, and each node gets a fair share of it.
+"""
 
 from collections import Counter
 from dataclasses import dataclass
@@ -30,7 +33,9 @@ class FlowCounters:
 
     written: int = counter("flows written to the flow history")
     missed: int = counter("flows lost, rate-limited or skipped before they reached the flow history")
-    refusals: int = counter("flow streams for the history that an agent refused at its stream limit")
+    refusals: int = counter(
+        "times that an agent refused to send flows to the history because it had too many subscribers"
+    )
     dropped: int = counter("flows not archived because the disk was too slow or the write failed")
     invalid: int = counter("flows not archived because of an invalid time, address, port or size")
     removed: int = counter("flows removed from the flow history by its age or size limit")

@@ -1,6 +1,7 @@
-"""Records the gaps in each node's archived flows, and whether its very first flow is stored.
+"""Records where the flow history is incomplete, so that queries can warn about missing flows.
 
-Queries use this to warn about incomplete results. Older releases ignore these tables.
+For each node, SQLite tables list the gaps in its history, and show whether the first flow that the
+node ever reported is still stored. Older releases ignore these tables.
 """
 
 from collections.abc import Collection, Mapping

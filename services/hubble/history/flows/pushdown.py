@@ -1,8 +1,9 @@
-"""Translates flow filters into an SQL condition that preselects the candidate flows. No I/O.
+"""Speeds up flow history queries by translating their filters into an SQL condition. No I/O.
 
-:mod:`cilia.flows.selection` defines what a filter matches. It is evaluated here for each distinct
-peer and context, and later for each candidate flow. A field that this module does not handle
-therefore makes a query slower, but never wrong.
+The condition only preselects flows. It is built by evaluating the filters on the values that many
+flows share, such as their source and destination. :mod:`cilia.flows.selection` later checks each
+preselected flow against the full filters. A field that this module does not handle therefore makes
+a query slower, but never wrong.
 """
 
 from collections.abc import Callable, Iterable, Mapping

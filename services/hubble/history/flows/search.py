@@ -1,4 +1,7 @@
-"""Searches the archive for a page of flows, in windows that bound the time and memory used."""
+"""Searches the flow history on disk for one page of a query's results.
+
+The search reads a limited range of flows at a time, to bound its duration and memory use.
+"""
 
 import time
 from collections.abc import Callable, Iterator

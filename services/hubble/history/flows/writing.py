@@ -1,4 +1,4 @@
-"""Transactions that append flows to the archive and trim it by age and size."""
+"""SQLite transactions that append flows to the flow history, and trim it by age and size."""
 
 from collections import Counter
 from collections.abc import Collection, Sequence

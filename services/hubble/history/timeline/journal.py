@@ -1,7 +1,8 @@
-"""Buffers timeline changes before they are written, and tracks gap-free time spans. No I/O.
+"""Buffers changes of policies, endpoints and other cluster state for the on-disk history. No I/O.
 
-A span starts with a checkpoint of all rows and lasts while the tables are known to be current. It
-ends whenever a change may have been missed, because a gap is better than a wrong answer.
+It also tracks the periods that were recorded without a gap (*spans*). A span starts with a full
+copy of the state, and lasts while this replica is known to be up to date. The span ends whenever a
+change may have been missed, because a gap is better than a wrong answer.
 """
 
 from collections.abc import Callable, Mapping

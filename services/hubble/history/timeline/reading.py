@@ -1,4 +1,7 @@
-"""Queries the timeline for the time spans that it covers, and for the rows at a given time."""
+"""Reads the policies, endpoints and other cluster state of a past moment from SQLite.
+
+It also lists the periods for which that state was recorded.
+"""
 
 from sqlite3 import Connection
 from typing import Any, Final, TypeVar

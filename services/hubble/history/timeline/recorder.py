@@ -1,4 +1,7 @@
-"""Subscribes to the cluster's tables, and writes their changes to the timeline twice a second."""
+"""Records changes of policies, endpoints and other cluster state, for ``cilia at``.
+
+The changes arrive through NATS, and are written to disk twice a second.
+"""
 
 import asyncio
 import logging
@@ -103,7 +106,9 @@ class TimelineRecorder:
             if entry := self._journal.take():
                 was_recording, is_recording = is_recording, await self._append(entry)
                 if was_recording and not is_recording:
-                    log.warning("the timeline has a gap: a database write failed, or the clock went backwards")
+                    log.warning(
+                        "the history of policies and endpoints has a gap: a database write failed, or the clock went backwards"
+                    )
             with suppress(Unavailable):
                 while await self.database.transact(lambda sql: trim(sql, self._retention, time.time_ns())):
                     pass

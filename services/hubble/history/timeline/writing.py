@@ -1,4 +1,8 @@
-"""SQLite transactions that store and expire row versions, each with its period of validity."""
+"""Writes the history of policies, endpoints and other cluster objects to SQLite.
+
+Each version of an object is stored with the period in which it was current. Old versions are
+deleted when they expire.
+"""
 
 from collections.abc import Iterable
 from itertools import islice

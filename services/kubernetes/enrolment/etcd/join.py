@@ -58,14 +58,17 @@ async def _join_with_retry(arguments: argparse.Namespace) -> str:
             async with connect_membership(config) as etcd:
                 return await join(etcd, own_url=arguments.url, names=names, data=Path("member"))
         except (KvstoreError, Unavailable) as error:
-            print(f"failed to join etcd, will retry: {error}; a lost quorum needs 'cilia restore'", file=sys.stderr)
+            print(
+                f"failed to join etcd, will retry: {error}; if etcd has lost its quorum, run 'cilia restore'",
+                file=sys.stderr,
+            )
             await backoff.pause()
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("url", help="this node's peer URL")
-    parser.add_argument("peers", help="all members, as NAME=URL,...")
-    parser.add_argument("endpoints", help="their client addresses, as HOST:PORT,...")
+    parser.add_argument("url", help="this node's etcd peer URL")
+    parser.add_argument("peers", help="all etcd members, as NAME=URL,...")
+    parser.add_argument("endpoints", help="the client addresses of all etcd members, as HOST:PORT,...")
     parser.add_argument("tls", type=Path, help="directory with the etcd admin's credentials")
     print(asyncio.run(_join_with_retry(parser.parse_args())))

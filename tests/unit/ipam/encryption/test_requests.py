@@ -58,11 +58,11 @@ async def test_a_node_gets_neither_the_key_nor_the_address_of_a_live_node() -> N
         first, second = await rig.agent(1), await rig.agent(2)
         await first.publish((KEY,))
         await second.publish((new_key(),))
-        with pytest.raises(Refused, match="'n1' already has this key"):
+        with pytest.raises(Refused, match="'n1' already has this WireGuard key"):
             await second.publish((KEY,))
         moved = await rig.ipam.register(RegisterNode(second.name, "192.0.2.1", incarnation=second.incarnation))
         assert moved.node.wireguard == ()
-        with pytest.raises(Refused, match="'n1' already has a key for this address"):
+        with pytest.raises(Refused, match="'n1' already has a WireGuard key for this address"):
             await second.publish((new_key(),))
         rig.etcd.set(KEYS.stale_node(first.name), msgspec.json.encode(Staleness(1, 0)))
         await settle()

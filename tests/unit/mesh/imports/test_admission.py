@@ -42,7 +42,7 @@ def take(admission: Admission, *rows: tuple[str, bytes | None]) -> Rows:
 def test_an_endpoint_waits_for_its_node_and_identity_and_goes_with_either() -> None:
     b = Mesh().b
     assert take(b, endpoint(), identity()).keys() == keys_of(identity())
-    assert b.refusals(5) == ("endpoints/n1/5: it refers to nodes/n1, which is missing or refused",)
+    assert b.refusals(5) == ("endpoints/n1/5: the endpoint refers to nodes/n1, which is missing or refused",)
     assert take(b, node()).keys() == keys_of(node(), endpoint())
     assert (b.counts, b.refused) == (Counts(1, 1, 1, 0), {})
     assert take(b, identity(0, "reserved:host=;")) == dict([gone(identity()), gone(endpoint())])
@@ -51,7 +51,7 @@ def test_an_endpoint_waits_for_its_node_and_identity_and_goes_with_either() -> N
 def test_an_endpoint_is_within_the_blocks_of_its_own_node() -> None:
     b = Mesh().b
     take(b, *SMALL, node(2), endpoint(6, ipv4="10.2.2.6"))
-    assert b.refusals(5) == ("endpoints/n1/6: it has an address outside of its node's blocks",)
+    assert b.refusals(5) == ("endpoints/n1/6: the endpoint has an address outside of its node's blocks",)
     changes = take(b, node(1, pod_cidrs=("10.2.2.0/24",)), node(2, pod_cidrs=("10.2.1.0/24",)))
     assert {key for key, value in changes.items() if value} == keys_of(node(1), node(2), endpoint(6))
     assert changes[endpoint()[0]] is None
@@ -98,7 +98,7 @@ def test_rows_beyond_a_limit_wait_for_room_and_displace_none() -> None:
     b = Mesh(most_endpoints=2).b
     take(b, node(), identity(), endpoint(8), endpoint(9))
     assert take(b, endpoint(2), endpoint(3), node(ipv6="fd99::1")).keys() == keys_of(node())
-    assert "limit of 2 endpoints (mesh's setting most_endpoints)" in b.refused["endpoints/n1/2"]
+    assert "limit of 2 endpoints (the mesh component's setting most_endpoints)" in b.refused["endpoints/n1/2"]
     assert take(b, gone(endpoint(9))).keys() == keys_of(endpoint(9), endpoint(2))
 
 

@@ -357,7 +357,7 @@ async def test_an_export_that_outgrows_our_memory_is_left_and_what_was_known_sta
             await export.write(row)
             await asyncio.sleep(0.1)
         await home.reaches(Reach.SILENT)
-        assert b"raise mesh's setting most_bytes" in home.cache.imported[KEYS.standings + "b"]
+        assert b"raise the mesh component's setting most_bytes" in home.cache.imported[KEYS.standings + "b"]
         assert home.metric("refused_rows") < 20
         await export.write(*map(gone, junk))
         await home.reaches(Reach.READY)
