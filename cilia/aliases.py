@@ -1,4 +1,4 @@
-"""Keeps Python modules and names importable from where a release had them (docs/compatibility.md).
+"""Keeps the Python import paths of earlier releases working (docs/compatibility.md).
 
 :data:`MODULES` lists moved modules, and :data:`ALIASES` lists moved or renamed names. Importing
 ``cilia`` installs import hooks for both tables, so the modules need no code of their own. Type

@@ -1,4 +1,4 @@
-"""Checks that the cluster's pools, blocks and endpoint addresses are consistent. No I/O.
+"""Checks that IP pools, the nodes' address blocks and pod addresses are consistent. No I/O.
 
 Transactions normally guarantee this. An inconsistency comes from a direct write to etcd, a bug or
 etcd corruption, and could make nodes send packets to the wrong pod.

@@ -1,9 +1,11 @@
-"""Selects the labels that are relevant for an identity, so that more pods share one.
+"""Selects the pod labels that determine a security identity.
 
-The syntax and all but the last two default rules are Cilium's (pkg/labelsfilter). A rule is
-``[source:][!]regex`` or ``[!][source:]regex``, and matches from the start of the key. ``!``
-excludes a label. If several rules match, the longest including match is compared with the shortest
-excluding match.
+Ignoring labels such as ``pod-template-hash`` lets more pods share an identity. The rule syntax is
+Cilium's (pkg/labelsfilter), and so are the default rules, except those for ``cilia.io/pool``.
+
+A rule is ``[source:][!]regex`` or ``[!][source:]regex``, and matches from the start of a label's
+key. A rule with ``!`` excludes the label, and any other rule includes it. If both kinds match, the
+label is kept only if the longest including match is longer than the shortest excluding match.
 """
 
 import re

@@ -1,5 +1,5 @@
-"""The C structs of the data plane as Python sees them.
+"""Python definitions of the C structs, enums and maps of the BPF programs.
 
-``structs``, ``enums``, ``maps``, ``offsets`` and ``defaults`` are generated from BTF by
-``make abi`` (tools/abi.py), never edited; ``codec`` gives them their words.
+``make abi`` (tools/abi.py) generates ``structs``, ``enums``, ``maps``, ``offsets`` and ``defaults``
+from BTF; do not edit them. They use the hand-written helpers in ``codec``.
 """

@@ -1,6 +1,6 @@
-"""Codecs of values to and from the bytes of a map or an event.
+"""Converts Python values to and from the bytes of BPF map entries and events.
 
-Written by hand; the layouts are generated.
+This module is written by hand. The struct layouts that use it are generated.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""Kinds of maps; written by hand, since objects' BTF doesn't have the kernel's own enums."""
+"""The kernel's BPF map types.
+
+They are written by hand, because the BTF of Cilia's object files lacks the kernel's own enums.
+"""
 
 from enum import IntEnum
 
@@ -31,9 +34,7 @@ INDEX = "_index"
 HEADER = "_header"
 """Likewise that of the variable with a copy of the index's header."""
 
-PER_CPU = frozenset(
-    {MapKind.PERCPU_HASH, MapKind.PERCPU_ARRAY, MapKind.LRU_PERCPU_HASH, MapKind.PERCPU_CGROUP_STORAGE}
-)
+PER_CPU = frozenset({MapKind.PERCPU_HASH, MapKind.PERCPU_ARRAY, MapKind.LRU_PERCPU_HASH, MapKind.PERCPU_CGROUP_STORAGE})
 """Kinds with a value for each key and CPU."""
 
 LRU = frozenset({MapKind.LRU_HASH, MapKind.LRU_PERCPU_HASH, MapKind.TABLE})

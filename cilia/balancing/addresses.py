@@ -1,4 +1,7 @@
-"""Validates frontend and backend addresses, which must have the same meaning on every node."""
+"""Validates the frontend and backend IP addresses of Services.
+
+An address must mean the same on every node, so it cannot have an IPv6 zone, for example.
+"""
 
 import re
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network

@@ -1,6 +1,7 @@
 """Parses the annotations of Services, whose values are always strings.
 
-An option uses Cilium's annotation if there is one, and otherwise one under ``service.cilia.io``.
+Options that Cilium also has use Cilium's annotations. The other options use annotations under
+``service.cilia.io``.
 """
 
 import re

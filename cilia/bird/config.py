@@ -1,11 +1,12 @@
-"""Renders BIRD's configuration. No I/O.
+"""Generates the configuration file of BIRD, the BGP speaker. No I/O.
 
-The agent keeps the prefixes to advertise in a kernel routing table that no rule uses. A route's
-metric identifies its *class*: which peers get it, and with which attributes. The configuration
-therefore changes only with the sessions and classes.
+The file does not list the advertised prefixes, so it need not change with them. BIRD reads them
+from a kernel routing table that the agent fills and that routes no traffic. A route's metric
+identifies its *class*: which peers get the route, and with which BGP attributes.
 
-Names from objects appear only as digests. Addresses are parsed and printed again. BIRD has no
-escapes in strings, so a password or interface name that it cannot quote is refused.
+User input must not inject configuration. Object names therefore appear only as hashes, and
+addresses are parsed and printed again. BIRD's strings have no escapes, so a password or interface
+name that cannot be quoted is rejected.
 """
 
 import re

@@ -1,8 +1,10 @@
-"""The bus: a thin layer over nats-py for publishing, subscribing, and typed requests in JSON.
+"""Client for NATS (the *bus*), through which Cilia's components exchange messages.
 
-etcd is the source of truth and the bus only distributes it, so a lost message must cost no more
-than a repeated request. A :class:`Bus` reconnects indefinitely, with short, jittered delays.
-cilia.rpc.calls implements the server side of requests.
+It is a thin layer over nats-py for publishing, subscribing, and typed requests in JSON.
+
+etcd is the source of truth and NATS only distributes its data, so repeating a request must be
+enough to recover from a lost message. A :class:`Bus` reconnects indefinitely, with short, jittered
+delays. cilia.rpc.calls implements the server side of requests.
 """
 
 import cilia.bus.websocket  # noqa: F401

@@ -1,4 +1,4 @@
-"""Settings of the connection to the bus."""
+"""Settings of the connection to NATS."""
 
 from pathlib import Path
 

@@ -1,7 +1,8 @@
-"""Subscriptions whose messages are delivered by the connection's reader.
+"""NATS subscriptions that need little memory, because an agent may have thousands of them.
 
-For a callback, nats-py creates a task and a queue, which take 5 kB. An agent may have thousands of
-subscriptions. For a future, nats-py calls ``set_result`` with each message and needs neither.
+nats-py creates a task and a queue (5 kB) for each subscription with a callback. These subscriptions
+act as futures instead, so the task that reads the connection passes each message directly to
+``set_result``.
 """
 
 import asyncio

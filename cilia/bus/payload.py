@@ -1,4 +1,4 @@
-"""Bus message helpers: size checks, trace context, timeouts and reply decoding. No I/O."""
+"""Helpers for NATS messages: size checks, trace context, timeouts and reply decoding. No I/O."""
 
 from collections.abc import Hashable, Mapping
 from functools import lru_cache

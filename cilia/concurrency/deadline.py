@@ -1,8 +1,8 @@
-"""Tracks the deadline of the request being served: the time at which its caller times out.
+"""Keeps a request from writing to etcd after its caller has timed out.
 
-After that, the caller may have sent the opposite request to another replica. A request that was
-delayed by a stall of this process, the bus or etcd must therefore write nothing more. The etcd
-client checks the deadline just before it sends.
+A stall of this process, NATS or etcd can delay a request. By then, the caller may have sent the
+opposite request to another replica, and a late write would undo that. The etcd client therefore
+checks the current request's deadline just before it sends.
 """
 
 import asyncio

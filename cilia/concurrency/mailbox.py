@@ -1,4 +1,4 @@
-"""Bounded queue between loops. When it is full, it rejects items instead of blocking."""
+"""Bounded queue between asyncio tasks. When it is full, it rejects items instead of blocking."""
 
 import asyncio
 from typing import Generic, TypeVar

@@ -1,4 +1,4 @@
-"""Wakes up one loop, or all waiting tasks, within a process.
+"""Wakes up one or all of the asyncio tasks that wait for a change of shared state.
 
 Notifications carry no data. They only prompt readers to check the shared state again.
 """

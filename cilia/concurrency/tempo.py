@@ -1,8 +1,9 @@
-"""Decides how quickly a replica must detect failures. No I/O.
+"""Decides how quickly a control-plane replica must detect failures. No I/O.
 
-Short leases and frequent probes serve only to let a healthy standby take over. Without a standby
-they waste processor time. On an overloaded machine they also depose leaders that are merely slow.
-In both cases the replica is *relaxed*: it probes rarely and tolerates long silences.
+A short leader lease and frequent health probes let a standby replica take over quickly. Without a
+standby, they only waste CPU time. On an overloaded machine, they also cause a failover when the
+leader is merely slow. In both cases the replica is *relaxed*: it probes rarely and waits longer for
+responses.
 """
 
 import asyncio

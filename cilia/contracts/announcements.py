@@ -1,7 +1,8 @@
 """What each node announces to the network by ARP, neighbour discovery and BGP.
 
-The loadbalancer resolves node selectors and references between objects. Agents match the service
-selectors, so that a changed selector is one atomic change of one row. No row contains a password.
+The loadbalancer component resolves node selectors and references between objects. Service selectors
+are left for the agents to evaluate, so that changing a selector updates only one table row,
+atomically. No row contains a password.
 """
 
 from functools import lru_cache

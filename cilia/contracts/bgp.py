@@ -1,4 +1,4 @@
-"""Calls about BGP: the state of a node's speaker, and the passwords of its sessions."""
+"""API messages for reading the state of a node's BGP speaker, and BGP session passwords."""
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message, NodeMessage

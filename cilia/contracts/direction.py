@@ -1,4 +1,4 @@
-"""The two directions of policy, seen from the endpoint for which it is enforced."""
+"""The policy directions, ingress and egress, as seen from the pod that a policy applies to."""
 
 from enum import StrEnum
 

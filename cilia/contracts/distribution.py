@@ -1,8 +1,11 @@
-"""Messages that distribute tables (:mod:`cilia.contracts.tables`): deltas, beacons and snapshots.
+"""NATS messages that replicate a table, such as the list of nodes, to its subscribers.
 
-``cilia.table`` distributes every table in the same way. A subscriber subscribes to deltas, buffers
-them, requests a snapshot from any replica, and then applies the deltas that are newer than the
-snapshot. Like rows, these messages are msgpack arrays.
+A *snapshot* has the table's current rows, and a *delta* has an update. A *beacon* is a heartbeat
+from which subscribers detect lost deltas. All three are msgpack arrays.
+
+A subscriber first subscribes to deltas and buffers them. It then requests a snapshot from any
+replica, and applies the deltas that are newer than the snapshot. ``cilia.table`` implements this
+for all tables in :mod:`cilia.contracts.tables`.
 """
 
 from typing import Generic, TypeVar

@@ -1,4 +1,4 @@
-"""The agent's calls for the Docker network driver (docs/docker.md).
+"""The part of the agent's API that the Docker network driver uses (docs/docker.md).
 
 =====================  =========================  =========================
 call                   arguments                  response

@@ -1,8 +1,9 @@
-"""Encryption between nodes: the cluster's plan, the nodes' keys, and their acknowledgements.
+"""Messages and stored state that coordinate WireGuard encryption between nodes.
 
-ipam's leader changes the *plan* one step at a time. It asks each agent to apply the step
-(``encryption-sync``), and takes the next step when all have. Two nodes are therefore never more
-than one step apart, and adjacent steps can exchange packets. A settled plan causes no messages.
+The *plan* is the encryption state that all nodes should have. The leader of the ipam component
+changes it one step at a time. It asks each agent to apply the step (``encryption-sync``), and
+continues when all agents have confirmed. Two nodes are therefore at most one step apart, and such
+nodes can still exchange packets. No messages are sent once a change is complete.
 """
 
 import re

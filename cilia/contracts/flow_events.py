@@ -1,7 +1,7 @@
-"""Flow events: individual observations of the data plane, as ``monitor`` shows them.
+"""Flow events: the data plane's reports about packets, as ``cilia monitor`` shows them.
 
-Agents send flow events only while an observer has announced interest, and only those that match the
-observer's filters.
+Agents send flow events only while a client (an *observer*) requests them, and only the events that
+match its filters.
 """
 
 from collections.abc import Iterable

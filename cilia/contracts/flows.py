@@ -1,4 +1,4 @@
-"""Distinct flows: what agents report to the recorder, and what the recorder serves.
+"""Messages of the recorder component, which keeps a summary of the cluster's distinct flows.
 
 A distinct flow is one combination of source, destination, protocol, port and verdict, however often
 it was seen. Agents count locally and send new flows and increased counts. The recorder

@@ -1,4 +1,4 @@
-"""An agent's call ``fqdn-list``, which lists the DNS names that its pods have looked up."""
+"""Messages of the agent's ``fqdn-list`` API, which lists the DNS names that pods looked up."""
 
 from cilia.contracts.messages import Message, Natural
 

@@ -1,4 +1,4 @@
-"""Policy history: its revisions, and the policy component's calls that use them."""
+"""The stored history of policy changes, and the API requests and responses that use it."""
 
 from cilia.contracts.explanations import Explained
 from cilia.contracts.ids import Revision

@@ -1,4 +1,7 @@
-"""Calls of the identity component: identities for label sets and prefixes, and endpoint rows."""
+"""API of the identity component, which allocates identities and publishes endpoints.
+
+Identities are allocated for label sets and for CIDR prefixes.
+"""
 
 from typing import Final
 

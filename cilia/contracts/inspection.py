@@ -1,4 +1,4 @@
-"""Calls of the policy component that report each policy's current state and what it selects."""
+"""API of the policy component for reading each policy's current state and what it selects."""
 
 from enum import StrEnum
 

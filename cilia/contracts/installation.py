@@ -1,4 +1,7 @@
-"""Names that the certificate issuer, the nodes and the CLI share in a Kubernetes installation."""
+"""Names that several parts of a Kubernetes installation of Cilia must agree on.
+
+They are used by the CLI, the nodes, and the pods that issue Cilia's certificates.
+"""
 
 from typing import Final
 

@@ -1,7 +1,8 @@
-"""Calls of the ipam component: node registration, blocks of pod addresses, and heartbeats.
+"""API of the ipam component: node registration, blocks of pod addresses, and heartbeats.
 
 A node, its blocks and its endpoints exist until the node leaves, is deleted, or is declared dead.
-Heartbeats only determine whether the node is ``stale`` (:class:`~.tables.Staleness`).
+Heartbeats only determine whether the node is marked ``stale``, which means that its agent has gone
+silent (:class:`~.tables.Staleness`).
 """
 
 from typing import Final

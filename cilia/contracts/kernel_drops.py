@@ -1,4 +1,4 @@
-"""Packet drops anywhere in the kernel, as ``cilia trace`` shows them, and its agent call."""
+"""Data types and agent API for ``cilia trace``, which shows drops anywhere in the kernel."""
 
 from cilia.contracts.messages import Message
 

@@ -1,7 +1,7 @@
-"""HTTP and TLS rules as the policy component resolves them, in ``PolicyEntry.layer7``.
+"""HTTP and TLS rules in the form that the policy component sends to agents.
 
-They are parts of table rows, so fields are only ever appended, with a default. They name secrets
-and never contain them.
+They are sent in ``PolicyEntry.layer7``, as arrays. For compatibility, a new field must therefore
+come last and have a default. Rules contain the names of secrets, but never their values.
 """
 
 from enum import StrEnum

@@ -1,4 +1,4 @@
-"""Calls about services, handled by the loadbalancer component and by agents.
+"""API requests and responses about Services, for the loadbalancer component and the agents.
 
 ``loadbalancer.wait`` and ``loadbalancer.history`` use the same messages as the corresponding calls
 of the policy component (:mod:`~.realisation`, :mod:`~.history`).

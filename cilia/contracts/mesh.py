@@ -1,12 +1,13 @@
-"""Cluster mesh: what a cluster exports, what it stores about other clusters, and the tables.
+"""Data that the clusters of a cluster mesh exchange, and store about each other.
 
-Each cluster's ``mesh`` component writes an *export* into its own etcd. Other clusters may read only
-this export. The component also watches the exports of the *remote* clusters and stores the rows
-that it accepts under its own root. There, identity, policy and loadbalancer read them next to the
-local rows (:mod:`cilia.contracts.keys`). A cluster never re-exports rows of a third cluster.
+Each cluster's mesh component writes the data to share (the *export*) into its own etcd. Other
+clusters may read only this export. The component also watches the exports of remote clusters, and
+copies the records that it accepts into the local etcd (:mod:`cilia.contracts.keys`). The identity,
+policy and loadbalancer components read those copies. A cluster never exports them again.
 
-In the stored rows, a remote node is named ``<cluster>/<node>`` and a remote identity has its
-cluster's label. An export contains neither, because the connection identifies the cluster.
+In a copy, a node is named ``<cluster>/<node>``, and an identity has a label that names its cluster.
+An export omits the cluster's name in both places, because the reader knows which cluster it
+connected to.
 """
 
 from enum import StrEnum

@@ -1,4 +1,4 @@
-"""Calls of the mesh component: connect, disconnect and inspect remote clusters."""
+"""API of the mesh component: connect, disconnect and inspect remote clusters."""
 
 from cilia.contracts.mesh import Membership, Remote, Standing
 from cilia.contracts.messages import Message

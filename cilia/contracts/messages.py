@@ -1,4 +1,4 @@
-"""Base classes of the requests, replies and events on the bus, and the common responses.
+"""Base classes of the requests, replies and events on NATS, and the common responses.
 
 Messages are JSON. Unknown fields are ignored, and missing fields take their default.
 """

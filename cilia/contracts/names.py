@@ -1,8 +1,8 @@
-"""Validation of the names used in keys and subjects, and of text that is shown to users.
+"""Validates names that appear in etcd keys and NATS subjects, and text that is shown to users.
 
 Names are validated on input. ``/`` separates the parts of a key, ``.`` separates the tokens of a
 subject, and ``*`` and ``>`` are subject wildcards. A name may therefore contain none of these
-characters, unless it is the last part.
+characters, unless it is the last part of the key or subject.
 """
 
 import re

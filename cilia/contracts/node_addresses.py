@@ -1,7 +1,8 @@
-"""How policy distinguishes the addresses of nodes and of Kubernetes API servers.
+"""Labels by which policies select the addresses of nodes and of Kubernetes API servers.
 
-An address carries only the labels that some criterion asks for, so that nodes share identities.
-The identity component writes these keys below ``<root>/identities/``:
+A *criterion* is a property by which policies select addresses, such as a CIDR or a node label. An
+address gets only the labels that the criteria need, so that many nodes can share one identity. The
+identity component writes these keys below ``<root>/identities/``:
 
 ===========================  ==================================================================
 ``address/<address>/<len>``  :class:`AddressLabels`, unless the node's row alone gives the same

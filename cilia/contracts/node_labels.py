@@ -1,7 +1,8 @@
 """The labels that node selectors match.
 
-A node's row goes to every agent, so it has only a few labels. All labels of a Kubernetes Node are
-stored separately, and only the central components read them.
+Every agent receives every node's record, so that record has only a few labels, to keep it small.
+All labels of a Kubernetes Node are stored separately, and only the control-plane components read
+them.
 """
 
 from typing import Final

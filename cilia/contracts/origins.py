@@ -1,6 +1,7 @@
-"""Origin of a stored object: a user, or the Kubernetes API server through the watcher.
+"""Distinguishes objects that users apply with ``cilia`` from objects imported from Kubernetes.
 
-The object's author determines its origin. Neither origin can change the other's objects.
+The author that is stored with an object determines this *origin*. A request from one origin cannot
+change an object of the other.
 """
 
 from cilia.contracts.ids import Revision

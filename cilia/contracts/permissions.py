@@ -1,12 +1,12 @@
-"""Permissions of each principal on the bus, which NATS enforces, and in etcd.
+"""Defines what each component, agent and user (a *principal*) may do on NATS and in etcd.
 
 An agent acts only for its own node: the subjects of its node requests, acknowledgements, flows and
 drift events contain the node's name. It publishes no table, replies only to the caller's inbox, and
 subscribes only to the tables that it needs.
 
-A component is trusted with the data that it owns. An admin may make every call, under the admin's
-own name. An observer may make read-only calls. Every principal receives only the replies to its own
-requests.
+A component is trusted with the data that it owns. An admin may send every API request, under the
+admin's own name. A user with the observer role may send only read-only requests. Every principal
+receives only the replies to its own requests.
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,7 @@
 """The DNS names of pods outside Kubernetes (docs/services/names.md).
 
-Only nodes with ``names.enabled`` publish such names, and only they subscribe to the table.
+Only nodes with ``names.enabled`` publish such names, and only they receive the names of other
+nodes' pods.
 """
 
 import re

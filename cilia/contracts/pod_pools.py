@@ -1,7 +1,7 @@
 """CiliumPodIPPool objects, and the annotations by which a pod chooses a pool.
 
-The loadbalancer component stores the objects. ipam reads them from etcd, and keeps one row of the
-table ``pools`` for each IP family of an object.
+The loadbalancer component stores the objects. The ipam component reads them from etcd, and keeps
+one row of the table ``pools`` for each IP family of an object.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Calls of the policy component that change policies."""
+"""API of the policy component for applying, deleting and synchronising policies."""
 
 from enum import StrEnum
 

@@ -1,4 +1,7 @@
-"""``policy.edits``: the recent changes of policies in brief, for Hubble's agent events."""
+"""Messages of the ``policy.edits`` API, which summarises recent policy changes.
+
+Hubble's agent events use the summaries to name the changed policies.
+"""
 
 from typing import Final
 

@@ -1,8 +1,8 @@
 """Principals: the processes and users that have credentials in a cluster, and their names.
 
-A principal has the same name as a certificate's common name, as a NATS and etcd user, and in the
-prefix of its inboxes. The name is the role, followed by an individual name if several principals
-have that role: ``policy``, ``agent.node1``, ``admin.ann``.
+A principal's name is its certificate's common name and its user name in NATS and etcd. The name
+also appears in its NATS reply subjects. The name is the role, followed by an individual name if
+several principals have that role: ``policy``, ``agent.node1``, ``admin.ann``.
 """
 
 from enum import StrEnum

@@ -1,6 +1,7 @@
-"""Policy realisation: agents acknowledge revisions, and callers wait for the acknowledgements.
+"""Messages for waiting until the nodes enforce a policy change.
 
-A revision is *realised* on a node once the agent has programmed it into the kernel.
+Each change has a revision number. An agent acknowledges a revision once it has programmed it into
+the kernel. The revision is then *realised* on that node.
 """
 
 from cilia.contracts.ids import Identity, NodeName, Revision

@@ -1,4 +1,4 @@
-"""Replica status. Each replica of a component responds to the ``status`` call for itself.
+"""The status that each replica of a control-plane component reports about itself.
 
 Users have no access to etcd, so the replicas also report etcd's health.
 """

@@ -1,6 +1,6 @@
 """Diagnostics that a process provides for ``cilia sysdump``. They contain no secrets.
 
-Every agent and every replica of a component responds to the ``report`` call.
+Every agent and every replica of a component responds to the API request ``report``.
 """
 
 from cilia.contracts.messages import Message

@@ -1,4 +1,7 @@
-"""Names that a release offered and that Cilia itself no longer uses (:mod:`cilia.aliases`)."""
+"""Python definitions that Cilia no longer uses, kept for code written against earlier releases.
+
+:mod:`cilia.aliases` makes them importable from their old modules.
+"""
 
 from typing import Final, NewType
 

@@ -1,7 +1,7 @@
-"""Calls about the secrets that HTTP and TLS rules name. The policy component serves them.
+"""API of the policy component for the secrets that HTTP and TLS rules refer to.
 
-Values travel only in signed requests and their replies, never in a table. A secret is called
-``namespace/name`` everywhere.
+Secret values are never broadcast. They are sent only in requests whose sender NATS has verified,
+and in the replies. A secret is always identified as ``namespace/name``.
 """
 
 from typing import Final

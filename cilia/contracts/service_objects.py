@@ -1,4 +1,4 @@
-"""Load-balancing objects as users apply them: parsed and validated, with nothing allocated yet.
+"""Services and other load-balancing objects after parsing, before addresses are allocated.
 
 Addresses and networks are in canonical text form. A selector is a string that
 :class:`~.label_selectors.LabelSelector` can parse.

@@ -1,4 +1,4 @@
-"""Services as policy sees them: only the fields of each object that ``toServices`` needs."""
+"""The fields of Services and their backends that policy rules with ``toServices`` need."""
 
 from ipaddress import ip_address
 from typing import Final

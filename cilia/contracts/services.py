@@ -1,8 +1,8 @@
-"""The load-balancing tables, services and backends, which every node receives.
+"""The tables of Services and of backends, which every node receives for load balancing.
 
-The two tables are distributed separately. All backends of a service are in one shard and change
-atomically. A node keeps its previous state until :func:`is_whole` confirms that the backends match
-the service's row.
+All backends of one Service are updated atomically. However, the two tables arrive separately, so
+one can be newer than the other. A node keeps a Service's previous state until :func:`is_whole`
+confirms that both tables agree.
 """
 
 import zlib

@@ -1,7 +1,7 @@
-"""Settings of running processes: the calls ``settings-get`` and ``settings-set``.
+"""API for reading and changing a running process's settings: ``settings-get``, ``settings-set``.
 
-An agent serves them on its node's subjects and on its socket. For other components, every replica
-responds to ``request.<service>.<call>`` for itself.
+An agent serves these requests over NATS and on its Unix socket. For other components, each replica
+responds separately on the NATS subject ``request.<service>.<call>``.
 """
 
 from cilia.contracts.messages import Message

@@ -1,12 +1,13 @@
-"""Layout of the shared peer sets in the table RESOLVED.
+"""Encodes the sets of pod identities behind policies of the form "allow all pods except these".
 
-A subject may allow all pods and deny some. Its entries under EVERY_POD must then not apply to an
-identity that is too new to have its deny entry on the node. They apply only to the members of a
-*shared set*: all pod identities that none of the deny rules selects. Subjects with the same deny
-selectors refer to the same set.
+A new identity must not be allowed merely because its deny entry has not reached the node yet. The
+entries for all pods (EVERY_POD) therefore apply only to the members of a *shared set*: the pod
+identities that no deny rule selects. Pods whose deny rules have the same selectors use the same
+set.
 
-A set is a shard of its own, whose number is at least FIRST_PEER_SET. Its rows are a bitmap of
-identities. ``reserved:pod`` is always a member, so a shard without rows is not a set.
+Agents receive each set as a bitmap of identities, in its own shard (partition) of the policy table
+RESOLVED. These shards are numbered from FIRST_PEER_SET. A set is never empty, because
+``reserved:pod`` is always a member.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Summaries of a Service's backends by cluster, which explain why remote backends are missing."""
+"""Summaries of a Service's backends in each cluster of a mesh, to diagnose missing backends."""
 
 from cilia.contracts.messages import Message
 from cilia.contracts.services import Service

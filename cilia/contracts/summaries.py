@@ -1,7 +1,8 @@
-"""Summaries of the agents' state, which spare a reader one request per node.
+"""Summaries of all agents' status, so that a client need not send a request to every node.
 
-In a large cluster, each heartbeat carries short forms of the agent's responses to ``status`` and
-``flow-status``. ipam's leader keeps the latest ones in memory, without decoding them.
+In a large cluster, each agent's heartbeat includes short forms of its ``status`` and
+``flow-status`` responses. The leader of the ipam component keeps the latest summaries in memory,
+without decoding them.
 """
 
 from enum import StrEnum

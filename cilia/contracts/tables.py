@@ -1,8 +1,11 @@
-"""The tables that components share: their rows, keys and shards.
+"""Defines the *tables*: sets of records, such as all nodes, that components publish on NATS.
 
-A table has one writing component, a key type, a row type and a sequence. For a table stored in
-etcd, the sequence is the etcd revision. Rows are sent as msgpack arrays
-(:mod:`cilia.contracts.distribution`), so fields are only ever appended, with a default.
+Each table has one component that writes it, a key type and a row type. It is divided into *shards*,
+to which clients subscribe separately. A sequence number orders its updates; for a table stored in
+etcd, this is the etcd revision.
+
+Rows are sent as msgpack arrays (:mod:`cilia.contracts.distribution`). For compatibility, a new
+field must therefore come last and have a default.
 """
 
 import zlib

@@ -1,7 +1,8 @@
-"""Timeline: hubble's calls that return past policies, identities and endpoints.
+"""API of the hubble component for reading the policies, identities and endpoints of a past time.
 
-Times are Unix time in ns by hubble's clock. A request for a time outside every recorded span fails
-with ``not_found`` and an explanation. A hubble without history serves none of these calls.
+Times are Unix time in ns, by that component's clock. A request for a time that was not recorded
+fails with ``not_found`` and an explanation. The API is available only if the flow history is
+enabled.
 """
 
 from typing import Generic, TypeVar

@@ -1,8 +1,9 @@
 """Tables that give each agent the Kubernetes data about its node and its pods.
 
 The source of truth is the API server, not etcd, so only the leader of the ``kubernetes`` component
-serves these tables. Its term is their epoch, and it counts their sequence itself. A missing row
-means that nothing is known; it causes no change to a pod or a node.
+serves these tables. That leader numbers the updates itself. Its election term serves as the
+*epoch*, which distinguishes its numbers from those of earlier leaders. A missing row means that
+nothing is known; it causes no change to a pod or a node.
 """
 
 from typing import Final

@@ -1,6 +1,6 @@
 """Memory-maps a BPF array (BPF_F_MMAPABLE), to read and write its values without system calls.
 
-A store is atomic and has release semantics: a BPF program that sees it also sees every map entry
+Each write is atomic and has release semantics: a BPF program that sees it also sees every map entry
 written before it.
 """
 

@@ -1,7 +1,8 @@
-"""Translates the names of pinned maps and struct members in an upgrade from format version 1.
+"""Translates old names of pinned BPF maps and struct members during an upgrade.
 
-Maps are adopted and converted by name. Without these tables, the renamed policy maps would start
-empty, and the pods' traffic would be dropped until the agent has received its policy again.
+The old names are those of Cilia's first storage format (version 1). A new agent finds and converts
+existing maps by name. Without this translation, the renamed policy maps would start empty, and pod
+traffic would be dropped until the agent has received the policies again.
 """
 
 from collections.abc import Mapping

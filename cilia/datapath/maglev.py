@@ -2,9 +2,9 @@
 
 In the paper (Eisenbud et al., NSDI 2016, section 3.4), a backend whose preferred slot is taken
 keeps searching. That gives exact shares, but removing one of 100 backends moves 1.3 % of the
-others' slots in a table of 16,381. Here the backend skips its turn instead, which by itself would
-move no slots. In addition, no backend gets more than OVERLOAD times its share
-(tests/property/test_maglev.py).
+others' slots in a table of 16,381. Here the backend skips its turn instead, so that its slots
+depend less on the other backends. To keep the load even, no backend gets more than OVERLOAD times
+its share (tests/property/test_maglev.py).
 """
 
 import struct

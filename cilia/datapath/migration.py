@@ -14,8 +14,8 @@
     (attach)    the caller replaces the programs; the new ones already know the flows
     finish      copies what the old programs wrote meanwhile, and replaces the old pins
 
-A flow table's index is filled together with its slots. Pins are moved in name order, so the index
-moves directly after the slots.
+A conntrack table consists of two maps, its entries and their hash index, which are filled together.
+Pins are moved in name order, so the index moves directly after the entries.
 """
 
 import logging

@@ -1,7 +1,7 @@
 """Copies a map's entries into its replacement, which has a different layout or size.
 
-The BPF programs keep writing to flow tables, LRU maps and per-CPU maps during the copy, so a second
-pass picks up their changes. Only the agent writes the other maps.
+The BPF programs keep writing to conntrack tables, LRU maps and per-CPU maps during the copy, so a
+second pass picks up their changes. Only the agent writes the other maps.
 """
 
 from collections.abc import Iterator

@@ -1,8 +1,8 @@
 """Filters batches of conntrack and NAT entries in C, to speed up garbage collection.
 
 Most entries of a large table are clearly still in use. The filters only count those, and return the
-remaining entries for Python to decode. They modify the batch in place. Batches of a fake table that
-is not in the kernel are returned unfiltered.
+remaining entries for Python to decode. They modify the batch in place. The fake tables that tests
+use are not filtered.
 """
 
 from collections import Counter

@@ -1,7 +1,8 @@
-"""Export of metrics by OTLP; imported only where a collector is configured.
+"""Exports metrics to an OpenTelemetry collector by OTLP. Imported only if one is configured.
 
-It bypasses the SDK's instruments, because they would read the event loop's state from another
-thread, never forget a label set, and offer no histogram that is read on demand.
+It does not use the metric classes of the OpenTelemetry SDK. They would read the event loop's state
+from another thread, and keep unused label sets forever. They also offer no histogram that is read
+on demand.
 """
 
 import asyncio

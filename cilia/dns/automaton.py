@@ -1,8 +1,8 @@
-"""Compiles name patterns to the deterministic automaton that the data plane runs.
+"""Compiles the DNS name patterns of policies into a state machine (DFA) for the BPF programs.
 
 The automaton reads a name backwards, so patterns share the states of their common domains. A
-pattern needs about one state for each character that it does not share. Patterns with several stars
-in one label multiply each other's states.
+pattern needs about one state for each character that it does not share. The number of states grows
+much faster if patterns have several ``*`` in one DNS label.
 """
 
 from array import array

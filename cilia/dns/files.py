@@ -1,7 +1,8 @@
-"""The directory through which the agent instructs ``cilia-dns``.
+"""The files through which the agent configures the ``cilia-dns`` process.
 
-Each role of the process has a file there, and runs while that file exists. The systemd unit
-``cilia-dns.path`` and the script ``cilia-dns-on-demand`` have the same file names.
+The process runs its DNS proxy while ``proxy.json`` exists, and its resolver while ``names.json``
+exists. The systemd unit ``cilia-dns.path`` and the script ``cilia-dns-on-demand`` rely on the same
+file names.
 """
 
 from pathlib import Path

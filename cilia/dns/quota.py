@@ -1,4 +1,6 @@
-"""Limits how many DNS names and addresses the agent and the recorder record per source. No I/O.
+"""Limits how many DNS names and addresses the recorded flows contain per source. No I/O.
+
+The agent and the recorder component both apply the limit.
 
 An object store has thousands of addresses for one name, and some clients query random names.
 Without a quota, either would displace all other recorded flows.

@@ -1,4 +1,4 @@
-"""The files through which the agent passes names to ``cilia-dns``.
+"""The files in which the agent passes the DNS records of Services and pods to ``cilia-dns``.
 
 ``names.json`` has the resolver's settings. The records are in the directory ``zone`` beside it,
 grouped into one entry per Service or pod. The entries are spread over several files, so that a

@@ -1,8 +1,8 @@
-"""The format version of everything that Cilia stores, and the check that refuses a newer one.
+"""Versions Cilia's storage format, so that a release refuses data that is too new for it.
 
 Each store records the version that last wrote it: etcd and its backups, the agent's state
-directory, the pinned maps, the certificate directory, the flow history and ``cluster.json``.
-Format versions 1 and 2 recorded no version, so a store without one is old, and is migrated.
+directory, the pinned maps, the certificate directory, the flow history and ``cluster.json``. Data
+without a recorded version comes from the earliest releases (formats 1 and 2), and is migrated.
 """
 
 from typing import Final

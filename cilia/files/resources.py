@@ -1,4 +1,4 @@
-"""Locates the example manifests: a wheel has them inside the package, a checkout beside it."""
+"""Locates the example manifests, both in an installed package and in a source checkout."""
 
 from pathlib import Path
 from typing import Final

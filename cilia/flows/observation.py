@@ -1,4 +1,4 @@
-"""Flow subscription protocol: observers announce their filters, and agents send batches."""
+"""Subscribes to live flows: a client publishes its filters, and agents send matching flows."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Matches flows against an observer's filters. No I/O.
+"""Matches flows against the filters of a client such as ``cilia observe``. No I/O.
 
 Agents use it for live and recent flows, and the CLI for recorded flows.
 """

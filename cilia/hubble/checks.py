@@ -1,6 +1,7 @@
-"""Evaluates the rarely used fields of Hubble's FlowFilter in the relay instead of the agents.
+"""Applies the rarely used fields of Hubble's FlowFilter, which agents do not evaluate. No I/O.
 
-The checks see a flow in the form that the client would receive. No I/O.
+The server of Hubble's API checks these fields on each flow, in the form that the client would
+receive.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,8 +1,9 @@
-"""Serialises many events as GetFlowsResponse. No I/O.
+"""Serialises flow events quickly into Hubble's protobuf message GetFlowsResponse. No I/O.
 
-Events that differ only in time, ID and ports share a template, which protobuf builds and masks
-once. The other fields are appended in the wire format, which allows fields in any order:
-https://protobuf.dev/programming-guides/encoding/. This is several times faster than setting them.
+Events that differ only in time, ID and ports share a template, which is serialised once, with the
+client's field mask applied. The time, ID and ports are appended in the wire format, which allows
+fields in any order: https://protobuf.dev/programming-guides/encoding/. This is several times faster
+than setting them through the protobuf library.
 """
 
 from collections.abc import Callable, Container, Sequence

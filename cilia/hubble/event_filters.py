@@ -2,7 +2,7 @@
 
 One Cilia flow can become several Hubble events, which differ in these fields. Agents filter only
 flows. They send every flow that may have a matching event, and omit a flow for the denylist only if
-all of its events match. The relay then filters the individual events.
+all of its events match. The server of Hubble's API then filters the individual events.
 """
 
 from operator import attrgetter

@@ -1,7 +1,7 @@
 """Translates Hubble's FlowFilter into Cilia's filters, which agents apply on the node. No I/O.
 
-:mod:`cilia.hubble.event_filters` handles the fields in which the events of a flow differ, and
-:mod:`cilia.hubble.checks` those that Cilia's filters cannot express.
+:mod:`cilia.hubble.event_filters` handles the verdict, drop reason, direction and event type.
+:mod:`cilia.hubble.checks` handles the fields that Cilia's filters cannot express.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""A packet's layer 4 header as Hubble's ``l4`` and ``Summary``. No I/O."""
+"""Converts a packet's layer 4 header into Hubble's flow fields ``l4`` and ``Summary``. No I/O."""
 
 from typing import Any, Final
 

@@ -1,8 +1,8 @@
-"""Finds the policy edits that took effect with an agent's ``policy-realised`` event.
+"""Finds the names of the changed policies when an agent reports that it enforces a change.
 
-Hubble's events name policies, but an agent knows only revisions and identities. The edits are
-fetched from the policy component while a client reads events. Each revision is fetched at most
-once, however many nodes report it.
+Hubble's agent events name policies, but the agent's ``policy-realised`` event has only revision
+numbers and identities. The changes are therefore fetched from the policy component while a client
+reads events. Each revision is fetched at most once, however many nodes report it.
 """
 
 import asyncio

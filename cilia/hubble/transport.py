@@ -1,8 +1,8 @@
-"""gRPC server built on grpclib.
+"""The gRPC server for Hubble's API, built on grpclib.
 
-grpcio, which the etcd client uses, passes each message through a thread at a cost of about 100 us.
-This server sends many messages in one write. That and the request size limit use grpclib's private
-API, so its version is pinned.
+It avoids grpcio, the library of the etcd client, which spends about 100 us passing each message
+through a thread. This server sends many messages in one write. Such writes and the request size
+limit use grpclib's private API, so grpclib's version is pinned.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Client for etcd, the source of truth. Each key has one owner, which writes it in transactions.
+"""Client for etcd, which stores the cluster's state. Each key is written by one component.
 
 Cilia has its own etcd v3 client, on grpc.aio, because every other Python client that was tested
 loses events when etcd fails.

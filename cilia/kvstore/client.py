@@ -1,7 +1,7 @@
 """The etcd v3 client: reads, transactions, leases, watches.
 
-It is a thin, typed layer over etcd's semantics. It adds only pagination at a fixed revision, group
-commit, watch resumption (:mod:`cilia.kvstore.watch`) and timeouts.
+It is a thin, typed layer over etcd's semantics. It adds only pagination at a fixed revision,
+batching of transactions, watch resumption (:mod:`cilia.kvstore.watch`) and timeouts.
 """
 
 import asyncio

@@ -1,13 +1,9 @@
-"""Leader election among the replicas of a component.
+"""Elects a leader among the replicas of a component, through etcd.
 
-The replica that creates the leased leader key leads until it fails its health checks or the lease
-expires. If etcd is unreachable, it times the lease by its own clock. The other replicas watch the
-key. Two leaders can overlap; each leader loop documents why that is safe.
-
-A replica takes a long lease if it has no standby or is starved of CPU time
-(:mod:`cilia.concurrency.tempo`). A healthy standby that finds such a lease moves the key to a short
-one. A live leader adopts that lease, and a dead leader loses the key when it expires. A long lease
-therefore does not delay a failover.
+The replica that creates the leader key leads until it fails its health checks or the key's lease
+expires. If etcd is unreachable, the leader uses its own clock to determine the expiry. The other
+replicas watch the key. Two replicas can briefly both act as leader, so each leader-only task
+documents why that is safe.
 """
 
 import asyncio
@@ -50,6 +46,11 @@ def _was_moved(holder: Record) -> bool:
 
 class Election:
     """One replica's part in the election for ``key``. ``leading`` shows whether it is the leader.
+
+    A replica uses a lease with a long TTL if it has no standby or gets too little CPU time
+    (:mod:`cilia.concurrency.tempo`). This does not delay a failover, because a healthy standby
+    moves the key to a lease with a short TTL. A live leader then renews the new lease, and a dead
+    leader loses the key when that lease expires.
 
     Args:
         unfit: Returns why this replica cannot lead, or an empty string if it can.

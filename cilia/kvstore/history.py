@@ -1,8 +1,9 @@
-"""Keeps revisions increasing when etcd is restored from a backup.
+"""Keeps revision numbers increasing when etcd is restored from a backup.
 
-A restored etcd reuses revision numbers, but table sequences, incarnations and acknowledgements all
-depend on their order. Each restore therefore starts a new *history*, whose number prefixes the
-revision: revision 7 in history 2 is 2,000,000,000,007. These revisions never decrease or repeat.
+A restored etcd reuses revision numbers, but Cilia orders table updates, node registrations and
+acknowledgements by them. Each restore therefore starts a new numbered period, called a *history*.
+Its number is put in front of etcd's revision: revision 7 in history 2 is 2,000,000,000,007. These
+combined revisions never decrease or repeat.
 """
 
 from typing import Any

@@ -1,6 +1,7 @@
-"""Size limits of an etcd transaction, configured here too because etcd does not report them.
+"""Checks the size of an etcd transaction before it is sent.
 
-They are checked before sending, so that the error includes the sizes and a dry run reports it too.
+The error can then state the sizes, and a dry run reports it too. etcd does not reveal its limits,
+so they come from Cilia's settings.
 """
 
 from dataclasses import dataclass

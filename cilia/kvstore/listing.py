@@ -1,7 +1,7 @@
-"""Holds the records of a large read as compressed pages, at a tenth of the memory of objects.
+"""Holds the result of a large etcd read compressed, in a tenth of the memory of Python objects.
 
-A replica reads everything before it changes its cache. The read is therefore short, which makes a
-compaction during it unlikely, and a failed read leaves the previous state intact.
+A component can thus finish reading before it updates its cache. That keeps the read short, so etcd
+is unlikely to compact the revision meanwhile. A failed read also leaves the cache intact.
 """
 
 import zlib

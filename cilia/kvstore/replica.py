@@ -1,6 +1,6 @@
 """Streams the contents of some etcd prefixes: a snapshot, then all changes in revision order.
 
-The order spans all the prefixes, so a consumer can compute a pure function of etcd's state at a
+The order spans all the prefixes, so a consumer always sees a consistent state of etcd at one
 revision. If etcd has compacted the needed revisions, the stream restarts with a new snapshot.
 """
 

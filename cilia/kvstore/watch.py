@@ -1,10 +1,7 @@
 """Watches an etcd prefix, and resumes after failures without losing events.
 
-A broken stream resumes at the revision after the last *event*. The header's revision is not safe
-for this, because it runs ahead while a watch catches up (a client that used it lost 5,000 of 6,000
-events). Only a progress notification guarantees delivery up to the header's revision. Before etcd
-3.4.25 and 3.5.8, even a requested notification can overtake events. It still proves that the stream
-is alive, so one is requested on an idle stream, which is abandoned if it does not respond.
+A broken watch resumes after the revision of its last event. An idle watch is probed with progress
+requests, and abandoned if etcd does not respond.
 """
 
 import asyncio
@@ -61,6 +58,11 @@ async def watch(
     channel: Channel, prefix: str, start: int, is_relaxed: Callable[[], bool] = lambda: False
 ) -> AsyncGenerator[Batch, None]:
     """Yield the changes under ``prefix`` from revision ``start`` on, resuming after failures.
+
+    It is not safe to resume from the revision in a response header, which runs ahead while a watch
+    catches up. A client that did so lost 5,000 of 6,000 events. Only a progress notification
+    guarantees delivery up to the header's revision. Before etcd 3.4.25 and 3.5.8, even a requested
+    notification can overtake events, so it proves only that the stream is alive.
 
     Raises:
         Compacted: The next revision was compacted, so the caller must read everything again.

@@ -1,4 +1,4 @@
-"""Chooses the key range of each request of a paginated read. No I/O.
+"""Speeds up paginated etcd reads by requesting a narrow key range for each page. No I/O.
 
 etcd visits every key of a range to count it, whatever the request's limit. Asking for the whole
 rest of a prefix each time therefore takes quadratic time. Instead, keys are treated as numbers, and

@@ -1,4 +1,4 @@
-"""Merges the commands of a local cluster's components into one process for each replica."""
+"""Builds the command lines that run a local cluster's control plane as one process per replica."""
 
 import sys
 from typing import Final

@@ -1,6 +1,7 @@
 """Validates the name, ID, routing mode and networks that a cluster claims in a mesh.
 
-These checks need no other cluster. They are necessary because a remote cluster is not trusted.
+A remote cluster is not trusted, so its values must be checked. This module checks one cluster
+alone; :mod:`cilia.mesh.conflicts` compares two clusters.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Lenient access to documents of other programs, whose shape Cilia does not validate."""
+"""Reads fields from other programs' YAML documents, tolerating missing or mistyped values."""
 
 from collections.abc import Iterator
 

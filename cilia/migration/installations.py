@@ -1,4 +1,4 @@
-"""Finds the installations of Cilium in a repository, and merges the values of each."""
+"""Finds the Cilium installations in a GitOps repository, and merges each one's Helm values."""
 
 import os
 import re

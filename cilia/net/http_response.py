@@ -1,4 +1,4 @@
-"""An aiohttp response class for sessions whose server may hang."""
+"""An aiohttp response that aborts an unfinished connection, so a hung server cannot hold it."""
 
 import aiohttp
 

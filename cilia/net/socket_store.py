@@ -1,8 +1,9 @@
-"""Keeps a copy of the resolver's sockets in the agent, like systemd's file descriptor store.
+"""Keeps the sockets of the DNS resolver, ``cilia-dns``, open while it restarts.
 
-If ``cilia-dns`` is killed with its whole container, queries then wait in the sockets instead of
-being rejected. The agent sends its copies to each new connection, and replaces them with the
-sockets that it receives. ``cilia-dns`` works without the store.
+The agent holds copies of the sockets, like systemd's file descriptor store. If the resolver's
+container is killed, queries therefore wait in the sockets instead of being rejected. When the
+resolver connects, the agent sends its copies, and replaces them with the sockets that the resolver
+sends back. The resolver also works without this store.
 """
 
 import os

@@ -1,7 +1,7 @@
 """Netlink socket that sends batches of requests and reads dumps.
 
-Layouts follow linux/netlink.h and linux/rtnetlink.h. Every call blocks on RTNL and must run in the
-worker thread.
+Layouts follow linux/netlink.h and linux/rtnetlink.h. Every call waits for the kernel's RTNL lock,
+so it must run in the worker thread, not in the event loop.
 """
 
 import errno

@@ -2,7 +2,8 @@
 
 A block's filter serves every device bound to it. A pod therefore needs one qdisc and no filter, and
 one ``replace`` atomically changes the program of all pods. Layouts follow linux/rtnetlink.h and
-linux/pkt_cls.h. Every call blocks on RTNL and must run in the worker thread.
+linux/pkt_cls.h. Every call waits for the kernel's RTNL lock, so it must run in the worker thread,
+not in the event loop.
 """
 
 import errno

@@ -1,4 +1,4 @@
-"""Shared framework of the components that store tables in etcd and publish them on the bus.
+"""Shared framework of the control-plane components that keep state in etcd and publish it on NATS.
 
 =============  ==================================================================================
 config         settings common to these components

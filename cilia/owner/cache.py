@@ -1,4 +1,8 @@
-"""Interface of a component's cache, which turns etcd key changes into row changes. No I/O."""
+"""Interface of a component's in-memory copy of its etcd data. No I/O.
+
+The cache turns changes of etcd keys into updates of the tables that the component publishes on
+NATS.
+"""
 
 from collections.abc import Iterable
 from typing import Any, Generic, Protocol, Self, TypeVar, runtime_checkable

@@ -1,4 +1,6 @@
-"""Revision history of the objects that users apply, written in each change's own transaction.
+"""Records the history of changes to the policies and Services that users apply.
+
+Each history entry is written in the same etcd transaction as its change.
 
 Entries are compressed, because they contain both the old and the new objects. The leader
 periodically deletes all but the newest ``MAX_REVISIONS``.

@@ -1,7 +1,7 @@
-"""The loop that watches etcd, and is the only writer of a component's cache and tables.
+"""Watches etcd, and applies each change to a component's cache and to the tables it publishes.
 
-Changes are applied in revision order. Each step commits to every table, even an unchanged one, so
-that all tables advance their sequence.
+No other task writes the cache or the tables. Changes are applied in revision order. Every table
+advances to the new revision, even if none of its rows changed.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Runs loops and publishes tables only while this replica is the leader."""
+"""Runs a component's leader-only tasks, such as publishing updates, while this replica leads."""
 
 import asyncio
 import logging

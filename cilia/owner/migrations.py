@@ -1,7 +1,8 @@
-"""Migrations of the keys that format version 1 left in etcd. Version 2 needs none.
+"""Converts etcd keys that an earlier release of Cilia wrote to the current storage format.
 
-A migration goes by the keys that it finds, not by the recorded version, because an old replica may
-still write after a new one has started. Each component migrates only the keys that it owns.
+Only keys in the first format (version 1) need converting. A migration inspects the keys instead of
+trusting the recorded format version, because an old replica may still write after a new one has
+started. Each component migrates only its own keys.
 """
 
 import asyncio

@@ -1,10 +1,8 @@
 """Watches etcd for a component's replica, and recovers when etcd is restored from a backup.
 
-The replica that detects a restore stores a new history number (:mod:`cilia.kvstore.history`), and
-all replicas reload. User configuration reverts to the backup. Nodes, identities and endpoints must
-not revert, so their components first rewrite them from memory. The other components wait for that,
-so that no table loses a running pod. Agents supply any rows that are still missing: their
-incarnations belong to the old history, so they register again and compare their rows.
+After a restore, user configuration reverts to the backup. Nodes, identities and endpoints describe
+what is running now, so they must not revert. The components that own them write them back to etcd
+from memory.
 """
 
 import logging
@@ -36,6 +34,11 @@ MAX_PAUSE_SECONDS: Final = 0.5
 
 class Mirror:
     """Watches etcd for one replica of a component.
+
+    The replica that detects a restore records it in etcd (:mod:`cilia.kvstore.history`), and all
+    replicas reload their state. Components wait until nodes, identities and endpoints are written
+    back, so that no table loses a running pod. A restore also invalidates the agents'
+    registrations. They therefore register again, and supply any records that are still missing.
 
     Args:
         clock: Returns the time in seconds.

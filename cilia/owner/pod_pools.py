@@ -1,7 +1,8 @@
-"""Computes the rows of the table ``pools`` that a CiliumPodIPPool needs. No I/O.
+"""Converts a CiliumPodIPPool into the address pools from which nodes get pod addresses. No I/O.
 
-ipam writes these rows. The loadbalancer component runs the same computation, to reject an object
-that ipam could not apply and to report the object's status.
+The ipam component stores the result in the table ``pools``. The loadbalancer component, which
+stores the CiliumPodIPPool, runs the same conversion to reject an unusable object and to report the
+object's status.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

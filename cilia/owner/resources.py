@@ -1,4 +1,7 @@
-"""Opens a replica's etcd and bus connections. They close last, so that its loops can flush."""
+"""Opens a component's connections to etcd and NATS.
+
+On shutdown they are closed last, so that the component's tasks can still send pending data.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

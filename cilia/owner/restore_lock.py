@@ -1,7 +1,8 @@
-"""The lock that a replica holds while it writes its rows back to a restored etcd.
+"""A lock that coordinates recovery after etcd is restored from a backup.
 
-Other components wait while it exists. It also keeps two replicas from writing at the same time,
-because most of their conditional transactions would fail. It expires if its holder dies or hangs.
+A replica holds the lock while it writes live state, such as nodes and endpoints, back to etcd.
+Other components wait for the lock's release. The lock also keeps two replicas from writing at the
+same time, which would make most of their transactions fail. It expires if its holder dies or hangs.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Runs one replica of a control-plane component that stores its state in etcd.
 
-It supervises the component's own loops together with the common ones: request handling, table
-publishing, leader election and health checks.
+It supervises the component's own background tasks together with the common ones: request handling,
+table publishing, leader election and health checks.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Skips etcd values that cannot be decoded, because they are corrupt or from another version.
 
-Each is logged once and left out of its table.
+Each such value is logged once, and is not published to subscribers.
 """
 
 import logging

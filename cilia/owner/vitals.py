@@ -1,4 +1,4 @@
-"""Checks that a replica can reach etcd and the bus, which it needs in order to be the leader."""
+"""Checks that a replica can reach etcd and NATS, which it needs in order to be the leader."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -1,11 +1,12 @@
 """The cluster's certificate authority: issues, parses and revokes certificates. No I/O.
 
-The common name is the principal (:mod:`cilia.contracts.principals`), by which NATS and etcd
-authorise. The principal's role also sets the key usage, so that server and client certificates are
-not interchangeable.
+A certificate's common name identifies its component or user, the *principal*
+(:mod:`cilia.contracts.principals`). NATS and etcd grant permissions by that name. The principal's
+role also sets the key usage, so that server and client certificates are not interchangeable.
 
 A certificate's subject includes a *generation*, which changes only when the principal is revoked.
-NATS matches both name and generation, so it needs no revocation list. etcd uses one.
+NATS matches both name and generation, so it needs no revocation list. etcd does use a revocation
+list.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Validates the secrets of HTTP and TLS rules. No error message contains a value."""
+"""Validates the secrets of HTTP and TLS rules. Error messages never reveal a secret's value."""
 
 import re
 import warnings

@@ -1,4 +1,4 @@
-"""The authorities of a Kubernetes installation, as the keys of one Secret. No I/O.
+"""Keeps the certificate authorities of a Kubernetes installation in one Secret. No I/O.
 
 ::
 

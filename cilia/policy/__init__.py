@@ -1,4 +1,5 @@
-"""The policy language and the engine that resolves it, without access to bus, etcd or kernel.
+"""Parses network policies and computes their effect, without access to NATS, etcd or the kernel.
 
-The policy component feeds it from etcd. The CLI uses it to evaluate cluster descriptions offline.
+The policy component runs this code on the data in etcd. The CLI uses it to test policies offline,
+against a file that describes a cluster.
 """

@@ -1,1 +1,1 @@
-"""Starts, supervises and stops the loops of a component's process."""
+"""Starts, supervises and stops the long-running asyncio tasks of a component's process."""

@@ -1,9 +1,11 @@
 """Keeps the pauses of Python's garbage collector short, whatever the size of the heap.
 
-A full collection visits every container, which takes seconds in a large cluster. When one becomes
-slow, its survivors are frozen, so that later collections skip them. Reference counting still frees
-a frozen object. Only a frozen cycle leaks, so large state must not contain cycles. To bound such
-leaks, one collection visits everything again if the heap has doubled since the process settled.
+A full collection scans the whole heap, which takes seconds in a large cluster. After a slow
+collection, the remaining objects are frozen (``gc.freeze``), so that later collections skip them.
+
+Reference counting still frees frozen objects, but frozen reference cycles leak. Large data
+structures must therefore have no cycles. To limit such leaks, the whole heap is scanned again once
+it has grown to twice its steady size.
 """
 
 import gc

@@ -1,7 +1,8 @@
-"""Lets a component run unchanged in its own process or in ``cilia-control-plane``.
+"""Lets a component run either in its own process, or with others in ``cilia-control-plane``.
 
-A process has one handler for each signal, and its supervisor probes one address. A hosted component
-therefore gets its stop event from the host, and hands its health check and metrics to the host.
+A process has only one handler per signal, and one address for health probes. The shared process
+(the *host*) therefore tells each component when to stop, and serves the health checks and metrics
+of all components.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""Runs a component's named loops under one supervisor, and shuts them down on a signal.
+"""Supervises a component's long-running asyncio tasks (*loops*), and stops them on a signal.
 
 A loop runs until it is cancelled. If it fails or returns, the process exits with an error that
-names the loop. Restarting is the normal recovery: state is reloaded from etcd, the bus, pinned maps
+names the loop. Restarting is the normal recovery: state is reloaded from etcd, NATS, pinned maps
 and netlink.
 """
 

@@ -1,4 +1,4 @@
-"""Envoy's access log: its configuration as plain dicts, and its parser. No I/O.
+"""Configures and parses Envoy's access log, from which the agent creates HTTP flows. No I/O.
 
 A line is text, which costs Envoy and the agent less than JSON. CR separates its fields. A client
 cannot forge a field, because Envoy accepts neither CR nor LF in a request's target or headers, and

@@ -1,4 +1,4 @@
-"""Reads header values, certificates and keys from secrets.
+"""Extracts and validates the header values, certificates and keys that Envoy gets from secrets.
 
 Everything that Envoy would reject is rejected here first, because Envoy rejects a whole update for
 one bad item, and may quote the item in its log.

@@ -1,8 +1,9 @@
-"""The directory through which the agent instructs ``cilia-proxy``.
+"""The files through which the agent configures ``cilia-proxy``, the process that runs Envoy.
 
-The agent replaces STATE_FILE atomically, and Envoy runs while that file exists. The agent then
-connects to CONTROL_SOCKET. For each client, the supervisor reads the file if it has changed, waits
-up to SYNC_SECONDS until Envoy enforces it, writes a :class:`ProxyStatus` as JSON, and closes.
+Envoy runs while STATE_FILE exists. The agent replaces that file atomically, and then connects to
+CONTROL_SOCKET. On each connection, ``cilia-proxy`` rereads the file if it has changed, and waits up
+to SYNC_SECONDS until Envoy enforces it. It then replies with a :class:`ProxyStatus` as JSON, and
+closes the connection.
 """
 
 from pathlib import Path

@@ -1,7 +1,8 @@
-"""Conditions on HTTP flows, such as ``http-status=5+``, with the meaning of Hubble's filters.
+"""Filters for HTTP flows, such as ``http-status=5+``, which work like Hubble's filters.
 
-They are values of ``FlowFilter.headers`` and not fields of their own. An older agent therefore
-computes the same stream name, and correctly finds that none of its flows matches.
+They are sent as values of the existing field ``FlowFilter.headers``, because an older agent would
+ignore a new field. That agent thus derives the same NATS subject from the filter as the client
+does, and correctly finds that none of its flows matches.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Builds RE2 expressions for one path, or for the paths that resemble it."""
+"""Builds RE2 expressions that match one URL path, or a group of similar URL paths."""
 
 import re
 from typing import Final

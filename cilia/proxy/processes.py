@@ -1,6 +1,7 @@
-"""Records of the Envoy processes, which outlive their supervisor.
+"""Records the running Envoy processes, which keep running when ``cilia-proxy`` exits.
 
-A new supervisor adopts the processes by these records, and a teardown ends them.
+A restarted ``cilia-proxy`` uses the records to take over the processes. A node's cleanup uses them
+to stop the processes.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Limits how many distinct HTTP requests the agent and the recorder record. No I/O.
+"""Limits how many distinct HTTP requests the agent and the recorder component keep. No I/O.
 
 Clients choose methods, paths and server names freely. Requests over a quota are counted under
 increasingly broad patterns. Each *edge* (source, destination, port, direction and verdict) has its

@@ -1,4 +1,4 @@
-"""A timeout counted in short waits, so that stalls of a busy machine do not use it up."""
+"""A timeout made of several short timers, so that one stall of a busy machine cannot expire it."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

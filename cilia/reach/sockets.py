@@ -1,7 +1,7 @@
-"""Sockets inside of network namespaces.
+"""Opens sockets inside network namespaces.
 
-A socket belongs to the namespace in which it was opened, so one process can be client and server in
-many, and still every packet crosses the links between them.
+A socket stays in the namespace in which it was opened. One process can therefore be the client in
+one namespace and the server in another, and its packets still cross the network between them.
 """
 
 import errno

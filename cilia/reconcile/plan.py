@@ -1,7 +1,7 @@
 """Plans the batches of writes that bring a kernel table from its applied to its desired state.
 
-It does no I/O. The caller supplies the time as ``now``, in seconds, and randomness via the
-backoffs.
+It does no I/O. The caller supplies the time as ``now``, in seconds, and the backoff objects that
+randomise retry delays.
 
 ::
 
@@ -13,8 +13,9 @@ backoffs.
 An object is deleted when it leaves the desired state. Leftovers of a previous process are pruned
 only after :meth:`Plan.complete`.
 
-No step costs more than one batch, regardless of the table's size. Rejected objects wait in a heap,
-a full table processes only deletions, and table-wide work is split into slices.
+No step costs more than one batch, regardless of the table's size. Objects that the kernel rejected
+are queued for a retry. While the table is full, only deletions are written. Work on the whole table
+is split into small steps.
 """
 
 import operator

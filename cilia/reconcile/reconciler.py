@@ -1,7 +1,10 @@
-"""The loop that executes a :class:`Plan`: writes batches, retries, prunes and repairs drift.
+"""Keeps a kernel table, such as a BPF map, in its desired state by executing a :class:`Plan`.
 
-Only the event loop accesses the plan. A table whose calls block is written in a worker thread.
-Other tables are written without yielding, so that no task sees a partly recorded batch.
+It writes batches, retries failed writes, deletes obsolete entries, and repairs changes by other
+programs.
+
+Only the event loop accesses the plan. Writes that can block run in a worker thread. Other writes do
+not yield to the event loop, so that no task sees a partly recorded batch.
 """
 
 import asyncio

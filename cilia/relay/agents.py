@@ -1,4 +1,4 @@
-"""Requests flows and events from agents, on behalf of the relay that merges them.
+"""Requests flows and events from the agents, so that they can be merged into one stream.
 
 :class:`Agents` is the interface, and :class:`ClusterAgents` implements it over NATS. An agent can
 also serve its own flows through this interface, within its process.

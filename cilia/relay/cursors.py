@@ -1,4 +1,4 @@
-"""Tracks an observer's position in each node's stream, to find gaps and repeated flows. No I/O."""
+"""Tracks which flows a client has received from each node, to find gaps and duplicates. No I/O."""
 
 from typing import Final, NamedTuple
 

@@ -1,4 +1,4 @@
-"""Reads the flow history for one query, and notes which periods the history lacks."""
+"""Queries the flows that the hubble component has stored, and reports periods that are missing."""
 
 from collections.abc import AsyncGenerator, Hashable
 from typing import Final

@@ -1,4 +1,4 @@
-"""Subscribes to live flows on the bus, and buffers their batches in bounded memory."""
+"""Subscribes to live flows on NATS, and buffers their batches in bounded memory."""
 
 import asyncio
 import logging

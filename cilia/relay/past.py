@@ -1,7 +1,8 @@
-"""Merges past flows from the agents' ring buffers and the history, page by page.
+"""Merges past flows from the agents' ring buffers and the stored flow history, page by page.
 
-An agent's first response states the range that its buffer covers. The live stream supplies only
-later flows. The history supplies earlier flows, and those that leave the buffer during the query.
+An agent's first response states which flows its buffer holds. Newer flows come from the live
+subscription. Older flows come from the stored history, as do flows that are overwritten in the
+buffer during the query.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
 """Recovers flows that a subscriber has missed, by fetching them from the agents' ring buffers.
 
-Each subscriber (observer) fetches its own missing flows. Agents cannot resend them in the live
-stream, because observers with the same filters share it. Only nodes whose batches show a gap get a
-request.
+Each subscriber fetches its own missing flows. Agents cannot resend them in the live stream, because
+subscribers with the same filters share it. Only nodes whose batches show a gap get a request.
 """
 
 import asyncio

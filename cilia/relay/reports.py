@@ -1,4 +1,7 @@
-"""Sums a live stream's lost flows, and reports each change of a node's state once. No I/O."""
+"""Tells a client that follows live flows about lost flows and the availability of nodes. No I/O.
+
+Losses are summed per node, and each change of a node's state is reported once.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterator

@@ -1,7 +1,7 @@
 """Briefly buffers live flows from many nodes, to emit them in time order. No I/O.
 
-Node clocks are trusted only within ``SKEW_NS``. A flow from further in the future is treated as
-current, and a late flow is emitted immediately. Each node's flows always keep their order.
+Node clocks may be wrong. A flow whose timestamp is more than ``SKEW_NS`` in the future is treated
+as current, and a late flow is emitted immediately. Each node's flows always keep their order.
 """
 
 from bisect import bisect_right

@@ -1,1 +1,1 @@
-"""Requests and responses over NATS, including the calls that every component serves."""
+"""Requests and responses over NATS, including the API requests that every component serves."""

@@ -1,4 +1,4 @@
-"""Serves typed requests on the bus: decodes them, limits their concurrency, and sends replies.
+"""Serves typed requests on NATS: decodes them, limits their concurrency, and sends replies.
 
 All components, including the agents, receive their requests through this module.
 """

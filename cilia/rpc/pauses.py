@@ -1,8 +1,9 @@
-"""Detects stalls of this process (SIGSTOP, suspend, a blocked event loop) and of the bus.
+"""Detects stalls of this process or of NATS, so that outdated requests can be discarded.
 
-Requests queue up in connections during a stall. Their callers may time out and send the opposite
-request to another replica, so the old requests must be discarded. An overdue reply from the NATS
-server reveals a stall, and arrives after all the queued requests.
+Requests queue up during a stall, such as SIGSTOP, a suspend or a blocked event loop. Their callers
+may time out and send the opposite request to another replica, which the old request would then
+undo. A late reply from the NATS server reveals a stall. It also marks the end of the queued
+requests, because it arrives after them.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Serves the call ``report``, which gives ``cilia sysdump`` a process's settings, metrics and log.
+"""Serves the ``report`` API, which gives ``cilia sysdump`` a process's settings, metrics and log.
 
 :mod:`cilia.contracts.reports` defines the response.
 """

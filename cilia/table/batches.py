@@ -1,8 +1,9 @@
-"""Batches the deltas of many shards into one message per known subscriber. No I/O.
+"""Combines many updates of a replicated table into one NATS message per subscriber. No I/O.
 
-Deltas are normally published per shard. One message per subscriber is cheaper if many shards with
-few subscribers change together, as when a policy selects a hundred identities on one node. The list
-of subscribers need not be exact, because an omitted subscriber detects the gap from the beacon.
+Updates (*deltas*) are normally published separately for each partition (*shard*) of the table. One
+message per subscriber is cheaper if many shards with few subscribers change together, as when a
+policy selects a hundred identities on one node. The list of subscribers need not be exact, because
+an omitted subscriber detects the missing update from the table's next heartbeat.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -1,10 +1,7 @@
-"""Schedules a table's beacons, the heartbeats that list recently changed shards. No I/O.
+"""Schedules the heartbeats (*beacons*) from which a table's subscribers detect lost updates.
 
-A periodic beacon covers the last few intervals, so that a subscriber can miss some and still detect
-every change. A beacon after a batch covers only the time since the previous beacon. The list's size
-is limited, because every agent receives it and most subscribe to none of those shards.
-
-Once a whole window of beacons has repeated the same sequence, beacons become rare.
+A beacon lists the partitions (*shards*) of the table that changed recently. The list's size is
+limited, because every agent receives it, and most agents need none of those shards. No I/O.
 """
 
 from collections import deque
@@ -24,7 +21,13 @@ HEADS_AT_ONCE: Final = 1024
 
 
 class BeaconSchedule:
-    """Tracks the sequences of recent beacons, and when the next periodic beacon is due."""
+    """Tracks the sequences of recent beacons, and when the next periodic beacon is due.
+
+    A periodic beacon covers the last few intervals, so that a subscriber can miss some beacons and
+    still detect every change. A beacon that follows a batch of updates covers only the time since
+    the previous beacon. Beacons become rare once the table has been unchanged for all covered
+    intervals.
+    """
 
     def __init__(self) -> None:
         self._marks: deque[int] = deque(maxlen=BEACON_WINDOW)  # sequences at the regular beacons

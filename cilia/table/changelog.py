@@ -1,8 +1,9 @@
-"""The publisher's state of a table: rows by shard, and recent and unsent changes. No I/O.
+"""Holds the rows of a table that a component publishes, and its recent and unsent changes.
 
-One loop of the component writes it (``reset``, ``commit``), and the publisher's loops read it.
-Every replica builds one from etcd, so any replica can serve snapshots or take over as leader. A new
-leader's first delta for a shard repeats the recent changes, which the old leader may not have sent.
+One task of the component writes this state (``reset``, ``commit``), and the publishing tasks read
+it. Every replica builds its own copy from etcd, so any replica can serve snapshots or take over as
+leader. A new leader's first updates repeat the recent changes, because the old leader may not have
+sent them. No I/O.
 """
 
 from collections import deque

@@ -1,8 +1,8 @@
-"""Queues a subscribed table's changes for their single reader.
+"""Queues the received changes of a replicated table for the one task that processes them.
 
-Changes to a shard are coalesced while the reader is busy, so the table's size bounds the queue.
-Shards that changed in one transaction are delivered together: a delta indicates that there are
-others, and the following beacon confirms that all have arrived.
+While that task is busy, changes to the same partition (*shard*) are merged, so the queue cannot
+outgrow the table. Shards that changed in one transaction are delivered together. Their updates are
+held until the publisher's next heartbeat confirms that all have arrived.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Table publishers that send fewer messages while a table changes rapidly.
+"""Publishes a table's updates in fewer NATS messages while the table changes rapidly.
 
 This saves CPU time on every node, because waking the agent is half the cost of a message.
 """

@@ -1,4 +1,4 @@
-"""Counters of a table's publisher and subscribers."""
+"""Metrics about the replication of tables, such as nodes and endpoints, over NATS."""
 
 from dataclasses import dataclass
 

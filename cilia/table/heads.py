@@ -1,7 +1,8 @@
-"""Tracks the sequence of each shard's latest change (its *head*), on the publisher. No I/O.
+"""Remembers when each partition (*shard*) of a published table last changed. No I/O.
 
-Heads are kept longer than the change log, so that a transaction that overflows the log does not
-force all subscribers to resynchronise.
+The sequence number of that change is the shard's *head*. Heads are kept longer than the log of
+recent changes. Otherwise, a transaction that overflows the log would force all subscribers to
+resynchronise.
 """
 
 from collections.abc import Iterator

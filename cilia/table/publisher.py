@@ -1,7 +1,7 @@
 """Publishes a table's updates (deltas) and heartbeats (beacons) while this replica is the leader.
 
-A delta is sent immediately if no batch is in flight. Otherwise, changes accumulate for the next
-batch. Every replica serves snapshots (cilia.table.snapshot_server).
+A delta is sent immediately unless an earlier batch of deltas is still being sent. Otherwise,
+changes accumulate for the next batch. Every replica serves snapshots (cilia.table.snapshot_server).
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Prepares the new content of a whole table in steps, so that installing it is quick. No I/O."""
+"""Prepares a full reload of a published table in small steps, so the switch is quick. No I/O."""
 
 from collections.abc import Mapping
 from typing import Final, Generic, TypeVar

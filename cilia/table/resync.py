@@ -1,4 +1,7 @@
-"""Schedules snapshot requests with jitter, backoff and limited concurrency. No I/O."""
+"""Schedules a subscriber's requests for a fresh copy (snapshot) of a table. No I/O.
+
+The requests use jitter, backoff and limited concurrency.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

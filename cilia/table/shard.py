@@ -1,8 +1,10 @@
-"""A subscriber's state of one shard, built from snapshots, deltas and beacons. No I/O.
+"""Keeps a subscriber's copy of one partition (*shard*) of a replicated table. No I/O.
 
-The state only advances, to a later epoch or a later sequence within an epoch. Deltas that arrive
-too early are buffered, and outdated messages are dropped. ``behind`` means that a snapshot is
-needed.
+The copy is built from the publisher's snapshots, updates (*deltas*) and heartbeats (*beacons*).
+
+The copy never returns to an older version; versions are ordered by epoch, and then by sequence
+number. Deltas that arrive too early are buffered, and outdated messages are dropped. ``behind``
+means that a snapshot is needed.
 
 The delta buffer handles this race::
 

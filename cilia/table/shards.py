@@ -1,8 +1,8 @@
-"""All shards of a table that a subscriber is interested in, without I/O.
+"""Tracks the partitions (*shards*) of a replicated table that a subscriber receives. No I/O.
 
-A subscriber to all shards does not know their names in advance. An empty placeholder shard, the
-*rest*, represents those not seen yet. They are known to be empty at its position, and start from
-that position when they first appear.
+A subscriber to the whole table does not know the shards' names in advance. One placeholder, the
+*rest*, represents all shards not seen yet. It records the sequence number up to which they are
+known to be empty. A new shard starts from that number.
 """
 
 from collections.abc import Callable, Iterable

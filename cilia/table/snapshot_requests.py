@@ -1,4 +1,7 @@
-"""Tracks snapshot requests in flight, and assembles their chunks into snapshots. No I/O."""
+"""Tracks a subscriber's pending requests for table snapshots, and reassembles the responses.
+
+A snapshot is a copy of a table's rows, and arrives in chunks. No I/O.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,8 +1,10 @@
-"""Encodes snapshots in chunks: entire shards, or their changes since a given sequence.
+"""Encodes the snapshots from which subscribers load a replicated table, or catch up with it.
 
-A snapshot is consistent at one sequence, although its chunks are encoded one by one. A shard's
-encoded rows stay in a bounded cache until it changes, and are compressed on the second request.
-This helps after a cluster-wide restart, when all agents request the same data.
+A snapshot has all rows of the requested partitions (*shards*), or their changes since a given
+sequence number. It shows one consistent state, although it is encoded chunk by chunk.
+
+A shard's encoded rows stay in a bounded cache until the shard changes, and are compressed on the
+second request. This helps after a cluster-wide restart, when all agents request the same data.
 """
 
 import zlib

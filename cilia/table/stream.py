@@ -1,7 +1,8 @@
-"""A subscriber that keeps no rows, for a reader that stores a large table in its own form.
+"""Receives a large table over NATS without keeping a copy of it, to save memory.
 
-Decoded rows take five times the memory of encoded ones, and Python rarely returns such memory to
-the system. A full snapshot therefore stays compressed until the reader decodes it, block by block.
+The caller gets each change, and stores the data in its own structures. A snapshot of the table
+stays compressed until the caller decodes it, one block at a time. Decoding it all at once would
+take five times the memory of the encoded rows, and Python rarely returns such memory to the system.
 """
 
 import time

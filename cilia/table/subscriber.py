@@ -1,8 +1,8 @@
-"""Keeps a local copy of a table's shards in sync with the publisher, and reports their changes.
+"""Keeps a local copy of a table that another component publishes on NATS, and reports changes.
 
-It subscribes first and then requests a snapshot, buffering the deltas in between. The server, a
-broken connection or the full queue of a slow subscriber can lose messages. A loss is detected
-as a sequence gap or from the next beacon.
+It subscribes to updates first, and buffers them until a snapshot of the table has arrived. Updates
+can be lost in the NATS server, on a broken connection, or when a slow subscriber's queue is full. A
+gap in the sequence numbers, or the publisher's next heartbeat, reveals the loss.
 """
 
 import asyncio

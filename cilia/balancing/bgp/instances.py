@@ -1,4 +1,4 @@
-"""Parses the objects that list BGP instances: the cluster config and its per-node override."""
+"""Parses CiliumBGPClusterConfig and CiliumBGPNodeConfigOverride, which list BGP instances."""
 
 from ipaddress import IPv4Address
 from typing import Final

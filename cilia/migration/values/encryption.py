@@ -1,4 +1,4 @@
-"""Converts Cilium's encryption values. A cluster that encrypts always keeps doing so."""
+"""Converts Cilium's Helm values for encryption. An encrypted cluster stays encrypted."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The values of one installation of Cilium, flattened to dotted keys."""
+"""The Helm values of one installation of Cilium, flattened to dotted keys."""
 
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

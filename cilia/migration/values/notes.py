@@ -1,4 +1,4 @@
-"""What happens to each of Cilium's values that has no counterpart in Cilia's chart."""
+"""The migration report's explanations for Cilium Helm values that Cilia's chart lacks."""
 
 from typing import Final, NamedTuple
 

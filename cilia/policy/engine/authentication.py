@@ -1,7 +1,8 @@
-"""Determines which peers can authenticate, and which of them a policy map must list.
+"""Finds the peers that need their own policy map entries because a rule requires authentication.
 
-A node authenticates a remote pod by the pod's ipcache entry, and subscribes to addresses only for
-the identities that its policy maps list. Rules for all pods or for any peer normally list none.
+A node authenticates a remote pod by the pod's ipcache entry. It receives such entries only for the
+identities that its policy maps list. A rule for all pods or for any peer normally lists no
+identities, so they must be added when the rule requires authentication.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,7 @@
-"""Binds the active policy specs to their selectors, and indexes them by subject selector.
+"""Tracks the ``spec`` sections of enforced policies, indexed by the selector of their pods.
 
-A spec that is rewritten unchanged keeps its binding, so its subjects stay in their groups.
+Each spec is stored with its resolved selectors. A spec that is applied again unchanged keeps this
+state, so the engine need not regroup the pods that it selects.
 """
 
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Computes how a batch of events changes the policy map entries of a group of subjects. No I/O."""
+"""Computes how a batch of updates changes the policy map of pods with the same policies. No I/O."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

@@ -1,6 +1,6 @@
-"""Represents changes to a subject's policy map as the old and new entries of its peers. No I/O.
+"""Represents a change to an identity's policy map as each peer's old and new entries. No I/O.
 
-All peers with the same change share one item.
+A change that is the same for several peers is stored once.
 """
 
 from collections.abc import Collection, Iterator

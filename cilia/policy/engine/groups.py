@@ -1,9 +1,9 @@
-"""Groups of subjects that the same specs select, and their resolved policy.
+"""Groups identities to which the same policies apply, so that their policy is computed once.
 
-Subjects with the same policy share one :class:`Group`. Peers that match the same selectors of a
-group form one class with one set of entries (cilia/policy/engine/peer_classes.py). They also share
-those entries on the bus and in the kernel (cilia/policy/engine/peersets.py). 10,000 identities thus
-cost 10,000 references and a few entry sets, and a new identity costs one lookup per affected group.
+Such identities share one :class:`Group`. Within a group, peers that match the same selectors share
+one set of policy map entries (cilia/policy/engine/peer_classes.py). The entries stay shared on NATS
+and in the kernel (cilia/policy/engine/peersets.py). 10,000 identities thus need only 10,000
+references and a few sets of entries. A new identity costs one lookup per affected group.
 """
 
 from collections.abc import Collection, Hashable, Iterator, Sequence

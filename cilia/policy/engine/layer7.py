@@ -1,7 +1,8 @@
-"""Merges HTTP and TLS rules into the entries that ``PolicyEntry.layer7`` describes.
+"""Merges HTTP and TLS rules into policy map entries (``PolicyEntry.layer7``).
 
-The data plane uses a single such entry for a flow, so each entry has all rules that cover it. Ports
-are not joined, because a rule for a neighbouring port must not change a connection's listener.
+The data plane uses only one such entry for a flow, so each entry contains all rules for its
+traffic. Adjacent ports are not merged into ranges, because adding a rule for one port must not move
+another port's connections to a different Envoy listener.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

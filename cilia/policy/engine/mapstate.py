@@ -1,17 +1,12 @@
-"""Reduces rules to the policy map entries that the data plane's lookup needs.
+"""Reduces policy rules to the entries of the BPF policy map.
 
-An entry allows or denies a :class:`Match`. Two matches are either disjoint, or one is *broader*.
-The data plane finds the longest match among the peer's own entries and among the wildcard-peer
-entries, and uses the one with higher precedence. For deny to win, an entry must be omitted if a
-broader one has higher precedence. With equal precedence it is redundant (Cilium's
-pkg/policy/mapstate.go).
+An entry allows or denies a direction, protocol and port range (a :class:`Match`). Two matches
+either do not overlap, or the *broader* one contains the other.
 
-Traffic that only an audited policy denies is forwarded and reported. Audited denials rank above
-allows and below enforced denials, and exist only where traffic is allowed
-(``limit_audited_denials``). An audited policy's default deny is a catch-all entry with the lowest
-precedence.
-
-A requirement of authentication ranks above allows and audited denials, so neither lifts it.
+The data plane looks up the most specific entry for the packet's peer, and the most specific entry
+for any peer. The one with higher precedence decides. A narrow allow would thus hide a broader deny,
+so an entry is omitted if a broader one has higher precedence. With equal precedence, the narrow
+entry is redundant (as in Cilium's pkg/policy/mapstate.go).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -58,6 +53,12 @@ class Match(NamedTuple):
 
 class RuleEntry(NamedTuple):
     """An entry that one rule produces, before it is merged with those of other rules.
+
+    Traffic that only a policy in audit mode denies is forwarded and reported. Such audited denials
+    rank above allows and below enforced denials, and exist only where traffic is allowed
+    (``limit_audited_denials``). An audited policy's default deny is a catch-all entry with the
+    lowest precedence. An entry that requires authentication ranks above allows and audited denials,
+    so neither can remove that requirement.
 
     If two entries have the same match, the higher precedence wins, and then the smaller policy key.
     """

@@ -1,8 +1,9 @@
-"""Merges ``toFQDNs`` and DNS rules into the entries that ``PolicyEntry.names`` describes.
+"""Merges ``toFQDNs`` and DNS rules into policy map entries (``PolicyEntry.names``).
 
-These entries are merged apart from ordinary ones. A broader allow does not replace them, because a
-DNS rule also decides which answers a pod learns from. Their ports are not joined, because the data
-plane looks a DNS rule up by its exact port.
+These entries are kept separate from those of L3/L4 rules. A broader allow rule does not replace
+them, because a DNS rule also selects the DNS responses that supply addresses for ``toFQDNs``.
+Adjacent ports are not merged into ranges, because the data plane looks up a DNS rule by its exact
+port.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,8 @@
-"""Groups peers into classes: peers that match the same selectors get the same entries.
+"""Groups peer identities that match the same selectors, to compute their policy entries once.
 
-A policy that allows a thousand identities thus costs the same as for one, until its entries are
-expanded. Subject groups that use the same peer selectors share the classes.
+Each such group is a *class*. Resolving a rule for a class of a thousand identities costs the same
+as for one identity, until the entries are written out per identity. Pods whose policies use the
+same peer selectors also share the classes.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Set

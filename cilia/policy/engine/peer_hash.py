@@ -1,4 +1,7 @@
-"""Computes hashes of peer selectors, which must be equal in all replicas and releases."""
+"""Hashes the peer selectors of policy rules.
+
+Every replica and every release must compute the same hash for the same selectors.
+"""
 
 import json
 from collections.abc import Iterable

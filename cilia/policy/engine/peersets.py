@@ -1,12 +1,10 @@
-"""Sets of peers that share entries, which keep a subject's policy map small.
+"""Keeps BPF policy maps small, by letting peers with the same rules share their entries.
 
-10,000 peers with 200 ports each would need two million entries. As members of one set they need
-10,200, and each further peer adds one. Rules for all pods need no per-pod entries, because a pod
-without its own entry belongs to the set EVERY_POD. Similarly, a remote cluster's pod that is in no
-set is treated as that cluster's unknown pod, so one entry covers the entire cluster.
+10,000 peers with 200 ports each would need two million entries. A *peer set* needs 10,200: one per
+port, and one per peer that points to the set.
 
-The ID of any other set is a hash of its entries, so that every replica computes the same ID. On a
-hash collision, one of the sets takes the first free ID.
+Rules for all pods need no per-pod entries, because a pod without its own entry belongs to the set
+EVERY_POD. Similarly, one entry covers all pods of a remote cluster that are in no set.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -132,7 +130,11 @@ class Layout(Generic[C]):
 
 
 def lay_out(classes: Mapping[C, PeerEntries], of_every_pod: Entries = NO_ENTRIES) -> Layout[C]:
-    """Arrange the entries of peer classes into rows and sets, and resolve colliding set IDs."""
+    """Arrange the entries of peer classes into rows and sets, and resolve colliding set IDs.
+
+    Except for EVERY_POD, a set's ID is a hash of its entries, so that every replica computes the
+    same ID. On a hash collision, one of the sets takes the first free ID.
+    """
     hashed: dict[int, dict[bytes, Entries]] = {}
     for peer in classes.values():
         for _, number, content, entries, _ in peer.parts:

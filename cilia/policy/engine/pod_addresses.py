@@ -1,7 +1,7 @@
-"""Keeps an identity's pod addresses sorted, to check quickly whether an IP block has them all.
+"""Checks quickly whether a policy's ``ipBlock`` contains all pod addresses of an identity.
 
-Only the lowest and highest address and the block's exceptions need checking, for any number of
-pods.
+The addresses are kept sorted. Only the lowest address, the highest address and the block's
+``except`` ranges then need checking, for any number of pods.
 """
 
 from array import array

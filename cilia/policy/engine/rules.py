@@ -1,8 +1,8 @@
 """Typed rules: the common form of Cilium and Kubernetes policies, on which the engine works.
 
-A :class:`Policy` is one policy object, with one :class:`Spec` for each subject selector. All types
-are frozen and compare by value, so that an unchanged spec is recognised when its object is written
-again.
+A :class:`Policy` is one policy object, with one :class:`Spec` for each selector of the pods that it
+applies to. All types are frozen and compare by value, so that an unchanged spec is recognised when
+its object is written again.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,8 @@
 """Limits a namespaced policy to the secrets of its own namespace and of shared namespaces.
 
-Otherwise the author of a policy could have Envoy send any secret as a header. Admission refuses
-such a rule. The engine disables it too, because a stored policy may never have been checked.
+Otherwise the author of a policy could have Envoy send any secret as a header. A rule that uses any
+other secret is rejected when the policy is applied. The policy engine also disables such a rule,
+because a stored policy may never have been checked.
 """
 
 from collections.abc import Set

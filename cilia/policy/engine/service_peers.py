@@ -1,10 +1,13 @@
-"""Expands ``toServices`` into peers (Cilium's pkg/policy/k8s/service.go).
+"""Converts ``toServices`` rules into the pods and addresses that they match.
+
+The counterpart in Cilium is pkg/policy/k8s/service.go.
 
 A Service's selector matches pods in its namespace, and a listed backend matches its address. Unlike
 in Cilium, a listed address also matches a pod with that address, because a deny rule would
 otherwise miss the pod.
 
-The selector of a global Service covers all clusters. Any other covers only the local cluster.
+The selector of a global Service covers all clusters. The selector of any other Service covers only
+the local cluster.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

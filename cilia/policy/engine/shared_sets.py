@@ -1,7 +1,8 @@
-"""Keeps the members of the shared peer sets (:mod:`cilia.contracts.shared_sets`) up to date.
+"""Tracks which identities are allowed by policies of the form "allow all pods except these".
 
-A set's number is a hash of its deny selectors. If two hashes collide, the set is the union of both.
-That changes no verdict, because a denied identity has an entry of its own in each subject.
+Those identities form a *shared set* (:mod:`cilia.contracts.shared_sets`), whose ID is a hash of the
+deny rules' selectors. If two hashes collide, the two sets are merged. That changes no verdict,
+because a denied identity also has its own deny entry in each affected policy map.
 """
 
 from collections.abc import Collection, Iterable, Mapping

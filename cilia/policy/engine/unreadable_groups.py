@@ -1,7 +1,8 @@
-"""Keeps deny rules in effect while a CiliumCIDRGroup that they may select is unreadable.
+"""Keeps deny rules in effect when a stored CiliumCIDRGroup cannot be parsed.
 
-An unreadable group labels no prefix, so allow rules do not match it. Each deny rule that may select
-the group gets a fallback rule that denies the group's prefixes directly.
+Selectors do not match such a group. That is safe for allow rules, but would disable deny rules.
+Each deny rule that might select the group therefore gets a fallback rule, which denies the group's
+CIDRs directly.
 """
 
 from collections.abc import Collection, Iterator

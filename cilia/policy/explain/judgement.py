@@ -1,7 +1,8 @@
 """Evaluates many flows against one set of policies, and returns the deciding rules.
 
-Like explanations, it works directly on the rules. It caches each subject's rules and each selector
-match, so 100,000 flows between a few hundred workloads take seconds.
+Like ``cilia policy explain``, it works on the rules instead of policy map entries. It caches the
+rules that apply to each workload and each selector match, so 100,000 flows between a few hundred
+workloads take seconds.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Reads the DNS names in policy queries, and compares them with the patterns of rules."""
+"""Parses the DNS names given to ``cilia policy explain``, and matches them against rules."""
 
 import re
 from collections.abc import Sequence

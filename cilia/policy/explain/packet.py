@@ -1,4 +1,4 @@
-"""The packet in a policy query: an IP protocol, and a destination port or ICMP type."""
+"""Parses the packet whose verdict is to be explained: its protocol, and port or ICMP type."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,7 @@
-"""Finds the policies that isolate a subject, and suggests labels for a selector with no match."""
+"""Finds the policies that put a pod into default deny.
+
+It also suggests similar labels when a selector matches nothing.
+"""
 
 from collections.abc import Container, Iterator
 from dataclasses import replace

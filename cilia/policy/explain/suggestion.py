@@ -1,4 +1,4 @@
-"""Suggests the smallest policy that allows one side of a flow, for its labels, peer and port.
+"""Suggests the smallest policy that allows a denied flow, on either its egress or its ingress.
 
 The policy affects no other traffic. It turns default deny off, so it does not isolate the pods that
 it selects.

@@ -1,4 +1,4 @@
-"""Wraps parsed documents (:mod:`~.texts`) in fields that carry their path, for error messages."""
+"""Gives each value of a parsed manifest its field path, so that errors can name the field."""
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -7,8 +7,8 @@
     metadata: {name: cluster}
     spec: {mode: default, audit: false, peerClusters: local}
 
-The object is stored with the policies, so it shares their transactions, history and
-acknowledgements.
+The object is stored with the policies, so a change to it is written, recorded in the history and
+acknowledged by nodes like a policy change.
 """
 
 import json

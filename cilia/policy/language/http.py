@@ -1,7 +1,8 @@
 """Parses ``rules.http``, ``serverNames``, ``terminatingTLS`` and ``originatingTLS``.
 
-Envoy must accept every result. Stored policies may have passed only the checks of
-:mod:`cilia.policy.language.layer7`, so a value that fails here can be accepted as unenforced.
+Only rules that Envoy accepts may pass. A policy that is already stored may have passed only the
+looser checks of :mod:`cilia.policy.language.layer7`. A value that fails here can therefore be
+marked as not enforced, instead of making the whole policy invalid.
 """
 
 import re

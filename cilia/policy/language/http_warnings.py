@@ -1,6 +1,7 @@
 """Warnings about HTTP and TLS rules that another rule overrides or contradicts.
 
-Selectors are compared as they are written, so two unrelated selectors of one peer go unnoticed.
+Selectors are compared as they are written, so there is no warning if two unrelated selectors happen
+to match the same pod.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

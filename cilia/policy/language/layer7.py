@@ -1,6 +1,6 @@
 """Validates the structure of ``fromGroups``, ``toGroups`` and the L7 fields of ``toPorts``.
 
-Stored policies have passed these checks, so the checks must not get stricter.
+These checks must never get stricter, because policies that are already stored would become invalid.
 """
 
 from typing import Final

@@ -1,8 +1,8 @@
 """Decides which recorded flows a generated policy allows by ``toFQDNs``, and which DNS queries it
 must allow for that.
 
-The result is again a list of flows, so that policies are generated from and verified against the
-same input.
+The result is also a list of flows. That list is used both to generate the policies and to verify
+them.
 """
 
 from collections.abc import Iterator, Sequence

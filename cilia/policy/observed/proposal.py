@@ -1,8 +1,7 @@
 """Generates least-privilege policies that allow only the flows recorded as allowed.
 
-There is one policy per set of workloads with the same significant labels. Labels that vary between
-replicas or versions are omitted, unless they are needed to distinguish workloads that were treated
-differently.
+Workloads with the same labels share one policy. Labels that vary between replicas or versions are
+ignored, unless they are needed to distinguish workloads that were treated differently.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Decides which recorded requests a generated policy allows, and builds their rules."""
+"""Builds the HTTP and TLS rules of a policy that is generated from recorded requests."""
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence

@@ -1,4 +1,7 @@
-"""Computes the verdicts that flows would get if the shadow policies were also enforced."""
+"""Computes the verdicts that flows would get if the shadow policies were also enforced.
+
+A shadow policy is stored but not enforced, so that users can preview its effect.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

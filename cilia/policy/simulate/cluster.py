@@ -1,4 +1,4 @@
-"""Loads a cluster description into the policy engine, to evaluate flows between named peers."""
+"""Simulates a cluster that a file describes, to compute policy verdicts for its pods offline."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,1 +1,1 @@
-"""Converts rows of the cluster's tables into input for the policy engine and for explanations."""
+"""Converts the cluster's stored policies, identities and endpoints into policy engine input."""

@@ -1,6 +1,6 @@
 """Reference-counts the pod addresses and named ports of each identity. No I/O.
 
-Rows are kept encoded, because a million decoded rows take half a gigabyte.
+Endpoint records are kept serialised, because a million decoded records take half a gigabyte.
 """
 
 from array import array

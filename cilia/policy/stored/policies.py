@@ -1,6 +1,4 @@
-"""Converts stored policies into engine events, and extracts the CIDRs and Services that they
-name.
-"""
+"""Parses stored policies for the policy engine, and lists the CIDRs and Services that they use."""
 
 import logging
 from collections.abc import Callable

@@ -1,8 +1,8 @@
 """Reads stored policies that this version cannot parse, so that they fail closed.
 
 A later version may have written the policy, or the value may be damaged. The readable parts keep
-their effect. An unreadable part is replaced by a stricter one: a subject selector and a deny rule
-get wider, and an allow rule is dropped. docs/policy.md lists the cases.
+their effect. An unreadable part is replaced by a stricter one: the policy applies to more pods, a
+deny rule denies more traffic, or an allow rule is dropped. docs/policy.md lists the cases.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Explains verdicts from a snapshot of the cluster's tables."""
+"""Explains policy verdicts from a snapshot of the cluster's policies, identities and endpoints."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
