@@ -65,5 +65,5 @@ def _problem(address: str, name: NodeName, node: Node | None) -> str:
         return f"there is no such node; 'cilia node delete {name}' removes what is left of it"
     blocks: Sequence[str] = node.pod_cidrs
     if not any(ip_address(address) in _parse_network(cidr) for cidr in blocks):
-        return f"the node's blocks are {', '.join(blocks) or 'none'}"
+        return f"outside the node's address blocks: {', '.join(blocks) or 'none'}"
     return "it is the gateway of the node's pods" if address in node.gateways else ""

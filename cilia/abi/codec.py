@@ -57,14 +57,14 @@ def exact(value: bytes, size: int) -> bytes:
     pad it.
     """
     if len(value) != size:
-        raise OverflowError(f"{len(value)} bytes where {size} are wanted")
+        raise OverflowError(f"a BPF struct field needs {size} bytes, but the value has {len(value)}")
     return value
 
 
 def fit(value: int, bits: int) -> int:
     """Return ``value``, or raise OverflowError if a bitfield of ``bits`` can't hold it."""
     if value >> bits:
-        raise OverflowError(f"{value} in {bits} bits")
+        raise OverflowError(f"{value} does not fit in a bit field of {bits} bits")
     return value
 
 

@@ -82,7 +82,7 @@ def _address(text: str) -> str:
 
 def _quote(text: str) -> str:
     if not is_quotable(text):
-        raise ValueError("a password or interface name has characters that BIRD cannot quote")
+        raise ValueError("a BGP password or interface name has characters that BIRD's configuration cannot contain")
     return f'"{text}"'
 
 

@@ -61,7 +61,7 @@ async def _read_reply(reader: asyncio.StreamReader) -> str:
     data = bytearray()
     while not (last := _LAST_LINE.search(bytes(data[data.rfind(b"\n", 0, -1) + 1 :]))):
         if not (part := await reader.read(1 << 16)):
-            raise ConnectionResetError("it closed the connection")
+            raise ConnectionResetError("BIRD closed the connection to its control socket")
         data += part
     if int(last[1]) >= _FIRST_ERROR_CODE:
         raise CommandRefused(f"BIRD: {last[0][5:].decode(errors='replace').strip()}")

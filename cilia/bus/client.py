@@ -150,7 +150,7 @@ class Bus:
         """
         self._require_opened()
         if not self.connected:  # nats-py would report success without contacting the server
-            raise Unavailable("bus", "the connection is down")
+            raise Unavailable("bus", "the connection to NATS is down")
         flush = asyncio.create_task(self._client.flush(timeout=86_400))
         lost = asyncio.create_task(self._lost.wait())
         flush.add_done_callback(_log_failure)
@@ -162,7 +162,7 @@ class Bus:
         if flush.done() and flush.exception() is None and self._client.is_connected:
             return
         timed_out = f"NATS did not confirm the sent messages within {timeout:g} s"
-        raise Unavailable("bus", timed_out if self.connected else "the connection broke")
+        raise Unavailable("bus", timed_out if self.connected else "the connection to NATS broke")
 
     async def request(self, subject: str, message: Message, reply_type: type[R], *, timeout: float = 5.0) -> R:
         """Send a request, and return the decoded response.
@@ -210,14 +210,14 @@ class Bus:
         self.refusals.subscriptions.clear()  # the next server may permit them
         if self._connected.is_set():
             self.counters.disconnects += 1
-            log.warning("lost the connection to the bus")
+            log.warning("lost the connection to the bus (NATS), will reconnect")
         self._connected.clear()
         self._lost.set()
 
     async def on_reconnected(self) -> None:
         """Record a reconnection, and notify the listeners. nats-py calls this."""
         self.counters.reconnects += 1
-        log.info("reconnected to the bus", extra={"url": self._client.connected_url.netloc.rpartition("@")[2]})
+        log.info("reconnected to the bus (NATS)", extra={"url": self._client.connected_url.netloc.rpartition("@")[2]})
         self.on_connect()
         for listener in self._listeners:
             listener()
@@ -233,15 +233,15 @@ class Bus:
         if isinstance(error, nats.errors.SlowConsumerError):
             self.counters.slow_consumer_drops += 1
         elif self.refusals.note_probe(str(error)):
-            log.debug("an optional subject is not permitted: %s", error)
+            log.debug("an optional NATS subject is not permitted: %s", error)
         elif self.refusals.note(str(error)):
             self.counters.refusals += 1
-            log.warning("the bus refuses an operation that this client's credentials do not permit: %s", error)
+            log.warning("the bus refuses an operation that this client's NATS credentials do not permit: %s", error)
         elif isinstance(error, nats.errors.Error | OSError):
             level = logging.WARNING if self.connected else logging.DEBUG
             log.log(level, "error on the connection to NATS: %s", str(error) or type(error).__name__)
         else:
-            log.error("a subscription's callback failed", exc_info=error)
+            log.error("failed to handle a message received from NATS", exc_info=error)
 
     async def close(self) -> None:
         """Flush for at most one second, and then close the connection."""
@@ -249,14 +249,14 @@ class Bus:
             try:
                 await self.flush(timeout=1.0)
             except Unavailable as error:
-                log.warning("failed to flush the bus connection before closing it; messages may be lost: %s", error)
+                log.warning("failed to flush the NATS connection before closing it; messages may be lost: %s", error)
         self._connected.clear()  # so that the deliberate disconnect is not counted as a loss
         try:
             await self._client.close()
         except _BROKEN as error:
-            log.debug("failed to close the bus connection: %s", error)
+            log.debug("failed to close the NATS connection: %s", error)
 
 
 def _log_failure(flush: "asyncio.Task[None]") -> None:
     if not flush.cancelled() and flush.exception():
-        log.debug("failed to flush the bus connection: %s", flush.exception())
+        log.debug("failed to flush the NATS connection: %s", flush.exception())

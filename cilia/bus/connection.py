@@ -92,7 +92,7 @@ async def _connect_with_retry(client: Link, bus: Bus, config: BusConfig, name: s
             await _connect(client, bus, config, name)
             return
         except (nats.errors.Error, OSError) as error:
-            log.warning("failed to connect to the bus, will retry: %s", str(error) or type(error).__name__)
+            log.warning("failed to connect to the bus (NATS), will retry: %s", str(error) or type(error).__name__)
         await backoff.pause()
 
 

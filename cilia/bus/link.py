@@ -42,7 +42,7 @@ class Link(Client):  # type: ignore[misc]
         nats-py would reuse one context, and so keep presenting an expired certificate.
         """
         if self._credentials is None:
-            raise nats.errors.Error("the server requires TLS, but no credentials are configured")
+            raise nats.errors.Error("the NATS server requires TLS, but no credentials are configured")
         try:
             return self._credentials.context()
         except Unavailable as error:
@@ -143,7 +143,7 @@ class Link(Client):  # type: ignore[misc]
     def _connect_command(self) -> bytes:
         """Reject a clear-text connection if TLS is configured. nats-py lets the server decide."""
         if self._tries_both_orders and self._transport._io_writer.get_extra_info("ssl_object") is None:
-            raise nats.errors.Error("TLS is configured, but the server does not require it")
+            raise nats.errors.Error("TLS is configured, but the NATS server does not require it")
         command: bytes = super()._connect_command()
         return command
 

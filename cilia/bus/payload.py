@@ -31,7 +31,7 @@ def address(subject: str, message: Message) -> str:
         return subject
     if not is_label(message.signer):
         field = "node" if isinstance(message, NodeMessage) else "author"
-        raise Refused(Problem(ProblemCode.INVALID, f"a name must be {LABEL_IN_WORDS}", field, message.signer))
+        raise Refused(Problem(ProblemCode.INVALID, f"the {field} name must be {LABEL_IN_WORDS}", field, message.signer))
     return f"{subject}.{message.signer}"
 
 

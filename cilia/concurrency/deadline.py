@@ -20,7 +20,7 @@ class TooLate(Unavailable):
     """The caller of the current request has already timed out."""
 
     def __init__(self) -> None:
-        super().__init__("the component", "the request timed out in its queue")
+        super().__init__("the component", "the request timed out while it waited to be processed")
 
 
 @contextmanager

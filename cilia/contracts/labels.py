@@ -118,7 +118,7 @@ def parse_labels(texts: Iterable[str]) -> Labels:
     for label in labels:
         other = seen.setdefault((label.source, label.key), label)
         if other != label:
-            raise BadLabel(str(label), f"the key already has the value {other.value!r}")
+            raise BadLabel(str(label), f"another label with this key already has the value {other.value!r}")
     return labels
 
 
@@ -151,7 +151,7 @@ def workload(namespace: str, labels: Mapping[str, str], namespace_labels: Mappin
     """
     for key, value in labels.items():
         if is_platform_key(key):
-            raise BadLabel(f"{key}={value}", "only the platform may set labels with this key")
+            raise BadLabel(f"{key}={value}", "this key is reserved for labels that Cilia sets itself")
     of_namespace = {NAME_OF_NAMESPACE: namespace, **(namespace_labels or {})}
     return frozenset(
         {Label(DEFAULT_SOURCE, key, value) for key, value in labels.items()}

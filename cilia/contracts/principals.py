@@ -87,5 +87,5 @@ def read_principal(text: str) -> Principal:
     if Role(role) is Role.ADMIN and name == Role.KUBERNETES:
         raise ValueError(f"{name!r} cannot be an admin's name: it is reserved for objects imported from Kubernetes")
     if len(text) > MAX_NAME_LENGTH:
-        raise ValueError(f"it has {len(text)} characters; a certificate name allows at most {MAX_NAME_LENGTH}")
+        raise ValueError(f"the name has {len(text)} characters; a certificate name allows at most {MAX_NAME_LENGTH}")
     return Principal(Role(role), name)

@@ -33,7 +33,7 @@ class ArrayMemory:
         self._size = (self._stride_bytes * self._count + PAGE - 1) & ~(PAGE - 1)
         self._memory: Any = lib.cilia_map_memory(array.fileno(), self._size)
         if self._memory == ffi.NULL:
-            raise KernelError(f"map the memory of {array.name}", ffi.errno)
+            raise KernelError(f"mmap the BPF array {array.name}", ffi.errno)
 
     def copy(self) -> bytes:
         """Read all elements at once, each ``value_size`` bytes, padded to a multiple of 8."""

@@ -90,7 +90,7 @@ class Btf:
         """
         magic, _, _, length, type_at, type_length, text_at, text_length = HEADER.unpack_from(raw)
         if magic != MAGIC:
-            raise UnsupportedType(f"BTF begins with {magic:#x}, not {MAGIC:#x}")
+            raise UnsupportedType(f"invalid BTF data: the magic number is {magic:#x}, not {MAGIC:#x}")
         self._text = raw[length + text_at : length + text_at + text_length]
         types = raw[length + type_at : length + type_at + type_length]
         self.records: Mapping[int, Record] = dict(enumerate(self._read(types), 1))

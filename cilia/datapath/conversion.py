@@ -18,7 +18,7 @@ class DoesNotFit(DatapathError):
     """A value doesn't fit into the new layout."""
 
     def __init__(self, field: str, value: int) -> None:
-        super().__init__(f"{field or 'the value'} is {value}, which the new layout can't hold")
+        super().__init__(f"{field or 'the value'} is {value}, which does not fit in the BPF map's new layout")
         self.field = field
         self.value = value
 

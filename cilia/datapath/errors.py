@@ -89,7 +89,13 @@ class MapFull(MapError):
     """
 
     def __init__(self, map_name: str, max_entries: int, errno: int, *, key: bytes, done: int) -> None:
-        super().__init__(map_name, "update", errno, key, f" (full: {max_entries} entries, {done} of the batch written)")
+        super().__init__(
+            map_name,
+            "update",
+            errno,
+            key,
+            f" (the map is full: {max_entries} entries; {done} entries of this batch were written)",
+        )
         self.max_entries = max_entries
         self.done = done
 
@@ -98,7 +104,7 @@ class NotPinned(DatapathError):
     """Nothing is pinned at ``path``."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(f"nothing is pinned at {path}")
+        super().__init__(f"no BPF object is pinned at {path}")
         self.path = path
 
 

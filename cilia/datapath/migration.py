@@ -112,6 +112,6 @@ def _transfer(old: Path, new: Path, stack: ExitStack) -> Transfer:
     maps = [stack.enter_context(open_raw(path)) for path in (old, new)]
     types = [one.types for one in maps]
     if types[0] is None or types[1] is None:
-        raise CannotMigrate(old.name, "it was created without BTF, so its fields are unknown")
+        raise CannotMigrate(old.name, "the existing map was created without BTF, so its fields are unknown")
     key, value = map(with_current_names, types[0])
     return Transfer(maps[0], maps[1], (key, value), types[1])

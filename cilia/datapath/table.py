@@ -81,7 +81,7 @@ class _Index:
         self.size = size
         self.memory: Any = lib.cilia_map_memory(fd, size)
         if self.memory == ffi.NULL:
-            raise KernelError("map the memory of an index", ffi.errno)
+            raise KernelError("mmap the hash index of a conntrack table", ffi.errno)
         finalize(self, lib.cilia_unmap_memory, self.memory, size)
 
     @classmethod

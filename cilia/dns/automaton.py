@@ -28,8 +28,8 @@ class TooManyStates(Exception):
 
     def __init__(self) -> None:
         super().__init__(
-            f"the name patterns of one port are too complex for an automaton of {MAX_STATES:,} states; "
-            "use fewer patterns, or fewer stars within one label"
+            f"the DNS name patterns of one port are too complex: matching them needs over {MAX_STATES:,} states; "
+            "use fewer patterns, or fewer '*' within one DNS label"
         )
 
 

@@ -202,13 +202,13 @@ def parse_head(wire: bytes) -> tuple[int, int, Question]:
         MalformedMessage: The header or the question is invalid, or there is not exactly one.
     """
     if len(wire) < HEADER_BYTES:
-        raise MalformedMessage(f"the message has {len(wire)} bytes, less than a header")
+        raise MalformedMessage(f"the DNS message has {len(wire)} bytes, less than a header")
     message_id, flags, questions, *_ = _HEADER.unpack_from(wire)
     if questions != 1:
-        raise MalformedMessage(f"the message has {questions} questions instead of one")
+        raise MalformedMessage(f"the DNS message has {questions} questions instead of one")
     name, offset = _read_name(wire, HEADER_BYTES, {})
     if offset + _QUESTION.size > len(wire):
-        raise MalformedMessage("the message ends within its question")
+        raise MalformedMessage("the DNS message ends within its question")
     return message_id, flags, Question(name, *_QUESTION.unpack_from(wire, offset))
 
 
@@ -278,7 +278,7 @@ def _read_message(wire: bytes) -> tuple[Message, str]:
                 record, offset = _read_record(wire, offset, known)
                 if record.type == RecordType.OPT:
                     if has_edns or section is not sections[2] or record.name != ROOT:
-                        raise MalformedMessage("an OPT record is repeated, misplaced or has a name")
+                        raise MalformedMessage("an EDNS OPT record is repeated, misplaced or has a name")
                     has_edns = True
                 section.append(record)
         error = f"{len(wire) - offset} bytes follow the last record" if offset < len(wire) else ""
@@ -292,11 +292,11 @@ def _read_record(wire: bytes, offset: int, known: dict[int, bytes]) -> tuple[Rec
     name, offset = _read_name(wire, offset, known)
     start = offset + _RECORD.size
     if start > len(wire):
-        raise MalformedMessage("the message ends within a record")
+        raise MalformedMessage("the DNS message ends within a record")
     kind, dns_class, ttl, length = _RECORD.unpack_from(wire, offset)
     end = start + length
     if end > len(wire):
-        raise MalformedMessage("the message ends within a record")
+        raise MalformedMessage("the DNS message ends within a record")
     data, expected = wire[start:end], length
     if dns_class == CLASS_IN and kind in _NAME_LAYOUTS:
         before, names, after = _NAME_LAYOUTS[kind]
@@ -308,7 +308,9 @@ def _read_record(wire: bytes, offset: int, known: dict[int, bytes]) -> tuple[Rec
     elif dns_class == CLASS_IN:
         expected = _ADDRESS_BYTES.get(kind, length)
     if length != expected:
-        raise MalformedMessage(f"a record of type {type_text(kind)} has {length} bytes of data instead of {expected}")
+        raise MalformedMessage(
+            f"a DNS record of type {type_text(kind)} has {length} bytes of data instead of {expected}"
+        )
     return Record(name, kind, ttl, data, dns_class), end
 
 
@@ -324,17 +326,17 @@ def _read_name(wire: bytes, start: int, known: dict[int, bytes], pointers: int =
             offset += 1 + length
         target = (length & MAX_LABEL_BYTES) << 8 | wire[offset + 1] if length else 0
     except IndexError:
-        raise MalformedMessage("the message ends within a name") from None
+        raise MalformedMessage("the DNS message ends within a name") from None
     if not length:
         name, end = wire[start : offset + 1], offset + 1
     elif length < _POINTER or not HEADER_BYTES <= target < start or pointers == _MAX_POINTERS:
-        raise MalformedMessage(f"the name at offset {start} has an invalid label or pointer")
+        raise MalformedMessage(f"the DNS name at offset {start} has an invalid label or compression pointer")
     else:
         if target not in known:
             known[target], end = _read_name(wire, target, known, pointers + 1)
             if end > start:
-                raise MalformedMessage(f"the name at offset {start} overlaps the target of its pointer")
+                raise MalformedMessage(f"the DNS name at offset {start} overlaps the target of its compression pointer")
         name, end = wire[start:offset] + known[target], offset + 2
     if len(name) > MAX_NAME_BYTES:
-        raise MalformedMessage(f"the name at offset {start} has more than {MAX_NAME_BYTES} bytes")
+        raise MalformedMessage(f"the DNS name at offset {start} has more than {MAX_NAME_BYTES} bytes")
     return name, end

@@ -43,7 +43,7 @@ def size_problem(patterns: Iterable[str]) -> str:
     """Return why a list of patterns is too large, or the empty string if it is not."""
     if sum(map(count_bytes, patterns)) <= MAX_LIST_BYTES:
         return ""
-    return f"the name patterns of one port take more than {MAX_LIST_BYTES:,} bytes; use fewer patterns"
+    return f"the DNS name patterns of one port take more than {MAX_LIST_BYTES:,} bytes; use fewer patterns"
 
 
 def matches(pattern: str, name: str) -> bool:

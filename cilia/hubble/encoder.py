@@ -99,7 +99,7 @@ class FlowEncoder:
     def pack(self, flow: Flow, origins: Container[Origin] = tuple(Origin)) -> list[bytes]:
         """Return the serialised responses for some events of a flow, or for a single event."""
         if (flow.source_port | flow.destination_port) >> 16 or flow.time_ns >> 64:
-            raise ValueError("a port or the time is out of range")
+            raise ValueError("cannot encode a flow for Hubble: its port or timestamp is out of range")
         key = (_shape_of(flow), self._node_labels(flow.node))
         templates = self._templates.get(key) or self._build(key)
         seconds, nanos = divmod(flow.time_ns, 10**9)

@@ -49,12 +49,15 @@ def compile_expression(text: str) -> Callable[[Proto], bool]:
     loops = len(_MACRO.findall(text))
     if len(text) > MAX_LENGTH or loops > MAX_MACROS or (loops and "+" in text):
         raise ValueError(
-            f"use at most {MAX_LENGTH} characters and {MAX_MACROS} macros such as exists(); do not combine + with a macro"
+            f"the CEL filter is too complex: use at most {MAX_LENGTH} characters "
+            f"and {MAX_MACROS} macros such as exists(); do not combine + with a macro"
         )
     try:
         from cel_expr_python import cel
     except ImportError:
-        raise ValueError("CEL filters need the extra 'cel', which is not installed on this server") from None
+        raise ValueError(
+            "CEL filters need Cilia's optional Python extra 'cel', which is not installed on this server"
+        ) from None
     environment = cel.NewEnv(POOL, variables={"_flow": cel.Type("flow.Flow")}, container="flow")
     try:
         expression = environment.compile(text)

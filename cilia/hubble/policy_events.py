@@ -40,7 +40,7 @@ class PolicyEdits:
             try:
                 await self._fetch(event.number)
             except (Refused, Unavailable) as error:
-                log.warning("failed to look up the policies of agent events, will retry: %s", error)
+                log.warning("failed to look up policy names for Hubble's agent events, will retry: %s", error)
                 self._retry_at = clock() + RETRY_SECONDS
         span = event.previous_revision or event.number - 1, event.number
         start, end = (bisect_right(self._edits, each, key=attrgetter("revision")) for each in span)

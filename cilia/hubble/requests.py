@@ -31,7 +31,7 @@ _NONE: Final = frozenset[Origin]()
 class _Filter:
     def __init__(self, given: Proto) -> None:
         if unknown := UnknownFieldSet(given):  # ignoring a field would select the wrong flows
-            raise BadInput("filter", f"unknown field number {unknown[0].field_number}")
+            raise BadInput("filter", f"this server does not support protobuf field number {unknown[0].field_number}")
         self.of_packets = tuple(read_filter(given))
         self.of_events = EventFilter(given)
         self.checks = tuple(read_checks(given))

@@ -91,7 +91,7 @@ class GrpcServer:
     async def _guard(self, answer: Callable[[Any], Awaitable[None]], stream: Any) -> None:
         self._admit(stream)
         if self.calls >= MAX_CALLS:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"the limit of {MAX_CALLS} concurrent calls is reached")
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"the limit of {MAX_CALLS} concurrent gRPC calls is reached")
         self.calls += 1
         try:
             with bounded_requests(stream):
@@ -109,7 +109,7 @@ class GrpcServer:
     async def _answer(self, method: Method, stream: Any) -> None:
         request = await stream.recv_message()
         if request is None:
-            raise BadInput("request", "the message is missing")
+            raise BadInput("request", "the gRPC call contains no request message")
         await stream.send_initial_metadata()  # the client waits for it, to compare versions
         async with aclosing(method(request)) as replies:
             async for messages in replies:

@@ -256,7 +256,7 @@ class Etcd:
             except Restored:
                 raise
             except Unavailable as error:
-                log.info("failed to read a page of keys, will retry with a longer timeout: %s", error)
+                log.info("failed to read a page of keys from etcd, will retry with a longer timeout: %s", error)
         return await self._range(request, 3**retries)
 
     async def _range(self, request: Any, patience: int = 1) -> Any:

@@ -109,7 +109,7 @@ class Election:
             except Compacted:
                 continue
             except (Unavailable, LeaseNotFound) as error:
-                log.warning("failed to take part in the election for %s, will retry: %s", self._key, error)
+                log.warning("failed to take part in the leader election for %s, will retry: %s", self._key, error)
             await backoff.pause()
 
     async def _stand_by(self, holder: Record, revision: int) -> None:
@@ -137,7 +137,7 @@ class Election:
         try:
             won = await self._etcd.txn(Txn((absent(self._key),), (put(self._key, self._name.encode(), self._lease),)))
             if won.succeeded:
-                log.info("%s leads %s", self._name, self._key)
+                log.info("replica %s is now the leader (etcd key %s)", self._name, self._key)
                 self._tempo.is_alone = is_long
                 self._extend(won.revision, asked, seconds)
                 await self._hold()
@@ -164,7 +164,7 @@ class Election:
                 seconds = self._renew_at - self._clock() if self._tempo.is_alone else 0.0
                 if await touched.wait(max(seconds, LOOK_SECONDS)):
                     self._renew_at = -1.0
-            log.warning("%s steps down from %s: %s", self._name, self._key, reason)
+            log.warning("replica %s steps down as leader (etcd key %s): %s", self._name, self._key, reason)
         finally:
             self._until = -1.0
             await end(watching)
@@ -204,7 +204,9 @@ class Election:
                     raise LeaseNotFound(self._lease)
                 seconds = await self._etcd.keep_alive(self._lease)
         except (Unavailable, TimeoutError) as error:
-            log.info("failed to renew the lease of %s, will retry: %s", self._key, str(error) or "no answer")
+            log.info(
+                "failed to renew the etcd lease of leader key %s, will retry: %s", self._key, str(error) or "no answer"
+            )
             return
         self._extend(holder.mod_revision, asked, seconds)  # a restore or a move begins a new term
 
@@ -213,4 +215,6 @@ class Election:
             async with asyncio.timeout(1):
                 await self._etcd.revoke(lease)
         except (Unavailable, TimeoutError):
-            log.info("failed to revoke the lease of %s; it will expire", self._key)
+            log.info(
+                "failed to revoke the etcd lease of leader key %s; a new leader is elected when it expires", self._key
+            )

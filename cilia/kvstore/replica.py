@@ -84,13 +84,13 @@ async def replicate(
                     yield Changes(revision, batch.revision, events)
                     revision = batch.revision
         except Compacted as error:
-            log.info("failed to resume the watch of %s, will read all its keys again: %s", root, error)
+            log.info("failed to resume the etcd watch of %s, will read all its keys again: %s", root, error)
         except Restored:
             raise
         except Unavailable as error:
             if not revision:
                 raise
-            log.info("failed to read %s, will retry: %s", root, error)
+            log.info("failed to read %s from etcd, will retry: %s", root, error)
             await backoff.pause()
 
 

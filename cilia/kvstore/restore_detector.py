@@ -69,14 +69,14 @@ class RestoreDetector:
         events = tuple(self._events.values())
         outcome = await etcd.txn(Txn((), [get(event.key) for event in events]))
         if outcome.revision < revision:
-            raise Restored(revision, f"it is at revision {outcome.revision}")
+            raise Restored(revision, f"etcd is now at revision {outcome.revision}")
         found = {record.key: record for record in outcome.records}
         for event in reversed(events):
             record = found.get(event.key)
             if record is not None and record.mod_revision < event.revision:
-                raise Restored(event.revision, f"{event.key} is at revision {record.mod_revision}")
+                raise Restored(event.revision, f"etcd key {event.key} is back at revision {record.mod_revision}")
             if record is None and not event.removed and not await _was_there(etcd, event):
-                raise Restored(event.revision, f"{event.key} does not exist in its history")
+                raise Restored(event.revision, f"etcd has no record that key {event.key} was written then")
             if record is not None or not event.removed:
                 break
         return outcome.revision

@@ -193,7 +193,7 @@ async def _batches(
         fragments.extend(response.events)
         size = size + response.ByteSize() if response.fragment else 0
         if size > channel.most_bytes:
-            raise KvstoreRefused("Watch", TOO_MUCH, f"more than {channel.most_bytes:,} bytes of events at once")
+            raise KvstoreRefused("Watch", TOO_MUCH, f"one watch response has more than {channel.most_bytes:,} bytes")
         if response.fragment:
             continue
         events = tuple(Event(Record.read(event.kv), event.type == _DELETE) for event in fragments)

@@ -39,7 +39,11 @@ def _clashes(one: Membership, other: Membership) -> Iterator[tuple[str, object, 
     if one.name == other.name:
         yield "name", one.name, f"both clusters are called {one.name}; cluster names must be unique"
     if one.version != other.version:
-        yield "version", one.version, f"{both} export versions {one.version} and {other.version}; upgrade the older one"
+        yield (
+            "version",
+            one.version,
+            f"{both} use mesh data format versions {one.version} and {other.version}; upgrade the older one",
+        )
     if (bits := numbering.cluster_id_bits) != other.numbering.cluster_id_bits:
         said = f"{both} have {bits} and {other.numbering.cluster_id_bits} cluster ID bits"
         yield "cluster_id_bits", bits, f"{said}; set the same cluster_id_bits on both identity components"

@@ -90,7 +90,7 @@ class _Finder:
             stored = [child(at, "data", key) for at in self._named("ConfigMap", name, ref)]
             generated = _nearest([*self._generated(name, key)], ref)
             if kind != "ConfigMap" or text_at(ref, "targetPath"):
-                found.miss(ref, f"the check does not read {key} of the {kind} {name}")
+                found.miss(ref, f"the migration check does not read {key} of the {kind} {name}")
             elif generated:
                 self._add_file(found, generated[0], _beside(generated[0], text_at(generated[0]).rpartition("=")[2]))
             elif stored and stored[0].value is not None:
@@ -122,7 +122,7 @@ class _Finder:
         for at in list_at(chart, "additionalValuesFiles"):
             self._add_file(found, at, _beside(at, text_at(at)))
         if text_at(chart, "valuesMerge") not in ("", "override"):
-            found.miss(chart, "the check merges values only as valuesMerge: override does")
+            found.miss(chart, "the migration check supports only 'valuesMerge: override'")
         return found
 
     def _named(self, kind: str, name: str, origin: Field) -> list[Field]:

@@ -119,9 +119,9 @@ def _check(fd: int, path: str) -> None:
     try:
         kind = ioctl(fd, _NS_GET_NSTYPE)
     except OSError as error:
-        raise NoNetworkNamespace(path, "it is not a namespace") from error
+        raise NoNetworkNamespace(path, "the file is not a namespace") from error
     if kind != _CLONE_NEWNET:
-        raise NoNetworkNamespace(path, "it is a namespace of another kind")
+        raise NoNetworkNamespace(path, "the file refers to a namespace of another kind, not a network namespace")
 
 
 def _set(fd: int, path: str) -> None:

@@ -188,4 +188,4 @@ def _in_memory(data: bytes) -> Iterator[str]:
 
 def _refuse_password() -> str:
     """Reject an encrypted key, because OpenSSL would prompt for its password on the terminal."""
-    raise ValueError("the key is encrypted")
+    raise ValueError("the TLS private key is encrypted; provide a key without a password")

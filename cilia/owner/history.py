@@ -137,7 +137,7 @@ class History:
                 if leading():
                     await self.prune()
             except Unavailable as error:
-                log.warning("failed to prune the history of %s, will retry: %s", self._noun, error)
+                log.warning("failed to delete old revisions from the history of %s, will retry: %s", self._noun, error)
 
 
 def _read_row(record: Record) -> HistoryRow:

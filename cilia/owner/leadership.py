@@ -75,7 +75,7 @@ async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]
                 await running
             backoff.reset()
         except Unavailable as error:
-            log.warning("failed to run the leader's tasks, will retry: %s", error)
+            log.warning("failed to run this replica's tasks as the component's leader, will retry: %s", error)
             await backoff.pause()
         finally:
             await end(running, again_seconds=CLEANUP_SECONDS)

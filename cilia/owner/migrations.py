@@ -77,7 +77,11 @@ class _Leases:
                     else:
                         is_complete = False
         if detached:
-            log.info("migrated %d keys below %s from format version 1: they no longer expire", detached, prefix)
+            log.info(
+                "migrated %d etcd keys under %s from an earlier release: they no longer expire with a lease",
+                detached,
+                prefix,
+            )
 
     async def _renew_if_due(self) -> None:
         if self._clock() < self._renew_at:

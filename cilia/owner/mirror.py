@@ -151,7 +151,7 @@ class Mirror:
             return  # checked again after the next step
         expected, self._expected = self._expected, 0
         if revision < expected:
-            raise Restored(expected, f"it is at {revision}")
+            raise Restored(expected, f"etcd is now at revision {revision}")
 
     async def _histories(self) -> dict[str, int]:
         """Return the history number that each component has stored."""
@@ -181,7 +181,9 @@ class Mirror:
             except Restored as error:
                 self._etcd.begin_history(max(self._etcd.history, history_of(error.known)) + 1)
             except Unavailable as error:
-                log.warning("failed to write rows back to the restored etcd, will retry: %s", error)
+                log.warning(
+                    "failed to write live state back to etcd after a restore from a backup, will retry: %s", error
+                )
             await backoff.pause()
 
     async def _is_written(self) -> bool:

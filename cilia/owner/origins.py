@@ -27,7 +27,7 @@ class Fenced(Refused):
     """A change claims to come from Kubernetes, but is not the current leader's latest request."""
 
     def __init__(self, fence: Fence | None) -> None:
-        text = f"the author {Role.KUBERNETES} is reserved for the current request of the elected Kubernetes watcher"
+        text = f"the author {Role.KUBERNETES} is reserved for the latest request of the kubernetes component's leader"
         super().__init__(Problem(ProblemCode.FORBIDDEN, text, "fence", f"{fence.term}.{fence.token}" if fence else ""))
 
 

@@ -67,13 +67,13 @@ class AddressSpace:
             is_same = (set(row.cidrs), row.block_prefix) == (set(family.cidrs), family.block_prefix)
             if is_same and row.is_configured and (row.binding or binding).name == spec.name:
                 if missing := set(family.reserved).difference(row.reserved):
-                    reason = f"is in pool {other} of ipam's settings; add it to the setting reserved"
+                    reason = f"is in pool {other} of the ipam component's settings; add it to the setting 'reserved'"
                     raise PoolConflict(f"{field}.pool", min(missing), reason)
                 return other, replace(row, binding=replace(binding, is_configured=True))
         old = self.pools.get(key)
         if old and old.is_configured:
             networks = f"{', '.join(old.cidrs)} and maskSize {old.block_prefix}"
-            reason = f"is a pool in ipam's settings, with {networks}; make both equal, or use another name"
+            reason = f"is a pool in the ipam component's settings, with {networks}; use those values or another name"
             raise PoolConflict("metadata.name", key, reason)
         if old is None or (old.cidrs, old.block_prefix) != (family.cidrs, family.block_prefix):
             self._check_vacant(key, family, f"{field}.cidrs")
@@ -102,10 +102,12 @@ class AddressSpace:
         spans = [*map(Span.of, new.cidrs)]
         for node, block in self._blocks_of(old):
             cidr = f"{address_at(block.first)}/{old.block_prefix}"
-            advice = "a node returns a block ten minutes after its last pod has gone"
+            advice = "a node releases an address block ten minutes after the block's last pod is deleted"
             if old.block_prefix != new.block_prefix:
                 raise PoolConflict(
-                    f"{field}.maskSize", new.block_prefix, f"does not fit {cidr} of node {node}; {advice}"
+                    f"{field}.maskSize",
+                    new.block_prefix,
+                    f"does not fit the address block {cidr} of node {node}; {advice}",
                 )
             if not any(map(block.overlaps, spans)):
                 raise PoolConflict(f"{field}.cidrs", cidr, f"must stay in the pool while node {node} has it; {advice}")

@@ -62,7 +62,11 @@ async def write_survivors(etcd: Etcd, survivors: Survivors) -> None:
     """
     for _ in range(ATTEMPTS):
         steps, is_complete = await _compare(etcd, survivors), True
-        log.warning("writing %d rows below %s back to the restored etcd", len(steps), ", ".join(survivors.prefixes))
+        log.warning(
+            "etcd was restored from a backup; writing %d keys under %s back from memory",
+            len(steps),
+            ", ".join(survivors.prefixes),
+        )
         starts = range(0, len(steps), KEYS_AT_ONCE)
         for first in range(0, len(starts), TRANSACTIONS_AT_ONCE):
             parts = (steps[at : at + KEYS_AT_ONCE] for at in starts[first : first + TRANSACTIONS_AT_ONCE])

@@ -174,11 +174,13 @@ class PkiDirectory:
         for principal in wanted:
             if principal.role in SERVERS:
                 raise NotRevocable(
-                    principal, "clients check only a server's authority; replace that with 'rotate --authority'"
+                    principal,
+                    "clients do not check server certificates for revocation; "
+                    "replace the CA with 'cilia pki rotate --authority'",
                 )
             found = {int(serial, 16) for serial, name in issued if name == str(principal)}
             if not found and principal not in known:
-                raise NotRevocable(principal, "it never had a certificate")
+                raise NotRevocable(principal, "no certificate was ever issued for this name")
             serials |= found
         are_peers = all(principal.role is Role.PEER for principal in wanted)
         self._revoke(serials, (Role.MESH,) if are_peers else _CRL_SERVERS, now)  # a new list restarts etcd
@@ -222,7 +224,7 @@ class PkiDirectory:
     def prepare_authority(self, now: datetime) -> None:
         """Create the next authority, and add it to the trusted authorities of every principal."""
         if self._former.exists():
-            raise WrongPhase("prepare", "the previous authority is still trusted; 'retire' it first")
+            raise WrongPhase("prepare", "the previous CA is still trusted; run the step 'retire' first")
         if not self._next.exists():
             self._make_authority(self._next, now)
         self._spread_trust(self.holders())
@@ -236,18 +238,19 @@ class PkiDirectory:
                 self._current.rename(self._former)
             self._next.rename(self._current)
         elif not self._former.exists():
-            raise WrongPhase("switch", "there is no next authority; create it with 'prepare'")
+            raise WrongPhase("switch", "there is no new CA to switch to; run the step 'prepare' first")
         return self.rotate(now)
 
     def retire_authority(self, now: datetime) -> None:
         """Remove the previous authority from the trusted authorities of every principal."""
         if not self._former.exists():
-            raise WrongPhase("retire", "there is no previous authority")
+            raise WrongPhase("retire", "there is no previous CA to retire")
         current = key_id((self._current / CERTIFICATE).read_bytes())
         left = [str(principal) for principal, holder in self.holders().items() if holder.authority != current]
         if left:
             raise WrongPhase(
-                "retire", f"the previous authority signed the certificates of {', '.join(left)}; 'switch' renews them"
+                "retire",
+                f"the previous CA signed the certificates of {', '.join(left)}; run the step 'switch' to renew them",
             )
         (self._former / KEY).unlink(missing_ok=True)  # the directory is removed last, so that a retry works
         self._spread_trust(self.holders())

@@ -35,9 +35,7 @@ class AuthorityExpired(Failure):
     """The certificate authority has expired, so it cannot sign."""
 
     def __init__(self, day: str) -> None:
-        super().__init__(
-            f"the authority expired on {day}; create a new one with 'cilia pki rotate --authority prepare'"
-        )
+        super().__init__(f"the CA expired on {day}; create a new one with 'cilia pki rotate --authority prepare'")
 
 
 class DamagedCertificate(Failure):

@@ -55,12 +55,12 @@ def _check_shape(secret: Secret) -> None:
     if not is_subdomain(name):
         raise InvalidSecret(f"{name!r} is not a valid name: {SUBDOMAIN_IN_WORDS}")
     if not 1 <= len(secret.items) <= MAX_ITEMS:
-        raise InvalidSecret(f"it has {len(secret.items)} items; a secret needs 1 to {MAX_ITEMS}")
+        raise InvalidSecret(f"the secret has {len(secret.items)} items, but needs 1 to {MAX_ITEMS}")
     for number, item in enumerate(secret.items, 1):
         if not _ITEM_NAME.fullmatch(item):  # not quoted, because it may be a misplaced value
             raise InvalidSecret(f"the name of item {number} must be 1 to 253 letters, digits, '-', '_' or '.'")
     if (size := sum(map(len, secret.items.values()))) > MAX_SECRET_BYTES:
-        raise InvalidSecret(f"its values have {size:,} bytes; at most {MAX_SECRET_BYTES:,} are allowed")
+        raise InvalidSecret(f"the secret's values have {size:,} bytes; at most {MAX_SECRET_BYTES:,} are allowed")
 
 
 def _read_certificates(name: str, value: bytes) -> list[x509.Certificate]:

@@ -34,5 +34,9 @@ class Revoked:
                 with suppress(FileNotFoundError):
                     self._revoked |= read_revoked(self._list.read_bytes())
             except (OSError, ValueError) as error:
-                log.warning("%s can't be read, so the known revocations are kept: %s", self._list, error)
+                log.warning(
+                    "the certificate revocation list %s can't be read, so the known revocations are kept: %s",
+                    self._list,
+                    error,
+                )
         return serial in self._revoked

@@ -42,11 +42,11 @@ def begin_step(keys: Mapping[str, bytes], step: str, now: datetime) -> dict[str,
     changed = {**keys, PENDING: step.encode()}
     if pending := keys.get(PENDING, b"").decode():
         if pending != step:
-            raise WrongPhase(step, f"the step {pending!r} has not finished; run it again")
+            raise WrongPhase(step, f"the CA rotation step {pending!r} has not finished; run it again")
         return changed
     due = "switch" if "cluster-next.crt" in keys else "retire" if "cluster-former.crt" in keys else "prepare"
     if step != due:
-        raise WrongPhase(step, f"the next step is {due!r}")
+        raise WrongPhase(step, f"the CA rotation must run in order, and the next step is {due!r}")
     for name in NAMES:
         if step == "prepare":
             made = make_authority(f"cilia {name} {now:%Y-%m-%dT%H:%M:%SZ}", now)

@@ -33,7 +33,7 @@ class LoopFailed(Failure):
 
     def __init__(self, name: str, cause: BaseException | None) -> None:
         reason = "returned, although it should run until it is cancelled" if cause is None else f"{_describe(cause)}"
-        super().__init__(f"loop {name!r} failed: {reason}")
+        super().__init__(f"background loop {name!r} failed: {reason}")
         self.name = name
         self.__cause__ = cause
 
@@ -160,7 +160,7 @@ def _log_foreign_variables(service: str, config_type: object) -> None:
     own = {setting.variable for setting in (*settings_of(config_type), *old_settings_of(config_type))}
     if foreign := sorted(SETTINGS.intersection(os.environ) - own):
         log.info(
-            "these variables are settings of other components, and cilia-%s ignores them: %s",
+            "these environment variables are settings of other components, and cilia-%s ignores them: %s",
             service,
             ", ".join(foreign),
         )

@@ -110,10 +110,12 @@ def route_name(action: Action, cookie: int = 0) -> str:
 def check_header_names(names: Sequence[str]) -> None:
     """Raise ValueError unless all these request headers can be logged."""
     if len(names) > MAX_HEADERS:
-        raise ValueError(f"flow_headers has {len(names)} names, but the limit is {MAX_HEADERS}")
+        raise ValueError(f"the setting flow_headers has {len(names)} header names, but the limit is {MAX_HEADERS}")
     for name in names:
         if not _HEADER_NAME.fullmatch(name):
-            raise ValueError(f"flow_headers has {name!r}, but a name must be 1 to 64 letters, digits, '-', '_' or '.'")
+            raise ValueError(
+                f"flow_headers has {name!r}, but a header name must be 1 to 64 letters, digits, '-', '_' or '.'"
+            )
 
 
 def http_log_fields(listener: Listener, settings: LogSettings, directory: Path, *, is_tls: bool) -> dict[str, Any]:
@@ -186,7 +188,7 @@ def parse_head(head: bytes) -> Head:
     number, client, server, direction, subject, scheme, stage, route, protocol, status, method = head.split(b" ", 10)
     connection = Connection(int(number), *_end(client), *_end(server), direction == b"e", _number(subject, 32))
     if client.startswith(b"[") != server.startswith(b"["):
-        raise ValueError("the addresses are of different families")
+        raise ValueError("the client and server in a line of Envoy's access log have different IP families")
     action, cookie, *_ = route.decode().split(":") if route else (Action.INVALID, "0")
     is_open = stage in _OPEN_STAGES
     return Head(
@@ -215,7 +217,7 @@ def parse_line(line: bytes, hidden: Set[str] | None = frozenset()) -> LoggedRequ
     if hidden is None:
         headers, hidden = [], {"host"}
     if int(number) != head.connection.id:
-        raise ValueError("the line has parts of two connections")
+        raise ValueError("a line of Envoy's access log is corrupt: it has parts of two connections")
     # A truncated host may have lost the "@" after its user info.
     if len(host) >= MAX_HOST or "host" in hidden or ":authority" in hidden:
         host = b""
@@ -247,7 +249,7 @@ def _end(text: bytes) -> tuple[str, int]:
 
 def _number(text: bytes | str, bits: int) -> int:
     if (number := int(text)) >> bits:
-        raise ValueError(f"{number} does not fit into {bits} bits")
+        raise ValueError(f"the number {number} in Envoy's access log does not fit into {bits} bits")
     return number
 
 

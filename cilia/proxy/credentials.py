@@ -45,7 +45,7 @@ def header_value(header: HeaderMatch, secrets: Secrets) -> str:
         return header.value
     items = _items(header.secret, secrets)
     if len(items) != 1:
-        raise BadSecret(header.secret, f"has {len(items)} items, but a header needs exactly one")
+        raise BadSecret(header.secret, f"has {len(items)} items, but a secret for an HTTP header needs exactly one")
     (raw,) = items.values()
     value = raw.decode(errors="surrogateescape")
     if len(raw) > MAX_VALUE_BYTES or not _HEADER_VALUE.fullmatch(value):
@@ -126,8 +126,8 @@ def _key_and_expiry(secret: SecretRef, chain: str, text: bytes) -> tuple[str, da
     if public_key != key.public_key():
         raise BadSecret(secret, "has a private key that does not match its certificate")
     if not common_names and x509.SubjectAlternativeName not in extensions:
-        raise BadSecret(secret, "has a certificate without a name")
+        raise BadSecret(secret, "has a certificate without a common name or subject alternative name")
     if x509.TLSFeature in extensions:
-        raise BadSecret(secret, "has a certificate that requires OCSP stapling")
+        raise BadSecret(secret, "has a certificate that requires OCSP stapling, which is not supported")
     pem = key.private_bytes(formats.Encoding.PEM, formats.PrivateFormat.PKCS8, formats.NoEncryption())
     return pem.decode(), leaf.not_valid_after_utc

@@ -159,7 +159,10 @@ class Reconciler(Generic[K, V]):
             pruned += stale
             self.wake()
             await asyncio.sleep(0)
-        log.info("desired state is complete", extra={"object": self._name, "desired": self.desired, "pruned": pruned})
+        log.info(
+            "received the complete desired state; deleting obsolete kernel entries",
+            extra={"object": self._name, "desired": self.desired, "pruned": pruned},
+        )
         await asyncio.Event().wait()
 
     async def compare(self, found: Mapping[K, V]) -> Differences[K, V]:
@@ -176,4 +179,4 @@ class Reconciler(Generic[K, V]):
         was_healthy = not self.last_error
         self.plan.finish(batch, result, self._clock())
         if self.last_error and (was_healthy or result.refused):
-            log.error("%s; %d pending", self.last_error, self.plan.pending)
+            log.error("%s; %d updates are pending", self.last_error, self.plan.pending)

@@ -11,9 +11,9 @@ class LossCause(StrEnum):
     """The cause of a loss. The value is the text that is displayed after the count."""
 
     LOST = "events lost"
-    LIMITED = "events above the limit of their pod or node"
-    SKIPPED = "flows more than can be shown"
-    OVERWRITTEN = "flows overwritten while they were read"
+    LIMITED = "events suppressed by the rate limit of their pod or node"
+    SKIPPED = "flows skipped because they arrived too fast"
+    OVERWRITTEN = "flows overwritten in the agent's buffer during the query"
 
 
 @dataclass(frozen=True, slots=True)

@@ -211,7 +211,7 @@ async def _handle(bus: Bus, message: Msg, call: str, decode: _Decode, answer: An
         except Unavailable as error:
             reply = Reply(problem=Problem(ProblemCode.UNAVAILABLE, str(error)))
         except Exception as error:  # one bad request must not crash the replica
-            log.exception("call %s failed", call)
+            log.exception("failed to handle request %s", call)
             reply = Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
         await _reply(bus, message, reply, call)
 

@@ -83,7 +83,7 @@ class Fanout(Generic[R]):
             await pace.keep()
 
         if not bus.connected:
-            raise Unavailable("bus", "the connection is down")
+            raise Unavailable("bus", "the connection to NATS is down")
         prefix, _, token = bus.new_inbox().rpartition(".")
         nodes, payload, headers = sorted(pending), msgspec.json.encode(self.request), with_patience(timeout)
         subscription = await bus.subscribe(f"{prefix}.*.{token}", deliver)
@@ -132,14 +132,18 @@ async def take_census(
         try:
             page = await bus.request(subject, request, SummaryPage, timeout=timeout)
         except (Refused, Unavailable) as error:
-            log.info("failed to get the agents' summaries from ipam, asking the agents: %s", error)
+            log.info(
+                "failed to get the nodes' status from the ipam component, will query each agent instead: %s", error
+            )
             break
         overdue |= names.intersection(page.overdue)
         for node in names.intersection(page.summaries):
             try:
                 found[node] = decode(page.summaries[node])
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                log.info("failed to decode the summary of node %s, asking its agent: %s", node, error)
+                log.info(
+                    "failed to decode the status summary of node %s, will query its agent instead: %s", node, error
+                )
         request = ListSummaries(call, page.next) if page.next else None
     fanout, summarized = Fanout(bus, call.value, Empty(), reply), len(found)
     await asyncio.gather(

@@ -170,7 +170,7 @@ class TablePublisher(Generic[K, V]):
                 self._beacons.vouch_from(self.changelog.sequence)
                 self._announce()
                 log.warning(
-                    "failed to publish deltas of table %s, subscribers will resync: %s", self._table.name, error
+                    "failed to publish updates of table %s, subscribers will resync: %s", self._table.name, error
                 )
             finally:
                 self._sending = False
@@ -224,7 +224,7 @@ class TablePublisher(Generic[K, V]):
             self.counters.beacon_bytes += len(payload)
         except Unavailable as error:  # the next periodic beacon replaces it
             self.counters.failures += 1
-            log.debug("failed to publish the beacon of table %s, will retry: %s", self._table.name, error)
+            log.debug("failed to publish the heartbeat of table %s, will retry: %s", self._table.name, error)
 
     def _next_beacon(self, since: int) -> Beacon | None:
         """Return a beacon that covers the changes after ``since``, within the size limit.

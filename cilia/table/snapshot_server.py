@@ -99,10 +99,12 @@ class SnapshotServer(Generic[K, V]):
                 await self._wait_for(request.at_least)
                 await self._answer(message, request)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                log.warning("ignoring an invalid snapshot request on %s: %s", message.subject, error)
+                log.warning(
+                    "ignoring an invalid request for a table snapshot on NATS subject %s: %s", message.subject, error
+                )
             except Unavailable as error:  # the subscriber retries
                 self._counters.failures += 1
-                log.debug("failed to send a snapshot: %s", error)
+                log.debug("failed to send a table snapshot to a subscriber: %s", error)
 
     async def _answer(self, message: Msg, request: SnapshotRequest) -> None:
         async with self._lock:

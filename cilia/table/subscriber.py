@@ -240,7 +240,7 @@ class TableSubscriber(Generic[K, V]):
             try:
                 take(message)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                log.warning("ignoring an invalid message on %s: %s", message.subject, error)
+                log.warning("ignoring an invalid message on NATS subject %s: %s", message.subject, error)
             if (size := size + len(message.data)) >= BYTES_AT_ONCE:
                 break
         if self._events:

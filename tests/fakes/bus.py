@@ -122,7 +122,7 @@ class FakeBus(Bus):
         self, subject: str, payload: bytes, *, headers: Mapping[str, str] | None = None, reply: str = ""
     ) -> None:
         if not self._stands:
-            raise Unavailable("bus", "the connection is down")
+            raise Unavailable("bus", "the connection to NATS is down")
         await self._broker.route(Sent(subject, payload, reply, headers))
 
     def check_size(self, what: str, payload: bytes, headers: Mapping[str, str] | None = None) -> None:
@@ -144,7 +144,7 @@ class FakeBus(Bus):
 
     async def flush(self, timeout: float = 5.0) -> None:
         if not self._stands:
-            raise Unavailable("bus", "the connection is down")
+            raise Unavailable("bus", "the connection to NATS is down")
 
     async def request(self, subject: str, message: Message, reply_type: type[R], *, timeout: float = 5.0) -> R:
         answered: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()

@@ -36,7 +36,7 @@ def test_a_block_is_one_nodes_and_of_a_pool(cidr: str, text: str) -> None:
     ("other", "text"),
     [
         (pod("db", "n1", "10.1.0.2"), "assigned to both pods shop/web on n1 and shop/db on n1"),
-        (pod("db", "n1", "10.1.0.17"), "the node's blocks are 10.1.0.0/28, fd00::/64"),
+        (pod("db", "n1", "10.1.0.17"), "outside the node's address blocks: 10.1.0.0/28, fd00::/64"),
         (pod("db", "n1", "", "fd00::1"), "it is the gateway of the node's pods"),
         (pod("db", "n7", "10.1.0.3"), "there is no such node"),
         (pod("db", "n1", "10.1.0.9"), "excluded from its pool"),

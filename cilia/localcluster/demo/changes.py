@@ -49,7 +49,7 @@ async def kill_agent(cluster: LocalCluster, pods: dict[str, Pod], figures: Figur
             started = time.monotonic()
             await asyncio.to_thread(cluster.start, "agent/node1")
             figures["restart a killed agent"] = f"{time.monotonic() - started:.2f} s"
-            say(f"the agent was down for 1 s, and ready {figures['restart a killed agent']} after its start")
+            say(f"the agent was down for 1 s, and then took {figures['restart a killed agent']} to become ready")
             await asyncio.sleep(0.5)
     finally:
         echo.close()

@@ -52,7 +52,10 @@ def _convert_pool(to: Conversion, mode: str, version: int, chosen: list[str]) ->
         to.report(target, Support.UNKNOWN, "the network of the IP pool 'default' is unknown; pass --pod-network")
         return
     if not chosen and cidrs == [_CLUSTER_POOLS[4]]:
-        reason = "10.0.0.0/8 contains the usual Service networks, so pods move to 10.244.0.0/16; or pass --pod-network"
+        reason = (
+            "10.0.0.0/8 contains the usual Service networks, so pods move to 10.244.0.0/16; "
+            "pass --pod-network to choose another network"
+        )
         to.report(keys[0], Support.DIFFERENT, reason)
         cidrs = ["10.244.0.0/16"]
     shortest, bits = max(ip_network(each).prefixlen for each in cidrs), ip_network(cidrs[0]).max_prefixlen

@@ -28,7 +28,10 @@ def explain(key: str, given: Mapping[str, Given], converted: Iterable[str]) -> t
     note = _find_note(key)
     if note is None:
         known = [*converted, *(each for note in NOTES for each in note.keys.split() if "*" not in each)]
-        return Support.UNKNOWN, f"the check does not know this value, and does not convert it{suggest(key, known)}"
+        return (
+            Support.UNKNOWN,
+            f"the migration check does not know this value, and does not convert it{suggest(key, known)}",
+        )
     if note.unless and (advice := describe_unresolved(value)):
         return Support.UNKNOWN, f"not checked: {advice}"
     if str(value).lower() in note.unless:

@@ -46,7 +46,9 @@ _LACKING: Final = (
         "0",
         "0s",
     ),
-    _lacking("node-encryption-opt-out-labels", "no node can opt out; encryption.exemptPorts exempts TCP ports"),
+    _lacking(
+        "node-encryption-opt-out-labels", "no node can opt out of encryption; encryption.exemptPorts exempts TCP ports"
+    ),
     _lacking("hostFirewall.enabled enable-host-firewall", "policies do NOT protect the nodes"),
     _lacking("egressGateway.enabled enable-*egress-gateway", "pods' traffic leaves from their own nodes"),
     _lacking("gatewayAPI.enabled enable-gateway-api", "Gateways serve no traffic; install another controller"),
@@ -82,11 +84,11 @@ _LACKING: Final = (
     ),
     _lacking(
         "hubble.export.dynamic.enabled hubble-flowlogs-config-path",
-        "Cilia has one export for each node; move one entry to hubbleExport, see docs/export.md",
+        "Cilia has one flow export for each node; move one entry to hubbleExport, see docs/export.md",
     ),
     _lacking(
         "hubble.export.static.fieldAggregate hubble-export-fieldaggregate",
-        "the export does not aggregate flows",
+        "the flow export does not aggregate flows",
     ),
     _lacking(
         "hubble.metrics.dynamic.enabled hubble-dynamic-metrics-config-path",
@@ -114,7 +116,9 @@ _DIFFERENT: Final = (
     _different("tunnelSourcePortRange tunnel-source-port-range", "the kernel selects the source ports", "0-0"),
     _different("bpf.datapathMode datapath-mode", "pods are connected by veth pairs", "veth"),
     _different("enable*BIGTCP enable-*-big-tcp", "Cilia does not raise the devices' GSO and GRO limits", "false"),
-    _different("bandwidthManager.enabled enable-bandwidth-manager", "limits use token buckets, not EDT", "false"),
+    _different(
+        "bandwidthManager.enabled enable-bandwidth-manager", "bandwidth limits use token buckets, not EDT", "false"
+    ),
     _different("bandwidthManager.bbr* enable-bbr*", "Cilia does not select BBR; set the sysctl yourself", "false"),
     _different("cni.exclusive cni-exclusive", "other CNI files stay; remove those that sort before 05-cilia", "false"),
     _different("nodePort.range node-port-range", "masquerading avoids only the ports 30000 to 32767", "30000,32767"),
@@ -125,16 +129,21 @@ _DIFFERENT: Final = (
     _different("l7Proxy enable-l7-proxy envoy.enabled", "Envoy runs only on nodes with HTTP or TLS rules", "false"),
     _different(
         "dnsProxy.endpointMaxIpPerHostname tofqdns-endpoint-max-ip-per-hostname",
-        "the limit is per pod, not per name; see the agent's setting dns.pod_addresses",
+        "the limit on learnt addresses is per pod, not per name; see the agent's setting dns.pod_addresses",
     ),
     _different(
-        "dnsProxy.preCache tofqdns-pre-cache", "no file is loaded; learnt addresses survive the agent's restarts"
+        "dnsProxy.preCache tofqdns-pre-cache",
+        "no DNS cache file is loaded; learnt addresses survive the agent's restarts",
     ),
     _different("resources", "not converted, because Cilia's agent has other needs; set agent.resources"),
     _different("nodeSelector affinity.nodeAffinity", "the agent runs on all Linux nodes", "linux"),
     _different("imagePullSecrets", "create the Secrets in Cilia's namespace, and set images.pullSecrets"),
     _different("l2announcements.lease* l2-announcements-*", "announcements do not use Kubernetes Leases"),
-    _different("ipMasqAgent enable-ip-masq-agent", "only the agent's masquerade_exclude is exempt", "false"),
+    _different(
+        "ipMasqAgent enable-ip-masq-agent",
+        "only the networks in the agent's setting masquerade_exclude are exempt from masquerading",
+        "false",
+    ),
     _different("clustermesh.useAPIServer clustermesh.config.enabled", "reconnect with 'cilia mesh connect'", "false"),
     _different("etcd.enabled kvstore*", "Cilia runs its own etcd", "false"),
     _different(

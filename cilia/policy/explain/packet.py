@@ -65,7 +65,9 @@ def read_port(text: str) -> tuple[str, int]:
     request_types = ICMP_ANSWERS.get(number, {}).values()
     if request_types and (not port.isdigit() or int(port) not in request_types):
         types = ", ".join(map(str, sorted(request_types)))
-        raise BadPort(text, f"cannot start a flow; use a request type ({types}); its replies and errors need no rule")
+        raise BadPort(
+            text, f"cannot start a flow; use an ICMP request type ({types}); ICMP replies and errors need no rule"
+        )
     if not request_types and number not in TRANSPORTS.values() and port != "0":
         raise BadPort(text, f"protocol {protocol_name(number)} has no ports")
     return port, number

@@ -181,7 +181,9 @@ def party_of_identity(engine: Engine, identity: Identity, name: str) -> Party:
     """
     peer = engine.peer(identity)
     if peer is None:
-        raise UnknownParty(name, "has an identity that the policy engine does not know; if it is new, try again")
+        raise UnknownParty(
+            name, "has an identity that the policy engine does not know; if the identity is new, try again"
+        )
     if is_own_node(identity):
         peer = replace(peer, identity=Identity(Reserved.HOST))
     return Party(name, peer, identity in engine.subjects)

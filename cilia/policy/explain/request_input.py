@@ -54,7 +54,7 @@ def read_request(request: HttpRequest | None, protocol: int, query: str) -> Http
         return replace(request, server_name=name)
     hosts = {request.host, *(value for each, value in request.headers if each.lower() == "host")} - {""}
     if len(hosts) > 1:
-        raise BadRequest("host", ", ".join(sorted(hosts)), "a request has only one host")
+        raise BadRequest("host", ", ".join(sorted(hosts)), "an HTTP request has only one host")
     method, path = request.method or "GET", request.path or "/"
     request = replace(request, method=method, path=path, host="".join(hosts), server_name=name)
     _check(request)

@@ -87,14 +87,14 @@ def _check(flow: RecordedFlow) -> None:
 
 def _check_request(flow: RecordedFlow, request: RequestSummary) -> None:
     if flow.query or protocol_number(flow.protocol) != IpProtocol.TCP:
-        raise ValueError("request: needs the protocol TCP, and cannot be combined with query")
+        raise ValueError("request: needs the protocol TCP, and cannot be combined with the DNS field 'query'")
     if request.method != UNKNOWN and not TOKEN.fullmatch(request.method) and (request.method or not request.is_tls):
         raise ValueError(f"request.method: {request.method!r} is not an HTTP method")
     if request.path[:1] not in "/*" or "?" in request.path:
-        raise ValueError(f"request.path: {request.path!r} is not a path without a query")
+        raise ValueError(f"request.path: {request.path!r} must be a URL path without a query string")
     if request.path_pattern and compile_expression(request.path_pattern) is None:
         raise ValueError(f"request.path_pattern: {request.path_pattern!r} is not valid RE2")
     if (name := request.server_name) not in ("", "*") and not is_name(name.removeprefix("*.")):
         raise ValueError(f"request.server_name: {name!r} is not a DNS name in lower case without a final dot")
     if name and not request.is_tls:
-        raise ValueError(f"request.server_name: {name!r} needs is_tls")
+        raise ValueError(f"request.server_name: {name!r} is allowed only if request.is_tls is true")

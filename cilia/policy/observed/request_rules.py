@@ -91,7 +91,7 @@ def describe_limits(flows: Sequence[ObservedFlow]) -> Iterator[str]:
     )
     yield "a busy pod's requests are sampled, so apply the policies in audit mode first"
     if any(each.path_pattern and not each.is_tls for each in requests):
-        yield "similar paths became patterns; review them"
+        yield "similar URL paths were merged into patterns; review the patterns"
     if any(each.is_tls and each.method for each in requests):
         yield "decrypted requests are allowed only by their server name; add terminatingTLS to limit their paths"
     if mixed := [flow.request for flow in flows if flow.is_mixed]:

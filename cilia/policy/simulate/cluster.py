@@ -276,7 +276,9 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
     nodes = {"", *(item.name for item in description.nodes)}
     for pod in description.pods:
         if pod.node not in nodes:
-            raise BadDescription(source, f"the node {pod.node!r} of pod {description.name_of(pod)} is not in nodes")
+            raise BadDescription(
+                source, f"the node {pod.node!r} of pod {description.name_of(pod)} is not listed under 'nodes'"
+            )
     try:
         return DescribedCluster(description, parsed)
     except ValueError as error:  # labels and addresses

@@ -28,7 +28,7 @@ class ServicesUnknown(PolicyError):
     def __init__(self, rule: RulePath) -> None:
         super().__init__(
             f"the verdict depends on toServices of {rule.policy} {rule.rule}: "
-            "the Services of that time are not available, so it cannot be computed"
+            "past Services are not recorded, so the verdict cannot be computed"
         )
 
 

@@ -170,5 +170,5 @@ def test_a_detached_link_no_longer_sits_on_its_device(loaded: LoadedObject, veth
 
 
 def test_a_pin_that_is_not_there_is_named(pins: Path) -> None:
-    with pytest.raises(NotPinned, match=f"nothing is pinned at {pins}/none"):
+    with pytest.raises(NotPinned, match=f"no BPF object is pinned at {pins}/none"):
         Link.open_pinned(pins / "none")

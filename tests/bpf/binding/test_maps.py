@@ -58,7 +58,9 @@ def test_what_is_written_together_is_read_and_deleted_together(loaded: LoadedObj
 @pytest.mark.usefixtures("way")
 def test_a_full_hash_says_how_far_the_batch_got(loaded: LoadedObject) -> None:
     with loaded.map(HASH) as entries:
-        with pytest.raises(MapFull, match=r"update map test_hash, key .* \(full: 100 entries, \d+ of the batch"):
+        with pytest.raises(
+            MapFull, match=r"update map test_hash, key .* \(the map is full: 100 entries; \d+ entries of"
+        ):
             entries.update_many((number, 0) for number in range(150))
         entries.delete_many(range(100))
         with pytest.raises(MapFull) as full:

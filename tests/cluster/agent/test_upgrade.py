@@ -66,7 +66,7 @@ async def test_an_agent_without_room_for_what_is_in_force_does_not_start_and_pod
     former.kill()
     refused = await asyncio.to_thread(former.refused, maps_policy=1)
     assert "failed to update map cilia_policy" in refused
-    assert "(full: 1 entries" in refused
+    assert "(the map is full: 1 entries" in refused
     assert answered(ping(web, db, "-c3", "-i0.05", "-W1")) == 3
     await former.start()
     assert answered(ping(web, db, "-c3", "-i0.05", "-W1")) == 3

@@ -47,7 +47,7 @@ CONFIGURATIONS: dict[str, tuple[Mapping[str, Any], int, str]] = {
     "addresses of another plugin": ({"ipam": {"type": "host-local"}}, FIELD, "host-local"),
     "labels that are a list": ({"labels": ["app=web"]}, CONFIG, "labels"),
     "a label that is a number": ({"labels": {"app": 7}}, CONFIG, "labels"),
-    "a label of the platform's": ({"labels": {"io.cilium.k8s.policy.cluster": "x"}}, CONFIG, "only the platform"),
+    "a label of the platform's": ({"labels": {"io.cilium.k8s.policy.cluster": "x"}}, CONFIG, "key is reserved"),
     "a label with a semicolon": ({"labels": {"app": "a;b"}}, CONFIG, "';'"),
     "a label that is too long": ({"labels": {"app": LONG}}, CONFIG, "1,024"),
     "too many labels": ({"labels": {f"a{number}": "" for number in range(300)}}, CONFIG, "256"),
@@ -61,7 +61,7 @@ CONFIGURATIONS: dict[str, tuple[Mapping[str, Any], int, str]] = {
     "an annotation for the platform": (
         {"runtimeConfig": {"io.kubernetes.cri.pod-annotations": {"cilia.io/labels": "io.cilium.k8s.x=y"}}},
         CONFIG,
-        "only the platform",
+        "key is reserved",
     ),
     "an address that is none": ({"runtimeConfig": {"ips": ["10.0.0.700/24"]}}, CONFIG, "10.0.0.700"),
     "a fixed MAC address": ({"runtimeConfig": {"mac": "02:00:00:00:00:01"}}, FIELD, "02:00:00:00:00:01"),
@@ -91,7 +91,7 @@ VARIABLES: dict[str, tuple[Mapping[str, str], int, str]] = {
     "an argument without a key": ({"CNI_ARGS": "=web"}, ENVIRONMENT, "=web"),
     "a namespace with a dot": ({"CNI_ARGS": "K8S_POD_NAMESPACE=a.b"}, ENVIRONMENT, "a.b"),
     "two addresses of a family": ({"CNI_ARGS": "IP=10.0.0.7,10.0.0.8"}, CONFIG, "10.0.0.8"),
-    "a label of the platform's": ({"CNI_ARGS": "LABEL.io.kubernetes.pod.namespace=x"}, CONFIG, "only the platform"),
+    "a label of the platform's": ({"CNI_ARGS": "LABEL.io.kubernetes.pod.namespace=x"}, CONFIG, "key is reserved"),
 }
 """Variables -> code, and what the message names."""
 

@@ -70,7 +70,7 @@ def throttled(cluster: LocalCluster, names: Sequence[str], stop_seconds: float, 
 
 
 def count_elections(cluster: LocalCluster) -> int:
-    return sum(cluster.layout.log(name).read_text().count(" leads cilia/") for name in cluster.state.processes)
+    return sum(cluster.layout.log(name).read_text().count(" is now the leader ") for name in cluster.state.processes)
 
 
 @pytest.mark.parametrize(

@@ -244,5 +244,5 @@ async def test_who_asks_for_another_node_than_its_subject_names_is_refused() -> 
         with pytest.raises(Refused, match="a may not send requests on behalf of 'b'") as refused:
             await bus.request(f"{subject}.a", payload, Granted)  # type: ignore[arg-type]
         assert refused.value.problem.code is ProblemCode.FORBIDDEN
-        with pytest.raises(Refused, match="a name must be"):
+        with pytest.raises(Refused, match=r"the (node|author) name must be"):
             await bus.request(subject, GrowBlocks(NodeName("b c"), Incarnation(1)), Granted)

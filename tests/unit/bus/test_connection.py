@@ -137,7 +137,7 @@ async def test_a_server_that_is_gone_has_seen_nothing() -> None:
         async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
             server.kill()
             await wait_until(lambda: not bus.connected)
-            with pytest.raises(Unavailable, match="the connection is down"):
+            with pytest.raises(Unavailable, match="the connection to NATS is down"):
                 await bus.flush()
 
 
@@ -197,7 +197,7 @@ async def test_a_connection_that_is_back_is_logged_without_its_password(caplog: 
             server.kill()
             server.start()
             await wait_until(lambda: bus.counters.reconnects)
-    (told,) = (vars(each) for each in caplog.records if each.message == "reconnected to the bus")
+    (told,) = (vars(each) for each in caplog.records if each.message == "reconnected to the bus (NATS)")
     assert told["url"] == server.url.removeprefix("nats://")
 
 

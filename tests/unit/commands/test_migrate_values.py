@@ -98,7 +98,7 @@ def test_each_key_has_a_finding_whatever_its_value(value: str) -> None:
         ("encryption.enabeld", "true", "unknown", "did you mean encryption.enabled?"),
         ("extraArgs", "[--enable-wireguard]", "unknown", "does not know"),
         ("extraConfig.enable-wireguard", "'true'", "different", "cilium_wg0 holds UDP 51871"),
-        ("hubble.export.dynamic.enabled", "true", "unsupported", "one export"),
+        ("hubble.export.dynamic.enabled", "true", "unsupported", "one flow export"),
         ("hubble.metrics.dynamic.enabled", "true", "unsupported", "no filters"),
         ("hubble.future", "1", "unknown", "does not know"),
         ("ipam.mode", "eni", "unsupported", "no mode eni"),

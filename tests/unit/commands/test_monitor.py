@@ -86,13 +86,13 @@ def test_events_that_were_lost_are_said(cluster: FakeCluster) -> None:
 
 def test_events_above_a_limit_are_said(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (DROP,), limited=9)]
-    said = "node1: 9 events above the limit of their pod or node\n"
+    said = "node1: 9 events suppressed by the rate limit of their pod or node\n"
     assert cluster.run("monitor", "--count", "1").err == f"listening; press Ctrl-C to stop\n{said}"
 
 
 def test_flows_above_what_can_be_shown_are_said(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (DROP,), skipped=9)]
-    assert "node1: 9 flows more than can be shown\n" in cluster.run("monitor", "--count", "1").err
+    assert "node1: 9 flows skipped because they arrived too fast\n" in cluster.run("monitor", "--count", "1").err
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ def test_labels_are_read_in_any_order_and_number(some: list[Label]) -> None:
     [(("app=a", "app=b"), "app"), (("k8s:app=a", "app=b"), "app"), (("app", "app=b"), "app")],
 )
 def test_one_key_has_one_value(texts: tuple[str, ...], key: str) -> None:
-    with pytest.raises(BadLabel, match="the key already has the value") as caught:
+    with pytest.raises(BadLabel, match="this key already has the value") as caught:
         parse_labels(texts)
     assert key in caught.value.text
 
@@ -148,7 +148,7 @@ def test_a_node_with_labels_is_a_remote_node_with_them() -> None:
     ],
 )
 def test_a_workload_cant_give_itself_what_the_platform_says_of_it(key: str) -> None:
-    with pytest.raises(BadLabel, match="only the platform") as caught:
+    with pytest.raises(BadLabel, match="key is reserved") as caught:
         workload("shop", {"app": "web", key: "red"})
     assert caught.value.text == f"{key}=red"
 

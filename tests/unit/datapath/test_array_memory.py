@@ -114,7 +114,7 @@ def test_after_closing_twice_nothing_is_read(array: MemoryArray) -> None:
 def test_an_array_that_cannot_be_mapped_is_named() -> None:
     array = MemoryArray(PAGE)
     os.close(array.fd)
-    with pytest.raises(KernelError, match="map the memory of slots: EBADF"):
+    with pytest.raises(KernelError, match="mmap the BPF array slots: EBADF"):
         ArrayMemory(cast(Map[int, Any], array))
 
 

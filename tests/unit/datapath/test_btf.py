@@ -170,5 +170,5 @@ def test_a_kind_that_came_later_is_refused_with_its_number() -> None:
 
 
 def test_other_bytes_are_not_taken_for_btf() -> None:
-    with pytest.raises(UnsupportedType, match="BTF begins with 0x0, not 0xeb9f"):
+    with pytest.raises(UnsupportedType, match="the magic number is 0x0, not 0xeb9f"):
         Btf(bytes(24))

@@ -132,7 +132,7 @@ def test_what_is_put_into_a_field_is_got_from_it_and_changes_no_other(kind: Stru
 def test_a_value_beyond_a_field_is_refused_and_writes_nothing(kind: Integer, value: int) -> None:
     (field,) = fields_of(struct(4, ("x", kind, 0)))
     out = bytearray(4)
-    with pytest.raises(DoesNotFit, match=f"x is {value}, which the new layout can't hold"):
+    with pytest.raises(DoesNotFit, match=f"x is {value}, which does not fit in the BPF map's new layout"):
         field.put(out, value)
     assert out == bytes(4)
 

@@ -80,9 +80,10 @@ def test_structs_of_cpus_are_added_field_by_field(values: list[tuple[int, int]])
         (MapError("flows", "walk", errno.EPERM), "failed to walk map flows: EPERM: Operation not permitted"),
         (
             MapFull("flows", 64, errno.E2BIG, key=b"\1\2", done=7),
-            "failed to update map flows, key 0102: E2BIG: Argument list too long (full: 64 entries, 7 of the batch written)",
+            "failed to update map flows, key 0102: E2BIG: Argument list too long "
+            "(the map is full: 64 entries; 7 entries of this batch were written)",
         ),
-        (NotPinned(Path("/pins/flows")), "nothing is pinned at /pins/flows"),
+        (NotPinned(Path("/pins/flows")), "no BPF object is pinned at /pins/flows"),
         (
             MapMismatch("flows", {"key_size": (4, 8), "kind": (1, 9)}),
             "incompatible map flows: key_size is 4, wanted 8, kind is 1, wanted 9",

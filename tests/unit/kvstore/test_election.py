@@ -106,7 +106,7 @@ async def test_the_log_says_that_a_renewal_is_not_answered(
         await asyncio.sleep(1)
         monkeypatch.setattr(etcd, "keep_alive", lambda _: asyncio.sleep(3600))
         await asyncio.sleep(TTL)
-    assert "failed to renew the lease of leader, will retry: no answer" in caplog.messages
+    assert "failed to renew the etcd lease of leader key leader, will retry: no answer" in caplog.messages
 
 
 @in_fake_time

@@ -40,7 +40,7 @@ def test_a_pool_is_ready_once_ipam_has_its_rows(world: World) -> None:
         (pod_pool(ipv4=family("10.96.0.0/12")), "overlaps the ClusterIP range"),
         (pod_pool(ipv4=family("203.0.113.0/24")), "overlaps LoadBalancer pool public"),
         (pod_pool(ipv4=family("198.51.100.0/24")), "overlaps the address 198.51.100.1 of Service shop/web"),
-        (pod_pool("default"), "is a pool in ipam's settings, with 10.244.0.0/16 and maskSize 24"),
+        (pod_pool("default"), "is a pool in the ipam component's settings, with 10.244.0.0/16 and maskSize 24"),
         (pod_pool(ipv4=None, ipv6=None), "needs ipv4, ipv6 or both"),
         (pod_pool(ipv4=family()), "needs a CIDR"),
         (pod_pool(ipv4=family("fd00::/64")), "must be an IPv4 CIDR"),

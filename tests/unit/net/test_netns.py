@@ -67,8 +67,8 @@ def test_what_is_no_network_namespace_is_named_with_the_reason(tmp_path: Path) -
     file.write_text("")
     for path, reason in (
         (tmp_path / "nothing", "No such file or directory"),
-        (file, "it is not a namespace"),
-        (Path("/proc/self/ns/mnt"), "it is a namespace of another kind"),
+        (file, "the file is not a namespace"),
+        (Path("/proc/self/ns/mnt"), "the file refers to a namespace of another kind, not a network namespace"),
     ):
         with pytest.raises(NoNetworkNamespace, match=f"network namespace {path}: {reason}") as caught:
             enter(path)

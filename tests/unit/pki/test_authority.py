@@ -51,7 +51,7 @@ def test_a_certificate_says_who_has_it_and_ends_with_its_authority() -> None:
         ("agent.n1,CN=policy", "is not a valid name"),
         ("admin.kubernetes", "it is reserved for objects imported from Kubernetes"),
         ("admin.", "'' is not a valid name"),
-        ("agent." + "n" * 60, "it has 66 characters; a certificate name allows at most 64"),
+        ("agent." + "n" * 60, "the name has 66 characters; a certificate name allows at most 64"),
     ],
 )
 def test_nobody_gets_a_name_that_means_something_else(name: str, reason: str) -> None:

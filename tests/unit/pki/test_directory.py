@@ -82,7 +82,9 @@ def test_a_revoked_name_may_nothing_until_it_gets_a_certificate_of_another_gener
     assert len(users() - before) == 2
 
 
-@pytest.mark.parametrize(("name", "reason"), [("nats", "only a server's authority"), ("agent.n2", "never had")])
+@pytest.mark.parametrize(
+    ("name", "reason"), [("nats", "replace the CA"), ("agent.n2", "no certificate was ever issued")]
+)
 def test_whose_certificates_cannot_be_revoked_keeps_them(pki: PkiDirectory, name: str, reason: str) -> None:
     with pytest.raises(NotRevocable, match=f"{name}: cannot be revoked: .*{reason}"):
         pki.revoke([AGENT, read_principal(name)], NOW)
@@ -112,14 +114,14 @@ def test_all_that_is_trusted_in_each_step_fits_to_what_is_shown(pki: PkiDirector
 
 
 def test_no_step_comes_before_its_turn(pki: PkiDirectory) -> None:
-    with pytest.raises(WrongPhase, match="there is no next authority"):
+    with pytest.raises(WrongPhase, match="there is no new CA"):
         pki.switch_authority(NOW)
-    with pytest.raises(WrongPhase, match="there is no previous authority"):
+    with pytest.raises(WrongPhase, match="there is no previous CA"):
         pki.retire_authority(NOW)
     old = (pki.of(AGENT) / "tls.crt").read_bytes()
     pki.prepare_authority(NOW)
     pki.switch_authority(NOW)
-    with pytest.raises(WrongPhase, match="'retire' it first"):
+    with pytest.raises(WrongPhase, match="run the step 'retire' first"):
         pki.prepare_authority(NOW)
     (pki.of(AGENT) / "tls.crt").write_bytes(old)  # a backup, say
     with pytest.raises(WrongPhase, match=r"certificates of agent\.n1"):

@@ -169,4 +169,4 @@ def test_a_bug_keeps_its_traceback_and_a_service_that_is_told_to_stop_ends_well(
     assert exit_.value.code == 1
     errors = capsys.readouterr().err
     assert "Traceback" in errors
-    assert errors.endswith("cilia-ipam: loop 'allocate' failed: KeyError: 'a bug'\n")
+    assert errors.endswith("cilia-ipam: background loop 'allocate' failed: KeyError: 'a bug'\n")

@@ -115,7 +115,7 @@ async def test_errors_name_one_object_and_count_the_others(caplog: pytest.LogCap
         await running(bench, lambda: None)
     assert bench.reconciler.last_error == "failed to update entry a (and 2 more): busy"
     assert [record.getMessage() for record in caplog.records] == [
-        "failed to update entry a (and 2 more): busy; 3 pending"
+        "failed to update entry a (and 2 more): busy; 3 updates are pending"
     ]
 
 

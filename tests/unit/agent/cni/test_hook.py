@@ -67,7 +67,7 @@ async def test_a_container_of_the_plugin_gets_labels_besides_those_of_its_networ
         ({"labels": "zone=b"}, "already has zone=a"),
         ({"namespace": "bank"}, "already in namespace 'shop'"),
         ({"namespace": "Shop_"}, "Shop_"),
-        ({"labels": "io.cilium.k8s.policy.cluster=x"}, "only the platform"),
+        ({"labels": "io.cilium.k8s.policy.cluster=x"}, "key is reserved"),
         ({"labels": "a=1,a=2"}, "already has a=1"),
     ],
 )

@@ -211,7 +211,7 @@ def test_labels_that_are_none_are_named(record: FakeCluster) -> None:
     run = record.run("policy", "generate", "--from-flows", "--labels", "app=a,app=b")
     assert run.code == 2
     assert "cilia: --labels: label " in run.err
-    assert "the key already has the value" in run.err
+    assert "this key already has the value" in run.err
 
 
 def shadowed() -> dict[str, PolicyObject]:

@@ -107,7 +107,7 @@ async def test_a_quiet_stream_may_ping_at_will_and_ends_when_ours_go_unanswered(
     [
         (bytes(40_000), "the request has 40000 bytes"),
         (b"\xff", "INVALID_ARGUMENT"),
-        (b"\x32\x03\x90\x03\x01", "unknown field number 50"),
+        (b"\x32\x03\x90\x03\x01", "does not support protobuf field number 50"),
     ],
     ids=["large", "garbage", "filter of the future"],
 )

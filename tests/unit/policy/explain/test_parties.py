@@ -85,8 +85,14 @@ def test_another_text_is_no_port(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        *((f"{each}/ICMP", "cannot start a flow; use a request type .8, 13, 42") for each in (0, 3, 5, 11, 14, 128)),
-        *((f"{each}/ICMPv6", "cannot start a flow; use a request type .128, 160") for each in (1, 2, 8, 129, 135)),
+        *(
+            (f"{each}/ICMP", "cannot start a flow; use an ICMP request type .8, 13, 42")
+            for each in (0, 3, 5, 11, 14, 128)
+        ),
+        *(
+            (f"{each}/ICMPv6", "cannot start a flow; use an ICMP request type .128, 160")
+            for each in (1, 2, 8, 129, 135)
+        ),
         ("ping/ICMP", "cannot start a flow"),
         ("80/GRE", "protocol GRE has no ports"),
         ("0/44", "is an IPv6 extension header, not a protocol"),

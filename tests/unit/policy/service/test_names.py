@@ -46,7 +46,7 @@ async def test_policies_for_one_port_must_fit_into_one_automaton(monkeypatch: py
     monkeypatch.setattr(automaton, "MAX_STATES", 30)
     async with replica(small_cluster()) as one:
         await store(one, names("a", "db", 10))
-        with pytest.raises(TooManyNames, match=f"{KEY}b: .* too complex .*other policies"):
+        with pytest.raises(TooManyNames, match=f"{KEY}b: .* too complex: .*other policies"):
             await store(one, names("b", "db", 9))
 
 
