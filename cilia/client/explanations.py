@@ -47,12 +47,12 @@ def _describe_side(side: Side) -> Iterator[str]:
     yield from (f"  note: {each}" for each in side.notes)
     if side.allowed and not side.audited:
         if side.authentication:
-            yield "  authentication is required: between nodes, it passes only while encryption is on"
+            yield "  authentication is required: between nodes, the flow passes only while encryption is on"
         return
     if side.authentication == Authentication.REQUIRED.value:
         yield "  authentication is required, and only pods and the pod's own node can authenticate"
     elif side.authentication:
-        yield f"  no peer can authenticate, because the mode is {side.authentication}"
+        yield f"  no peer can authenticate, because the rule's authentication mode is {side.authentication}"
     elif side.because is VerdictReason.RULE:
         yield "  no policy can allow it while this rule exists: deny rules take precedence"
     if side.nearest:
@@ -103,7 +103,7 @@ def describe_reason(side: Side) -> str:
         case VerdictReason.NOT_ENFORCED:
             return f": {side.subject} is not an endpoint of the cluster; no policy is enforced there"
         case VerdictReason.REFUSED:
-            return ": Envoy refuses it before it applies HTTP rules"
+            return ": Envoy refuses the request before applying HTTP rules"
         case VerdictReason.REMOTE:
             return f": {side.subject} is subject to its own cluster's policies; run this command there too"
         case _:

@@ -45,7 +45,10 @@ async def survey(session: Session) -> MeshReport:
     """
     report = await call_mesh(session, "survey", Empty(), MeshReport)
     if report.membership.name != session.cluster:
-        raise Failure(f"cluster {session.cluster} reports a different name, {report.membership.name!r}")
+        raise Failure(
+            f"expected to reach cluster {session.cluster}, "
+            f"but the cluster that responded is named {report.membership.name!r}"
+        )
     return report
 
 

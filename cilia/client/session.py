@@ -212,7 +212,7 @@ class Session:
         while True:
             await asyncio.sleep(SILENCE_SECONDS)
             if was_connected and not self.bus.connected:
-                self._reporter.warn("lost the connection to the bus: nothing is shown until it is restored")
+                self._reporter.warn("lost the connection to the bus (NATS): nothing is shown until it is restored")
             was_connected = self.bus.connected
 
     async def observe(
@@ -249,7 +249,7 @@ class Session:
             with self._reporter.waiting(f"waiting for the {table.name} table"):
                 await _wait_for_snapshot(subscriber, timeout)
         except TimeoutError:
-            raise Unavailable(table.owner, f"no snapshot of {table.name} within {timeout:g} s") from None
+            raise Unavailable(table.owner, f"failed to read the {table.name} table within {timeout:g} s") from None
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)

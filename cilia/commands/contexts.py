@@ -57,7 +57,7 @@ def arguments_for(name: str) -> Namespace:
     if context is None and name.partition(":")[0] != KUBERNETES and name not in cluster_names():
         raise NoContext(name, file)
     if context is not None and bool(context.nats) == bool(context.kubernetes):
-        raise BadInput(str(file), f"[{name}] needs either nats or kubernetes")
+        raise BadInput(str(file), f"the context [{name}] needs either the key 'nats' or the key 'kubernetes'")
     context = context or Context()
     tls, pki = (file.parent / Path(path).expanduser() if path else None for path in (context.tls, context.pki))
     cluster = f"{KUBERNETES}:{context.kubernetes}" if context.kubernetes else name

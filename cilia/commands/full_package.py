@@ -15,7 +15,8 @@ class NeedsFullPackage(Failure):
 
     def __init__(self, command: str) -> None:
         super().__init__(
-            f"'cilia {command}' needs the full package for Linux; this is cilia-cli (see docs/packages.md)"
+            f"'cilia {command}' needs the full package for Linux; only the client package cilia-cli is installed "
+            "(see docs/packages.md)"
         )
 
 

@@ -76,7 +76,7 @@ def refuse_options(cluster):
         (f"{RUN} -l cilia.node=node3 busybox true", "cilia.node=node3"),
         (f"{RUN} --mac-address 02:00:00:00:00:01 busybox true", "mac_address"),
         (f"{RUN} --network other busybox true", "bypass policy"),
-        (f"{RUN} posing true", "comes from its image"),
+        (f"{RUN} posing true", "comes from the container's image"),
     ):
         done = cluster.engine.attempt("sh", "-c", command)
         assert done.returncode, command

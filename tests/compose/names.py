@@ -60,7 +60,7 @@ def keep_dockers_resolver(cluster):
     for run in ("docker run --rm --network plain", f"{RUN} -l cilia.dns=docker"):
         assert "nameserver 127.0.0.11" in shell(cluster, f"{run} busybox cat /etc/resolv.conf")
     shell(cluster, f"{RUN} -d --name torn --dns 127.0.0.9 busybox httpd -f")
-    block_until(lambda: "replaces its DNS servers 127.0.0.9" in status(cluster))
+    block_until(lambda: "replaces the container's DNS servers 127.0.0.9" in status(cluster))
     shell(cluster, "docker rm -f torn; docker network rm plain")
 
 

@@ -261,7 +261,12 @@ def _add_peer_filters(add: Callable[..., object]) -> None:
 
 
 def _add_packet_filters(add: Callable[..., object]) -> None:
-    add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="verdict: FORWARDED, DROPPED or AUDIT")
+    add(
+        "--verdict",
+        const=Term("verdict", "", ""),
+        metavar="VERDICT",
+        help="flows with this verdict: FORWARDED, DROPPED or AUDIT",
+    )
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
     add(

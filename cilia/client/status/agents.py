@@ -17,9 +17,13 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
     unready = [node for node in survey.agents if node not in answers or answers[node].state is not AgentState.READY]
     ready = f"{len(survey.agents) - len(unready)} of {len(survey.agents)} ready"
     if survey.nodes is None:
-        yield Check("agents", Level.ERROR, f"{ready}, but there may be more: failed to get the node list from ipam")
+        yield Check(
+            "agents",
+            Level.ERROR,
+            f"{ready}, but there may be more agents: failed to get the node list from the ipam component",
+        )
     elif not survey.agents:
-        yield Check("agents", Level.ERROR, "no node has joined")
+        yield Check("agents", Level.ERROR, "no node has joined the cluster")
     elif unready:
         yield Check("agents", Level.ERROR, f"{ready}, not ready: {name_some(unready)}")
     else:
@@ -85,7 +89,7 @@ def _remarks_on(loop: LoopStatus) -> Iterator[str]:
                 f"{loop.last_error}"
             )
         case LoopName.FLOWS if loop.failures:
-            yield f"{loop.failures} events were not shown: {loop.last_error}"
+            yield f"{loop.failures} flow events were not shown: {loop.last_error}"
         case LoopName.FLOW_QUOTA if loop.pending:
             yield f"{loop.last_error}: at the conntrack quota, so new flows are dropped until others end"
         case LoopName.SOCKET_HOOKS | LoopName.SOCKETS | LoopName.XDP | LoopName.POD_LABELS if loop.last_error:

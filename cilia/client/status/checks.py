@@ -16,7 +16,7 @@ WITHOUT: Final = {
     "policy": "policies cannot be changed",
     "recorder": "flows are not recorded",
     "loadbalancer": "Services and backends are not updated",
-    "operator": "pools and certificates are not monitored",
+    "operator": "address pools and certificates are not monitored",
 }
 """Component -> the effect of its outage."""
 
@@ -49,14 +49,14 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     members = {each.endpoint: each for each in sorted(seen, key=lambda each: (not each.problem, each.has_leader))}
     answering = [each for each in members.values() if not each.problem]
     if not members:
-        return Check("etcd", Level.WARNING, "state unknown: no component responds")
+        return Check("etcd", Level.WARNING, "state unknown: no component responds, so none can report etcd's health")
     if not answering:
         return Check("etcd", Level.ERROR, f"no member responds; tried {name_some(members)}")
     fullest = max(answering, key=lambda each: each.size_bytes / max(each.quota_bytes, 1))
     quorum = f"{len(answering)} of {count(len(members), 'member')}"
     space = f"{format_bytes(fullest.size_bytes)} of {format_bytes(fullest.quota_bytes)}"
     if not fullest.quota_bytes:
-        space = "size unknown: this etcd reports it only to root"
+        space = "size unknown: this etcd reports it only to its root user"
     if not any(each.has_leader for each in answering):
         return Check("etcd", Level.ERROR, f"no quorum; {quorum}")
     alarms = sorted({alarm for each in answering for alarm in each.alarms})
@@ -96,7 +96,7 @@ def check_policies(summary: PolicySummary | None) -> Iterator[Check]:
     if summary.mode == "never":
         yield Check("enforcement", Level.WARNING, "mode never: no policy has any effect")
     elif summary.audit:
-        yield Check("enforcement", Level.WARNING, f"audit on: nothing is denied; mode {summary.mode}")
+        yield Check("enforcement", Level.WARNING, f"audit on: nothing is denied; enforcement mode {summary.mode}")
     else:
         yield Check("enforcement", Level.OK, f"mode {summary.mode}, audit off")
     counts = {each: summary.conditions[each] for each in Condition if each in summary.conditions}

@@ -44,7 +44,9 @@ def check_connectivity(agents: Sequence[AgentStatus]) -> Iterator[Check]:
         case [Fault(node, Reachability.UNREACHABLE, observers, detail), *_]:
             yield Check("connectivity", Level.ERROR, f"{observers} can't reach {node}: {detail}; {tally}")
         case [Fault(node, _, observers, detail), *_]:
-            yield Check("connectivity", Level.WARNING, f"{observers} to {node}: {detail}; {tally}")
+            yield Check(
+                "connectivity", Level.WARNING, f"the path from {observers} to {node} is impaired: {detail}; {tally}"
+            )
         case _ if counts.total():
             yield Check("connectivity", Level.OK, tally)
 

@@ -26,20 +26,25 @@ def check_encryption(status: EncryptionStatus | None, agents: Sequence[AgentStat
         if any(each.step.phase is not Phase.OFF for each in nodes.values()):
             steps = sorted({name_step(each.step) for each in nodes.values()})
             level = Level.WARNING if len(steps) > 1 else Level.OK
-            yield Check(PART, level, f"nodes report {name_some(steps)}; failed to get the plan from ipam{remark}")
+            yield Check(
+                PART,
+                level,
+                f"nodes report the state {name_some(steps)}; "
+                f"failed to get the desired state from the ipam component{remark}",
+            )
     elif status.plan.is_settled:
         yield Check(PART, Level.OK, describe_plan(status.plan) + remark)
         step = status.plan.step
         if apart := [f"{name} at {name_step(each.step)}" for name, each in nodes.items() if _differ(each.step, step)]:
-            text = f"nodes differ from the cluster's step {name_step(step)}: {name_some(apart)}"
-            yield Check(PART, Level.ERROR, f"{text}; their pods may be unreachable")
+            text = f"the cluster is at encryption step {name_step(step)}, but some nodes are not: {name_some(apart)}"
+            yield Check(PART, Level.ERROR, f"{text}; pods on those nodes may be unreachable")
     else:
         is_stuck = status.stragglers and 0 < status.plan.changed_ns < now_ns - STUCK_NS
         waiting = f"; waiting for {name_stragglers(status)}" if status.stragglers else ""
         yield Check(PART, Level.ERROR if is_stuck else Level.WARNING, describe_plan(status.plan) + waiting + remark)
     failing = [f"{name} ({each.waiting})" for name, each in nodes.items() if each.waiting]
     if failing and (status is None or not status.stragglers):
-        yield Check(PART, Level.WARNING, f"not applied on {name_some(failing)}")
+        yield Check(PART, Level.WARNING, f"the encryption settings are not applied on {name_some(failing)}")
     for text in status.warnings if status else ():
         yield Check(PART, Level.WARNING, text)
 

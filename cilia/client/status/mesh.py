@@ -61,7 +61,7 @@ def _judge(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Le
     else:
         age = "" if remote.age_seconds is None else f", last contact {format_age(remote.age_seconds)} ago"
         reason = (
-            standing.reason or f"check that {','.join(remote.remote.endpoints)} is reachable from the importing cluster"
+            standing.reason or f"check that {','.join(remote.remote.endpoints)} is reachable from the mesh component"
         )
         yield Level.ERROR, f"{standing.reach}{age}; {reason}"
     if remote.refused:

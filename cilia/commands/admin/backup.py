@@ -35,7 +35,7 @@ def add_parser(nouns: Nouns) -> None:
         back_up,
         "  cilia backup\n  cilia backup --etcd etcd:2379 --file /var/backups/cilia.db\n  cilia --cluster k8s backup\n",
     )
-    parser.add_argument("--file", type=Path, help="name of the new file (default: cilia-TIME.db)")
+    parser.add_argument("--file", type=Path, help="name of the backup file to create (default: cilia-TIME.db)")
     parser.add_argument(
         "--etcd", metavar="HOST:PORT", help="etcd address (default: the etcd of the local or Kubernetes cluster)"
     )
@@ -59,7 +59,10 @@ def back_up(arguments: argparse.Namespace) -> None:
 
 def _save_through_kubectl(arguments: argparse.Namespace, path: Path) -> int:
     if arguments.directory:
-        raise BadInput(f"--directory {arguments.directory}", "on Kubernetes, the cluster's own certificate is used")
+        raise BadInput(
+            f"--directory {arguments.directory}",
+            "not supported on Kubernetes, where the backup uses an etcd certificate stored in the cluster",
+        )
     with note_if_slow("reading a snapshot through kubectl"):
         return download_snapshot(programs_for(cluster_named(arguments)), path)
 
@@ -70,7 +73,11 @@ def _save_directly(arguments: argparse.Namespace, path: Path) -> int:
     etcd = arguments.etcd
     place: AbstractContextManager[None] = nullcontext()
     if not etcd and arguments.nats:
-        raise BadInput("--etcd", "required with --nats or $CILIA_NATS_URLS, because a backup is read from etcd")
+        raise BadInput(
+            "--etcd",
+            "required with --nats or $CILIA_NATS_URLS, because the backup is read directly from etcd, "
+            "whose address is not known",
+        )
     if not etcd:
         local = find_cluster(arguments.cluster)
         etcd, place = local.etcd, inside(local.hub_path)

@@ -80,5 +80,6 @@ def _refuse_other_cluster(arguments: argparse.Namespace) -> None:
     own = settings.get("cluster") or os.environ.get("CILIA_CLUSTER") or "local"
     if named != own:
         raise BadInput(
-            f"cluster {named!r}", f"the agent of {arguments.config} is in cluster {own!r}; nothing was removed"
+            f"cluster {named!r}",
+            f"the agent that {arguments.config} configures is in cluster {own!r}; nothing was removed",
         )

@@ -49,7 +49,7 @@ def add_parser(nouns: Nouns) -> None:
         nargs="+",
         metavar="NAME=VALUE",
         type=parse_pair,
-        help="setting, named as in 'config view', and its new value",
+        help="name of a setting, as shown by 'cilia config view', and its new value",
     )
     for parser in (view, diff, change):
         target = parser.add_mutually_exclusive_group()

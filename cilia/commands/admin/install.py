@@ -56,7 +56,10 @@ def install(arguments: argparse.Namespace) -> None:
     named = [name for name in arguments.control_plane.split(",") if name]
     chosen = choose_control_plane(programs.get(Items[Node], "nodes").items, named)
     if len(chosen) == 1:
-        note(f"each component gets one replica, on {chosen[0]['name']}; use --control-plane to add nodes")
+        note(
+            f"the control plane is not redundant: each component gets one replica, on {chosen[0]['name']}; "
+            "use --control-plane to add nodes"
+        )
     if arguments.dry_run == "none":
         metadata = {"name": programs.namespace, "labels": {"pod-security.kubernetes.io/enforce": "privileged"}}
         namespace = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})

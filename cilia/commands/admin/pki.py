@@ -58,7 +58,7 @@ def _add_issuing(verbs: Nouns) -> None:
     issue = _command(
         verbs,
         "issue",
-        "issue new certificates for the given principals",
+        "issue new certificates for the given agents or users",
         "  cilia pki issue agent.node4\n  cilia pki issue observer.bob\n",
         run_issue,
     )
@@ -72,7 +72,8 @@ def _add_issuing(verbs: Nouns) -> None:
         parser.add_argument(
             "--hosts",
             default="",
-            help="host names and addresses of NATS and etcd (default: the previous ones, or this host)",
+            help="host names and addresses for the server certificates of NATS and etcd (default: "
+            "the previous ones, or this host)",
         )
 
 
@@ -88,14 +89,15 @@ def _add_maintenance(verbs: Nouns) -> None:
         "--authority",
         choices=("prepare", "switch", "retire"),
         help=(
-            "prepare: trust a new authority; switch: reissue all certificates with it; retire: "
-            "stop trusting the old one"
+            "step in replacing the certificate authority (CA): "
+            "'prepare' trusts a new CA, 'switch' reissues all certificates with it, "
+            "'retire' stops trusting the old CA"
         ),
     )
     revoke = _command(
         verbs,
         "revoke",
-        "revoke all certificates of the given principals, for example after a key was stolen",
+        "revoke all certificates of the given agents, users or components, for example after a key was stolen",
         "  cilia pki revoke agent.node4 && cilia pki issue agent.node4\n",
         run_revoke,
     )
@@ -160,7 +162,7 @@ def run_init(arguments: argparse.Namespace) -> None:
     directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
         made = directory.complete(wanted, _hosts(arguments) or ["127.0.0.1"], _now())
-    note(f"{directory.path}: {_issued(made) if made else 'nothing was missing'}")
+    note(f"{directory.path}: {_issued(made) if made else 'no certificate was missing'}")
 
 
 def run_issue(arguments: argparse.Namespace) -> None:
@@ -241,7 +243,8 @@ def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
     """Return advice for each principal that still uses an outdated certificate."""
     found = {str(Role.NATS): BEHIND} if nats_has_newest(directory, nats) is False else {}
     found |= {
-        str(each): f"does not have the newest authority: {_renewal(str(each))}" for each in directory.peers_behind()
+        str(each): f"does not have the newest certificate authority: {_renewal(str(each))}"
+        for each in directory.peers_behind()
     }
     try:
         with note_if_slow("checking which certificates the components use"):
@@ -250,7 +253,7 @@ def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
         note(f"failed to check which certificates the components use: {reason}")
         return found
     if silent := [str(principal) for principal, newest in holders.items() if newest is None]:
-        note(f"no response, so their certificates were not checked: {', '.join(silent)}")
+        note(f"these components did not respond, so their certificates were not checked: {', '.join(silent)}")
     outdated = [principal for principal, newest in holders.items() if newest is False]
     return found | {
         str(each): f"uses an outdated certificate: copy {directory.of(each)} to its machine" for each in outdated
@@ -275,7 +278,7 @@ def run_authorize(arguments: argparse.Namespace) -> None:
     directory = _open(arguments)
     credentials = directory.of(Principal(Role.KEEPER))
     asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))
-    note(f"etcd at {arguments.etcd} now requires a client certificate and enforces its permissions")
+    note(f"etcd at {arguments.etcd} now requires a client certificate and enforces each client's permissions")
 
 
 def _issued(principals: Sequence[Principal]) -> str:

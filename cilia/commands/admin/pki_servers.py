@@ -84,7 +84,7 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
     """
     if nats is None:
         if not _is_of_local_cluster(directory):
-            raise Unavailable("bus", "specify its URL with --nats")
+            raise Unavailable("bus", "specify the URL of the NATS server with --nats")
         local = find_cluster(directory.cluster)
         enter(local.hub_path)
         nats = local.nats

@@ -86,7 +86,7 @@ def restore(arguments: argparse.Namespace) -> None:
     elif is_kubernetes(arguments):
         _restore_installation(arguments)
     else:
-        raise BadInput("--data-dir", "it is required, except with --cluster k8s")
+        raise BadInput("--data-dir", "this option is required, except with --cluster k8s")
 
 
 def _check_file(path: Path) -> None:
@@ -107,7 +107,7 @@ def _restore_installation(arguments: argparse.Namespace) -> None:
     programs = programs_for(cluster_named(arguments))
     nodes = None if arguments.control_plane is None else read_control_plane(programs, arguments.control_plane)
     if not arguments.yes:
-        note("Changes since the backup will be lost, except those of Kubernetes objects.")
+        note("Changes since the backup will be lost, except changes to Kubernetes objects.")
         if not sys.stdin.isatty() or input("Restore etcd? ") != "yes":
             raise BadInput("nothing was restored", "answer 'yes', or pass --yes")
     restore_snapshot(programs, arguments.file, nodes=nodes, deadline=Deadline(arguments.timeout or TIMEOUT_SECONDS))

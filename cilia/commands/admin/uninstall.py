@@ -28,7 +28,7 @@ class NodesNotClean(Failure):
     def __init__(self, namespace: str) -> None:
         super().__init__(
             f"cleanup has not finished on all nodes: 'kubectl -n {namespace} get pods -o wide' shows which; "
-            "run this again, with --force to leave them as they are"
+            "run this command again, and add --force to skip those nodes"
         )
 
 

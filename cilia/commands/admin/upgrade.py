@@ -16,7 +16,8 @@ def add_parser(nouns: Nouns) -> None:
     parser.add_argument(
         "--control-plane",
         metavar="NODE,...",
-        help="new nodes of Cilia's control plane; a majority of etcd's members must stay (default: unchanged)",
+        help="new nodes of Cilia's control plane; "
+        "keep a majority of the current nodes, so that etcd keeps its quorum (default: unchanged)",
     )
     add_options(parser)
 

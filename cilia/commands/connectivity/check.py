@@ -203,7 +203,10 @@ async def open_check(
         ports = {pod.node: probe.node_echo_port for pod, probe in opened if probe.node_echo_port}
         hosts = [_host(node, ports.get(node.name, 0)) for node in nodes]
         if len(nodes) > 1 and (closed := [host.node for host in hosts if not host.tcp_port]):
-            note(f"TCP to {name_some(closed)} is not tested: the health port is in use, or the agent is too old")
+            note(
+                f"TCP to {name_some(closed)} is not tested: "
+                "the node's health check port is already in use, or the agent is too old"
+            )
         exposures: Sequence[Exposure] = ()
         with _noting("Services are not tested"):
             exposures = await _finish(create_services(session, namespace, pods))

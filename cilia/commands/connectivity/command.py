@@ -85,10 +85,7 @@ def add_parser(nouns: Nouns) -> None:
         action="append",
         default=[],
         metavar="ADDRESS[:PORT]",
-        help=(
-            "a server outside the cluster to ping, or with a port, a TCP server that speaks HTTP, TLS or SSH; "
-            "repeatable"
-        ),
+        help=("external server to test: ADDRESS is pinged; ADDRESS:PORT must speak HTTP, TLS or SSH; repeatable"),
     )
     parser.add_argument(
         "--keep", action="store_true", help="keep the test's pods (for two minutes), policies and Services"
@@ -153,7 +150,7 @@ async def _choose(arguments: argparse.Namespace, session: Session) -> list[Node]
     stale = await session.stale_nodes()
     alive = [node for node in await session.nodes() if node.name not in stale]
     if stale:
-        note(f"not tested, because these nodes are stale: {', '.join(sorted(stale))}")
+        note(f"not tested, because these nodes are stale (no recent heartbeat): {', '.join(sorted(stale))}")
     wanted = [node for node in alive if node.name in arguments.nodes] if arguments.nodes else alive[: arguments.most]
     missing = set(arguments.nodes) - {node.name for node in wanted}
     if missing or not wanted:

@@ -93,7 +93,7 @@ async def _must_encrypt(session: Session, nodes: Sequence[Node]) -> bool:
     if status is None or (status.plan.is_settled and status.plan.step.phase is Phase.OFF):
         return False
     if not status.plan.is_settled:
-        note("encryption is not tested, because a change is in progress; see 'cilia encrypt status'")
+        note("encryption is not tested, because an encryption change is in progress; see 'cilia encrypt status'")
     elif len(nodes) < 2:
         note("encryption is not tested, because that needs two nodes")
     return status.plan.is_settled and len(nodes) > 1
@@ -115,7 +115,7 @@ def _judge_counters(node: NodeName, before: AgentStatus | Failure, after: AgentS
     if not new:
         return f"{node} has no WireGuard device"
     if not {each.public_key for each in old} <= {each.public_key for each in new}:
-        return f"the result is inconclusive: the key of {node} changed during the test"
+        return f"the result is inconclusive: the WireGuard key of {node} changed during the test"
     sent = sum(each.sent_packets for each in new) - sum(each.sent_packets for each in old)
     received = sum(each.received_packets for each in new) - sum(each.received_packets for each in old)
     if min(sent, received) < paths:

@@ -33,7 +33,9 @@ async def create_services(session: Session, namespace: str, pods: Sequence[Party
     await await_realised(session, changed.revision, WAIT_SECONDS, owner="loadbalancer")
     rows = await session.read(SERVICES)
     if any(f"{namespace}/{name}" not in rows for name in servers):
-        raise Unavailable("loadbalancer", f"the Services were not published within {WAIT_SECONDS:g} s")
+        raise Unavailable(
+            "loadbalancer", f"the test's Services were not published to the nodes within {WAIT_SECONDS:g} s"
+        )
     found = ((server, rows[f"{namespace}/{name}"]) for name, server in servers.items())
     return [Exposure(server, row.cluster_ips, row.ports[0].node_port) for server, row in found]
 

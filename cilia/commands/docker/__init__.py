@@ -38,7 +38,8 @@ def add_parser(nouns: Nouns) -> None:
     parser.add_argument(
         "--unfiltered-ports",
         action="store_true",
-        help="if this host is the node: publish ports to remote clients, although they bypass ingress policy",
+        help="publish ports to remote clients even if the Docker host is itself the Cilia node; "
+        "those clients then bypass ingress policy",
     )
     parser.set_defaults(connect_seconds=86_400.0)  # it may start before the bus
 
@@ -55,6 +56,6 @@ def run(arguments: argparse.Namespace) -> int:
     from cilia.commands.docker.server import serve
 
     if not arguments.nats:
-        raise BadInput("docker serve", "give the address of the bus with --nats or $CILIA_NATS_URLS")
+        raise BadInput("docker serve", "specify the URL of the NATS server with --nats or $CILIA_NATS_URLS")
     require_root("the Docker network driver")
     return with_session(serve)(arguments)

@@ -66,11 +66,17 @@ def select_node(options: Mapping[str, str] | None, nodes: Sequence[NodeName]) ->
 def check_placement(container: Summary, *, cluster: str, node: NodeName) -> None:
     """Refuse a second network, and labels that the driver cannot honour."""
     if len(container.networks) > 1:
-        raise BadInput(f"networks {', '.join(container.networks)}", "use only one, because another would bypass policy")
+        raise BadInput(
+            f"networks {', '.join(container.networks)}",
+            "use only one network, because traffic on a second network would bypass policy",
+        )
     fixed = {NODE: node, CLUSTER: cluster}
     for key, value in (container.labels or {}).items():
         if value != fixed.get(key, value):
-            raise BadInput(f"label {key}={value}", f"the container's network is on {fixed[key]}; remove the label")
+            raise BadInput(
+                f"label {key}={value}",
+                f"conflicts with the container's network, which is on {fixed[key]}; remove the label",
+            )
         if key == DNS and value not in _RESOLVERS:
             raise BadInput(f"label {key}={value}", "must be cilia or docker")
         if key.startswith(OURS) and not key.startswith(LABEL) and key not in (*fixed, NAMESPACE, DNS, OWNER):

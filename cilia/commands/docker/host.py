@@ -52,7 +52,7 @@ class Host:
         failures = []
         for port in sorted(set(ports) - exposed.ports.keys()):
             if not self._unfiltered_ports and _bypasses_policy(port, node_address):
-                reason = "remote clients would bypass ingress policy, because this host is the node"
+                reason = "remote clients would bypass ingress policy, because the Docker host is itself the Cilia node"
                 advice = "publish it on 127.0.0.1, or start the driver with --unfiltered-ports"
                 failures.append(BadInput(f"published port {port}", f"{reason}; {advice}"))
                 continue

@@ -98,7 +98,8 @@ class Plugin:
         for key, value in (request.options or {}).items():
             if not key.startswith(_DOCKERS) or key.endswith(".ifname"):
                 raise BadInput(
-                    f"driver option {key}={value}", "a container has no driver options; set them on its network"
+                    f"driver option {key}={value}",
+                    "driver options are not supported on a container; set them on its network",
                 )
         node = select_node((await read_network(request.network_id)).options, self._nodes)
         free = await self._session.ask_node(node, "docker-addresses", Empty(), FreeAddresses)
@@ -147,7 +148,9 @@ async def _identify(network: Network, endpoint_id: str) -> tuple[Member, Summary
         for container in await read_containers(name=[f"^/?{re.escape(member.name)}$"], status=_STARTABLE):
             if container.name == member.name:
                 return member, container
-    raise BadInput(f"endpoint {endpoint_id[:12]}", f"Docker lists no container for it in network {network.name}")
+    raise BadInput(
+        f"endpoint {endpoint_id[:12]}", f"Docker lists no container for this endpoint in network {network.name}"
+    )
 
 
 def _parse_binding(binding: dict[str, Any]) -> Port:

@@ -161,7 +161,7 @@ class Reconciler:
             await set_resolver(self._session, container_id, endpoint)
             self._resolvers[container_id] = state
         if servers := details.host_config.dns:
-            reason = f"the node's resolver replaces its DNS servers {', '.join(servers)}"
+            reason = f"the node's resolver replaces the container's DNS servers {', '.join(servers)}"
             raise NotConnectable(details.name, f"{reason}; remove them, or add the label {DNS}=docker")
 
 

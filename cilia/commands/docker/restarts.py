@@ -47,5 +47,7 @@ async def _start_all(driver: str) -> int:
             count += 1
             async with call_engine(f"/containers/{each.id}/start", "POST") as (status, _):
                 if status == "204":
-                    note(f"started container {each.name!r}, which Docker had tried to start too early")
+                    note(
+                        f"started container {each.name!r}, which Docker had tried to start before its network was ready"
+                    )
     return count

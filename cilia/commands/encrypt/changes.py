@@ -18,7 +18,9 @@ def add_verbs(verbs: Nouns) -> None:
     examples = "  cilia encrypt enable\n  cilia encrypt enable --nodes --timeout 20m\n"
     enabling = command(verbs, "enable", with_session(enable), "encrypt pod traffic between nodes", examples)
     enabling.add_argument(
-        "--nodes", action="store_true", help="also encrypt node-to-node traffic; omitting this option turns that off"
+        "--nodes",
+        action="store_true",
+        help="also encrypt node-to-node traffic; without this option, node-to-node encryption is turned off",
     )
     summary = "stop encrypting, and delete the keys"
     disabling = command(verbs, "disable", with_session(disable), summary, "  cilia encrypt disable\n")
@@ -27,9 +29,9 @@ def add_verbs(verbs: Nouns) -> None:
     )
     summary = "replace the keys of all nodes"
     rotating = command(verbs, "rotate", with_session(rotate), summary, "  cilia encrypt rotate\n")
-    summary = "continue a change without some nodes, which lose connectivity until they catch up"
+    summary = "continue an encryption change without waiting for some nodes; they lose connectivity until they apply it"
     skipping = command(verbs, "skip", with_session(skip), summary, "  cilia encrypt skip node3\n")
-    skipping.add_argument("names", nargs="+", metavar="NAME", help="a node, or a remote cluster as CLUSTER/")
+    skipping.add_argument("names", nargs="+", metavar="NAME", help="node to skip, or a remote cluster as CLUSTER/")
     for parser in (enabling, disabling, rotating, skipping):
         parser.add_argument(
             "--wait",
@@ -37,7 +39,12 @@ def add_verbs(verbs: Nouns) -> None:
             default=True,
             help="wait until all nodes have applied the change (the default)",
         )
-        add_seconds(parser, "--timeout", 300.0, "time to wait; the change continues afterwards (default %(default)s)")
+        add_seconds(
+            parser,
+            "--timeout",
+            300.0,
+            "maximum time to wait; a timeout does not cancel the change (default %(default)s)",
+        )
         add_output(parser, Plan)
 
 
@@ -69,7 +76,9 @@ async def skip(arguments: argparse.Namespace, session: Session) -> None:
     """Stop waiting for some nodes or remote clusters."""
     await _current_target(session)
     plan = await _store(session, ChangeEncryption(skip=tuple(arguments.names)))
-    warn(f"skipping {name_some(arguments.names)}: skipped nodes lose connectivity until they catch up")
+    warn(
+        f"skipping {name_some(arguments.names)}: skipped nodes lose connectivity until they apply the encryption change"
+    )
     await _finish(arguments, session, plan)
 
 

@@ -22,14 +22,19 @@ class OldIpam(Failure):
     """ipam has a leader that does not serve the encryption calls."""
 
     def __init__(self) -> None:
-        super().__init__("this cluster's ipam does not support encryption; upgrade Cilia first (docs/upgrade.md)")
+        super().__init__(
+            "this cluster's ipam component does not support encryption; upgrade Cilia first (docs/upgrade.md)"
+        )
 
 
 class Superseded(Failure):
     """The plan got a different target during the wait."""
 
     def __init__(self, plan: Plan) -> None:
-        super().__init__(f"another request or ipam's setting replaced this change; encryption: {describe_plan(plan)}")
+        super().__init__(
+            "another 'cilia encrypt' command or the ipam component's configuration replaced this change; "
+            f"encryption: {describe_plan(plan)}"
+        )
 
 
 class Unfinished(Failure):
@@ -38,7 +43,10 @@ class Unfinished(Failure):
     exit_code = 3
 
     def __init__(self, status: EncryptionStatus, seconds: float) -> None:
-        lines = [f"the change did not finish within {seconds:g} s; {describe_plan(status.plan)}", *status.warnings]
+        lines = [
+            f"the encryption change did not finish within {seconds:g} s; {describe_plan(status.plan)}",
+            *status.warnings,
+        ]
         if status.stragglers:
             lines += (
                 f"Waiting for {name_stragglers(status)}.",
@@ -57,7 +65,7 @@ async def fetch_status(session: Session) -> EncryptionStatus:
     """
     clock = asyncio.get_running_loop().time
     deadline = clock() + ELECTION_SECONDS
-    with note_if_slow("waiting for ipam's leader"):
+    with note_if_slow("waiting for the ipam component's leader"):
         while isinstance(answer := await poll_status(session), Failure):
             if clock() >= deadline:
                 break
@@ -65,7 +73,7 @@ async def fetch_status(session: Session) -> EncryptionStatus:
     if isinstance(answer, NoResponders):
         replicas = await session.ask_replicas("ipam", "status", Empty(), ReplicaStatus)
         if not any(each.leading for each in replicas):
-            raise Unavailable("ipam", "it has no leader; see 'cilia status'")
+            raise Unavailable("ipam", "the component has no leader; see 'cilia status'")
         if isinstance(answer := await poll_status(session), NoResponders):  # the election may just have ended
             raise OldIpam
     if isinstance(answer, Failure):
@@ -87,7 +95,7 @@ async def wait_for(session: Session, target: Step, seconds: float) -> Encryption
     while True:
         answer = await poll_status(session)
         if isinstance(answer, Failure):
-            step, stragglers = "waiting for ipam's leader", ""
+            step, stragglers = "waiting for the ipam component's leader", ""
         elif not _includes(answer.plan.target, target):
             raise Superseded(answer.plan)
         elif answer.plan.is_settled:
@@ -104,7 +112,9 @@ async def wait_for(session: Session, target: Step, seconds: float) -> Encryption
             shown_stragglers, reported = stragglers, clock()
         if clock() - started >= seconds:
             if isinstance(answer, Failure):
-                raise Unavailable("ipam", "no leader responds; the change is stored, and the next leader continues it")
+                raise Unavailable(
+                    "ipam", "no leader responds; the encryption change is stored, and the next leader continues it"
+                )
             raise Unfinished(answer, seconds)
         await asyncio.sleep(POLL_SECONDS)
 

@@ -62,7 +62,7 @@ def add_verbs(verbs: Nouns) -> None:
     summary = f"connect all running and future containers that have the label {NODE}"
     join = command(verbs, "join", with_session(join_containers), summary, "  cilia endpoint join\n")
     join.add_argument(
-        "--only-named", action="store_true", help=f"only containers whose label {CLUSTER} names this cluster"
+        "--only-named", action="store_true", help=f"connect only containers whose label {CLUSTER} names this cluster"
     )
     join.set_defaults(connect_seconds=JOIN_CONNECT_SECONDS)
     relabel = command(
@@ -92,7 +92,7 @@ def add_verbs(verbs: Nouns) -> None:
         help="key=value to set a label, key- to remove it",
     )
     _add_labels(relabel, parse_patch)
-    relabel.add_argument("--replace", action="store_true", help="remove the endpoint's labels that are not given")
+    relabel.add_argument("--replace", action="store_true", help="remove all other labels of the endpoint")
     relabel.add_argument(
         "--overwrite", action="store_true", help="accepted for kubectl compatibility; values are always overwritten"
     )

@@ -189,6 +189,6 @@ def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
         say("\n".join(f"{field + ':':18}{value}" for field, value in fields.items() if value))
     if not endpoint.known_everywhere:
         warn(
-            f"{name_some(endpoint.unaware_nodes) or 'some nodes'} may not know its identity yet, "
-            "and may drop the endpoint's first packets"
+            f"{name_some(endpoint.unaware_nodes) or 'some nodes'} may not know the endpoint's identity yet, "
+            "and may drop its first packets"
         )

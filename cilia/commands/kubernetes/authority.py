@@ -44,7 +44,11 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
         WrongPhase: Another step comes first, or the pods were not replaced in time.
     """
     if step is None:
-        raise BadInput("--authority", "it is required on Kubernetes, where certificates are renewed automatically")
+        raise BadInput(
+            "--authority",
+            "required on Kubernetes: certificates are renewed automatically there, "
+            "so only the certificate authority can be rotated",
+        )
     secret = programs.get(_Secret, "secret", AUTHORITY_SECRET)
     secret = _replace(programs, secret, begin_step(secret.data, step, datetime.now(UTC)))
     trusted = secret.data["cluster.crt"] + also_trusted(secret.data, "cluster")
@@ -53,7 +57,11 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
         # The issuers are in NATS's pods, and update all other Secrets before they become ready.
         _roll(programs, ["daemonset/cilia-nats"], trusted)
         if programs.get(_Secret, "secret", TRUST_SECRET).data[AUTHORITIES] != trusted:
-            raise WrongPhase(step, "the issuers are too old for this step; upgrade their image, and run it again")
+            raise WrongPhase(
+                step,
+                "the certificate issuers in the cilia-nats pods are too old for this step; "
+                "upgrade their image, and run the command again",
+            )
         for workloads in (["daemonset/cilia-etcd"], components, ["daemonset/cilia-agent"]):
             _roll(programs, workloads, trusted)
     except ProgramFailed as error:
@@ -61,7 +69,10 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
     _replace(programs, secret, {key: value for key, value in secret.data.items() if key != PENDING})
     note(_DONE[step])
     if step == "prepare" and _runs_mesh(programs, components):
-        warn("first run 'cilia mesh rotate CLUSTER --wait' for each remote cluster, or 'switch' disconnects it")
+        warn(
+            "before the 'switch' step, run 'cilia mesh rotate CLUSTER --wait' for each remote cluster; "
+            "otherwise that step disconnects them"
+        )
 
 
 def _runs_mesh(programs: Programs, deployments: list[str]) -> bool:

@@ -82,7 +82,7 @@ def restore_snapshot(programs: Programs, path: Path, *, nodes: ControlPlane | No
 def _require_cluster(path: Path, cluster: str) -> None:
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as pages:
         if pages.find(Keys(cluster).root.encode()) < 0:
-            raise BadSnapshot(path, f"it contains no data of the cluster {cluster!r}")
+            raise BadSnapshot(path, f"the backup contains no data of the cluster {cluster!r}")
 
 
 def _shell_on(node: str, script: str) -> tuple[str, ...]:

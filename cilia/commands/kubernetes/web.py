@@ -29,12 +29,15 @@ def forward_page(programs: Programs, port: int, show_link: Callable[[str], None]
     listen = settings.get("CILIA_WEB_LISTEN", "127.0.0.1:12000")
     host, _, remote = listen.rpartition(":")
     if host not in ("127.0.0.1", "localhost", "0.0.0.0", "[::]", "[::1]"):
-        raise Unavailable("the web UI", f"hubble's web.listen is {listen!r}, but kubectl forwards only to localhost")
+        raise Unavailable(
+            "the web UI",
+            f"the hubble component's setting web.listen is {listen!r}, but kubectl forwards only to localhost",
+        )
     token_file = settings.get("CILIA_WEB_TOKEN_FILE", "")
     token = programs.kubectl("exec", name, "--", "sh", "-ec", _READ_TOKEN, "sh", token_file).strip()
     scheme = "https" if settings.get("CILIA_WEB_TLS") else "http"
     command = programs.command("kubectl", "port-forward", "--address=127.0.0.1", name, f"{port or ''}:{remote}")
-    last = "port-forward ended"
+    last = "kubectl port-forward ended"
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as kubectl:
         try:
             for last in kubectl.stdout or ():

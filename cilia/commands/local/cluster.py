@@ -37,7 +37,11 @@ def add_parser(nouns: Nouns) -> None:
     start.add_argument("--nodes", type=int, default=3, help="number of nodes (default %(default)s)")
     start.add_argument("--replicas", type=int, default=1, help="replicas of each component (default %(default)s)")
     start.add_argument("--single-process", action="store_true", help="run the control plane in one process per replica")
-    start.add_argument("--mesh", metavar="CLUSTER", help="connect to this cluster and to every cluster in its mesh")
+    start.add_argument(
+        "--mesh",
+        metavar="CLUSTER",
+        help="connect the new cluster to this local cluster, and to every cluster in its mesh",
+    )
     start.add_argument(
         "--routing",
         choices=("overlay", "native"),
@@ -59,7 +63,9 @@ def add_parser(nouns: Nouns) -> None:
         "--insecure", action="store_true", help="disable TLS: any client that can reach NATS or etcd has full access"
     )
     start.add_argument(
-        "--encrypt", action="store_true", help="encrypt pod traffic between nodes (default: only if the mesh does)"
+        "--encrypt",
+        action="store_true",
+        help="encrypt pod traffic between nodes (default: only if the cluster given with --mesh does)",
     )
     start.add_argument("--otlp", metavar="URL", default="", help="OTLP/HTTP collector for traces and metrics")
     state = command(
@@ -124,7 +130,9 @@ def up(arguments: argparse.Namespace) -> None:
     encrypt = is_encrypted(other.state) if other else arguments.encrypt
     if arguments.encrypt and not encrypt:
         advice = f"first run 'cilia --cluster {arguments.mesh} encrypt enable'"
-        raise BadInput("--encrypt", f"all clusters of a mesh must encrypt, and {arguments.mesh!r} does not; {advice}")
+        raise BadInput(
+            "--encrypt", f"all clusters of a mesh must use encryption, and {arguments.mesh!r} does not; {advice}"
+        )
     cluster = LocalCluster.up(
         name,
         nodes=arguments.nodes,

@@ -119,7 +119,7 @@ def refuse_inherited(name: str, labels: Mapping[str, str], image_labels: Mapping
     """
     for key, value in image_labels.items():
         if key.startswith(OURS) and labels.get(key) == value:
-            reason = f"label {key}={value} comes from its image, which is not trusted"
+            reason = f"label {key}={value} comes from the container's image, which is not trusted"
             raise NotConnectable(name, f"{reason}; set a different value on the container")
 
 

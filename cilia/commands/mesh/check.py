@@ -90,6 +90,6 @@ async def _ask(name: str, named: Container[str]) -> _Answer | Check:
     except NoContext:
         if name in named:
             raise
-        return Check(name, Level.OK, "not checked: no context is configured for this cluster")
+        return Check(name, Level.OK, "not checked: no context is configured for this cluster in $CILIA_CONTEXTS")
     except Failure as failure:
         return Check(name, Level.ERROR, f"not checked: {failure}")

@@ -60,12 +60,15 @@ def add_verbs(verbs: Nouns) -> None:
     first.set_defaults(keeps_claims=False)
     for field, (option, text) in TIMERS.items():
         first.add_argument(option, dest=field, type=_parse_timer, metavar="SECONDS", help=f"{text}, or never")
-    summary = "renew the certificates of a connection without changing its configuration"
+    summary = "renew the certificates of a mesh connection without changing its configuration"
     again = command(verbs, "rotate", with_session(connect), summary, "  cilia mesh rotate west --wait\n")
     again.set_defaults(keeps_claims=True, **dict.fromkeys(TIMERS))
     for parser in (first, again):
         parser.add_argument(
-            "other", nargs="?", metavar="CLUSTER", help="a local cluster, k8s:CONTEXT, or a context in $CILIA_CONTEXTS"
+            "other",
+            nargs="?",
+            metavar="CLUSTER",
+            help="the other cluster: a local cluster, k8s:CONTEXT, or a context in $CILIA_CONTEXTS",
         )
         parser.add_argument(
             "--from",
@@ -160,11 +163,11 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
     previous = remotes_of(way.report).get(claims.name)
     if arguments.keeps_claims:  # 'rotate' runs unattended, so it must not accept a compromised cluster's claims
         if previous is None or previous.remote.leave_seconds:
-            raise BadInput(claims.name, f"{way.session.cluster} is not connected to this cluster")
+            raise BadInput(claims.name, f"{way.session.cluster} is not connected to {claims.name}")
         return Connect(previous.remote, way.invitation.credentials)
     say(f"{claims.name}: {describe_claims(claims)}; exported at {','.join(way.invitation.endpoints)}")
     if previous and (changed := describe_difference(previous.remote.membership, claims)):
-        warn(f"{claims.name} now has {changed}")
+        warn(f"the configuration has changed: {claims.name} now has {changed}")
     timers = {field: getattr(previous.remote, field) for field in TIMERS} if previous else {}
     timers |= {field: seconds for field in TIMERS if (seconds := getattr(arguments, field)) is not None}
     return Connect(Remote(claims, way.invitation.endpoints, **timers), way.invitation.credentials)
@@ -184,6 +187,6 @@ async def _await_ready(way: _Way, since: float, timeout_seconds: float) -> None:
             if waited >= timeout_seconds:
                 reason = f": {found.standing.reason}" if found and found.standing.reason else ""
                 raise Unavailable(
-                    name, f"{way.session.cluster} did not sync with it within {timeout_seconds:g} s{reason}"
+                    name, f"{way.session.cluster} did not sync with {name} within {timeout_seconds:g} s{reason}"
                 )
             await asyncio.sleep(POLL_SECONDS)

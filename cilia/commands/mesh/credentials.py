@@ -68,7 +68,7 @@ def revoke(arguments: argparse.Namespace, session: Session, name: str) -> None:
         return
     else:
         note(
-            f"{principal} is revoked"
+            f"the certificate of {principal} is revoked"
             + (f", in {directory.of(Principal(Role.MESH)) / REVOKED}" if arguments.nats else "")
         )
 

@@ -19,7 +19,9 @@ from cilia.errors import Failure
 def add_verbs(verbs: Nouns) -> None:
     """Add the subcommand."""
     examples = "  cilia mesh disconnect west\n  cilia mesh disconnect west --now\n"
-    summary = "remove a connection and revoke its certificates, in both clusters if the other is reachable"
+    summary = (
+        "disconnect from another cluster and revoke its certificates; if that cluster is reachable, do the same there"
+    )
     parser = command(verbs, "disconnect", with_session(disconnect), summary, examples)
     parser.add_argument("other", metavar="CLUSTER", help="cluster name, as shown by 'cilia mesh status'")
     when = parser.add_mutually_exclusive_group()

@@ -38,12 +38,16 @@ def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
                 if theirs and (changed := _changes(known, theirs)):
                     yield Check(part, Level.ERROR, f"{name} now has {changed}; {advice} accepts the change")
             elif ours in members.get(name, ()):
-                yield Check(part, Level.ERROR, f"one-sided: only {name} is connected; {advice} completes it")
+                yield Check(
+                    part,
+                    Level.ERROR,
+                    f"one-sided: {name} is connected to {ours}, but not the reverse; {advice} completes the connection",
+                )
             elif theirs is None or ours < name:
                 yield Check(
                     f"{ours}, {name}",
                     Level.WARNING,
-                    f"not connected, and other clusters do not relay between them; run {advice}",
+                    f"not connected to each other, and a mesh does not relay through other clusters; run {advice}",
                 )
 
 

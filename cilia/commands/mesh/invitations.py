@@ -37,7 +37,7 @@ class Invitation(Struct, frozen=True):
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the subcommand."""
-    summary = "print an invitation for another cluster's admin; it contains a private key"
+    summary = "print an invitation file, with which another cluster can connect to this one; it contains a private key"
     parser = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
     parser.add_argument("other", metavar="CLUSTER", help="name of the cluster to invite")
     add_directory(parser)
@@ -50,7 +50,7 @@ async def invite(arguments: argparse.Namespace, session: Session) -> None:
         invitation = Invitation(arguments.other, report.membership, report.endpoints, credentials, encrypts)
         print(msgspec.json.format(msgspec.json.encode(invitation)).decode(), flush=True)
     note(
-        f"use this with 'cilia mesh connect --from FILE' in {arguments.other}; send it securely, "
+        f"use this invitation with 'cilia mesh connect --from FILE' in {arguments.other}; send it securely, "
         "and ask for an invitation in return"
     )
 
@@ -80,9 +80,9 @@ def check_invitation(invitation: Invitation, report: MeshReport, expected: str |
     """
     host, ours = invitation.membership.name, report.membership.name
     if invitation.guest != ours:
-        raise BadInput("invitation", f"it is for {invitation.guest!r}, and this cluster is {ours}")
+        raise BadInput("invitation", f"was created for cluster {invitation.guest!r}, but this cluster is {ours}")
     if expected and expected != host:
-        raise BadInput("invitation", f"it is from {host!r}, not from {expected}")
+        raise BadInput("invitation", f"comes from cluster {host!r}, not from {expected}")
     if not expected and host in remotes_of(report):
         raise BadInput(
             "invitation",

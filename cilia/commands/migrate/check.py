@@ -41,18 +41,32 @@ _HEADINGS: Final = {
 
 def add_verb(verbs: Nouns) -> None:
     """Add the subcommand."""
-    parser = command(verbs, "check", check, "report how Cilium's objects and values work in Cilia", _EXAMPLES)
+    parser = command(
+        verbs, "check", check, "report how Cilium's objects and Helm values would work in Cilia", _EXAMPLES
+    )
     for flags, metavar, read, summary in (
-        (("-f", "--filename"), "PATH", str, "file, directory or - to check instead of the cluster"),
-        (("--values",), "FILE", str, "Cilium's Helm values, instead of those that the check finds"),
+        (
+            ("-f", "--filename"),
+            "PATH",
+            str,
+            "check this file or directory (- for standard input) instead of the cluster",
+        ),
+        (
+            ("--values",),
+            "FILE",
+            str,
+            "file with Cilium's Helm values (default: those found in the cluster or in the -f files)",
+        ),
         (("--var",), "NAME=VALUE", parse_pair, "value to substitute for ${NAME} in the files"),
-        (("--pod-network",), "CIDR", parse_network, "pod network, instead of the one in Cilium's values"),
+        (("--pod-network",), "CIDR", parse_network, "pod CIDR (default: the one in Cilium's Helm values)"),
     ):
         parser.add_argument(
             *flags, action="append", default=[], type=read, metavar=metavar, help=f"{summary}; repeatable"
         )
     parser.add_argument("--write-values", type=Path, metavar="FILE", help="write Cilia's Helm values to a new file")
-    parser.add_argument("--strict", action="store_true", help="also exit with code 1 if something works differently")
+    parser.add_argument(
+        "--strict", action="store_true", help="also exit with code 1 if an object or value works differently in Cilia"
+    )
     add_output(parser, MigrationReport)
 
 
@@ -105,7 +119,7 @@ def _read_values(paths: list[str], variables: dict[str, str]) -> Installation:
     for path in paths:
         for at in read_documents(substitute(read_text(path), variables), path):
             if kind := text_at(at.mapping().at, "kind"):
-                raise BadInput(f"--values {path}", f"it has a {kind}, not Helm values; pass it with -f")
+                raise BadInput(f"--values {path}", f"the file contains a {kind}, not Helm values; pass it with -f")
             found.add(at)
     return found
 
@@ -138,4 +152,4 @@ def _write_values(report: MigrationReport, path: Path) -> None:
         raise BadInput(f"--write-values {path}", error.strerror or str(error)) from None
     note(f"wrote {path}")
     if any(each.support is Support.UNKNOWN and each.subject.startswith("value") for each in report.findings):
-        warn(f"{path} lacks the values that are reported as unknown")
+        warn(f"{path} is incomplete: it lacks the Helm values that the report lists as unknown")

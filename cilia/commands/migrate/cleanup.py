@@ -27,12 +27,16 @@ _EXAMPLES: Final = """\
 
 def add_verb(verbs: Nouns) -> None:
     """Add the subcommand."""
-    parser = command(verbs, "cleanup", clean, "remove a stopped Cilium's programs, devices and rules", _EXAMPLES)
+    parser = command(
+        verbs, "cleanup", clean, "remove the BPF programs, devices and rules that Cilium left behind", _EXAMPLES
+    )
     where = parser.add_mutually_exclusive_group()
     where.add_argument("--all-nodes", action="store_true", help="clean all Kubernetes nodes instead of this host")
     where.add_argument("--node", action="append", default=[], help="clean this Kubernetes node; repeatable")
     parser.add_argument(
-        "--image", default=f"cilia:{cilia.__version__}", help="Cilia's image for the nodes (default %(default)s)"
+        "--image",
+        default=f"cilia:{cilia.__version__}",
+        help="Cilia image that runs the cleanup on the nodes (default %(default)s)",
     )
     parser.add_argument("--pull-secret", metavar="NAME", help="Secret in kube-system for pulling the image")
     parser.add_argument(
@@ -41,7 +45,8 @@ def add_verb(verbs: Nouns) -> None:
         default=[],
         type=parse_network,
         metavar="CIDR",
-        help="remove direct routes into this network; repeatable (default on Kubernetes: those of the CiliumNodes)",
+        help="remove Cilium's direct routes to this pod CIDR; repeatable (default on Kubernetes: "
+        "the CIDRs of the CiliumNodes)",
     )
     for flag, default, summary in (
         ("--bpffs", "/sys/fs/bpf", "BPF file system"),
@@ -62,7 +67,9 @@ def clean(arguments: argparse.Namespace) -> int:
     is_local = not (arguments.all_nodes or arguments.node)
     if is_local:
         if named := cluster_named(arguments):
-            raise BadInput(f"cluster {named!r}", "pass --all-nodes or --node; to clean this host, name no cluster")
+            raise BadInput(
+                f"cluster {named!r}", "pass --all-nodes or --node; to clean this host instead, do not select a cluster"
+            )
         require_agent("migrate cleanup")
         require_root("migrate cleanup")
     request = CleanupRequest(

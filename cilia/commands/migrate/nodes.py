@@ -36,7 +36,9 @@ class CiliumRuns(Failure):
     """A node still has a pod of Cilium's agent."""
 
     def __init__(self, nodes: list[str]) -> None:
-        super().__init__(f"Cilium's agent still has a pod on {name_some(nodes)}; uninstall it. Nothing was removed.")
+        super().__init__(
+            f"Cilium's agent still has a pod on {name_some(nodes)}; uninstall Cilium first. Nothing was removed."
+        )
 
 
 def clean_nodes(arguments: argparse.Namespace, request: CleanupRequest) -> list[CleanupItem]:
@@ -60,7 +62,7 @@ def clean_nodes(arguments: argparse.Namespace, request: CleanupRequest) -> list[
     selector, spec = f"--selector={_RUN_LABEL}={run}", _pod_spec(arguments, request)
     metadata = {"generateName": "cilia-cilium-cleanup-", "labels": {_RUN_LABEL: run}}
     pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec | {"nodeName": at}} for at in nodes]
-    note(f"starting a pod in {NAMESPACE} on {count(len(nodes), 'node')}")
+    note(f"starting a cleanup pod in {NAMESPACE} on {count(len(nodes), 'node')}")
     try:
         programs.kubectl("create", "--filename=-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": pods}))
         found = _wait(programs, selector, arguments.timeout)
@@ -135,16 +137,20 @@ def _wait(programs: Programs, selector: str, seconds: float) -> dict[str, Field]
 def _read_result(programs: Programs, node: str, pod: Field | None) -> list[CleanupItem]:
     failure = partial(CleanupItem, Outcome.FAILED, "node", node, node=node)
     if pod is None:
-        return [failure("its pod was deleted")]
+        return [failure("the cleanup pod was deleted")]
     if (phase := text_at(pod, "status", "phase")) not in _FINISHED:
         waiting = "".join(
             text_at(at, "state", "waiting", "reason") for at in list_at(pod, "status", "containerStatuses")
         )
-        return [failure(f"timed out in the state {waiting or phase}; see 'kubectl -n {NAMESPACE} get events'")]
+        return [
+            failure(
+                f"the cleanup pod timed out in the state {waiting or phase}; see 'kubectl -n {NAMESPACE} get events'"
+            )
+        ]
     try:
         log = programs.kubectl("logs", text_at(pod, "metadata", "name"))
         return [replace(item, node=node) for item in msgspec.json.decode(log, type=list[CleanupItem])]
     except ProgramFailed as error:
-        return [failure(f"failed to read the result of its pod ({phase}): {error}")]
+        return [failure(f"failed to read the result of the cleanup pod ({phase}): {error}")]
     except msgspec.DecodeError:
-        return [failure(log.strip().rpartition("\n")[2] or "its pod ended without a result")]
+        return [failure(log.strip().rpartition("\n")[2] or "the cleanup pod ended without a result")]

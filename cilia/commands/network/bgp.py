@@ -78,7 +78,7 @@ async def _read_peers(arguments: argparse.Namespace, session: Session) -> tuple[
         if isinstance(answer, BgpPeers):
             peers += (each for each in answer.peers if arguments.peer in ("", each.name, each.address))
         else:
-            note(f"failed to get the sessions of {node}: {answer}")
+            note(f"failed to get the BGP sessions of {node}: {answer}")
             code = 3
     if arguments.peer and not peers and not code:
         raise BadInput(f"--peer {arguments.peer!r}", "no peer has this name or address; 'cilia bgp peers' lists all")

@@ -28,14 +28,19 @@ def add_parser(nouns: Nouns) -> None:
         noun(nouns, "fqdn"),
         "list",
         with_session(show),
-        "list the names that pods have looked up, and their addresses",
+        "list the DNS names that pods have looked up, and their addresses",
         "  cilia fqdn list --pod shop/web\n  cilia fqdn list -p '**.example.com' --expired\n"
         "  cilia fqdn cache list --node node1 -o json\n",
     )
     parser.add_argument("-e", "--pod", "--endpoint", metavar="NAME", help="only this pod: namespace/name, or node/id")
     parser.add_argument("--node", action="append", default=[], metavar="NAME", help="only this node; may be repeated")
     add_scope(parser)
-    parser.add_argument("-p", "--pattern", "--matchpattern", help="only names that match, as in matchPattern")
+    parser.add_argument(
+        "-p",
+        "--pattern",
+        "--matchpattern",
+        help="only DNS names that match this pattern, in the syntax of a toFQDNs matchPattern",
+    )
     parser.add_argument("--expired", action="store_true", help="include expired addresses")
     parser.add_argument(
         "--limit", type=parse_count, default=10_000, help="maximum number of addresses to show (default %(default)s)"
@@ -84,7 +89,7 @@ async def read_records(
                     records.extend(page.records)
             except (Refused, Unavailable) as error:
                 failed.append(node)
-                warn(f"failed to list the names of {node}: {error}")
+                warn(f"failed to list the DNS names that pods on {node} have looked up: {error}")
 
     await asyncio.gather(*(read() for _ in range(MAX_CONCURRENT_NODES)))
     return records, failed

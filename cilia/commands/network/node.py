@@ -35,7 +35,7 @@ def add_parser(nouns: Nouns) -> None:
         "permanently remove a node, with its address blocks and endpoints",
         "  cilia node delete node3\n",
     )
-    delete.add_argument("name", metavar="NODE", help="name of a stale node")
+    delete.add_argument("name", metavar="NODE", help="name of a node whose agent no longer sends heartbeats")
     delete.add_argument(
         "--force", action="store_true", help="also remove a node whose agent is running; the agent then registers again"
     )

@@ -42,7 +42,7 @@ def add_verb(verbs: Nouns) -> None:
         verbs,
         "check",
         check,
-        "check this host, before or after installation, and suggest fixes",
+        "check that this host can be a node, before or after installation, and suggest fixes",
         "  cilia node check --network 10.244.0.0/16 --network 10.96.0.0/16\n"
         "  cilia node check --config agent.toml --etcd 10.0.0.1:2379\n",
     )
@@ -95,7 +95,9 @@ async def _check_etcd(arguments: argparse.Namespace) -> HostFinding:
         async with connect_kvstore(config) as etcd:
             version, _ = await etcd.status()
     except NotAuthorised as error:
-        return HostFinding.skipped("etcd", f"etcd responds, but hides its version: {error}", "pass --directory")
+        return HostFinding.skipped(
+            "etcd", f"etcd responds, but does not report its version: {error}", "pass --directory"
+        )
     except Failure as error:
         return HostFinding.problem("etcd", str(error), "check --etcd, the credentials and the firewalls")
     if not version.startswith(SUPPORTED_ETCD):

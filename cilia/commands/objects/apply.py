@@ -34,7 +34,10 @@ def apply(arguments: argparse.Namespace) -> int:
     if not objects.services:
         return store_policies(arguments, objects.policies.values())
     if is_kubernetes(arguments) and any(isinstance(each.spec, ServiceSpec) for each in objects.services.values()):
-        warn("Kubernetes and its DNS do not see Services that cilia applies; use kubectl if they should")
+        warn(
+            "Kubernetes and its DNS do not see Services that 'cilia apply' creates; "
+            "to make them visible there, apply them with kubectl"
+        )
     return run_traced("apply", partial(_store, objects), arguments)
 
 

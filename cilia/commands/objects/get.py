@@ -43,7 +43,7 @@ def get(arguments: argparse.Namespace) -> int:
         raise BadInput("get", f"specify either files with -f, or a kind: nodes, endpoints, identities, {_KINDS}")
     kinds = {kind for word in arguments.kinds.split(",") for kind in _kinds_of(word)} if arguments.kinds else set()
     if arguments.names and len(kinds) > 1:
-        raise BadInput(arguments.names[0], f"a name needs a single kind, not {arguments.kinds!r}")
+        raise BadInput(arguments.names[0], f"to get an object by name, specify a single kind, not {arguments.kinds!r}")
     objects = read_objects(arguments)
     named = (key_of(name, kind, arguments.namespace) for kind in kinds for name in arguments.names)
     keys = [*named, *objects.policies, *objects.services]
@@ -59,7 +59,7 @@ def _kinds_of(word: str) -> set[str]:
     if MEANINGS.get(alias) == "policy":
         return {*KINDS.values()}
     if alias in MEANINGS:
-        raise BadInput(f"kind {word!r}", f"must stand alone, directly after 'get': cilia get {alias}")
+        raise BadInput(f"kind {word!r}", f"must be the only kind, directly after 'get'; use: cilia get {alias}")
     raise BadInput(f"kind {word!r}", f"unknown{suggest(word, [*OBJECT_KINDS, *MEANINGS]) or f'; use {_KINDS}'}")
 
 

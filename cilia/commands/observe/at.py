@@ -145,4 +145,7 @@ async def _ask(session: Session, call: str, request: Message, reply: type[T]) ->
     try:
         return await session.request("hubble", call, request, reply, timeout=ANSWER_SECONDS)
     except Unavailable as error:
-        raise Unavailable(error.who, f"{error.reason}; history needs hubble with --history-directory") from error
+        raise Unavailable(
+            error.who,
+            f"{error.reason}; past state is available only if the hubble component runs with --history-directory",
+        ) from error

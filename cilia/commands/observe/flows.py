@@ -110,11 +110,13 @@ async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[
     """
     for term in arguments.terms:
         if term.option in NOT_RECORDED or term.subject == "service":
-            raise BadInput(term.option, "recorded flows lack this field; use 'cilia monitor --last N'")
+            raise BadInput(
+                term.option, "recorded flows lack the field that this filter needs; use 'cilia monitor --last N'"
+            )
         if not term.is_negated and (term.subject == "reply" or (term.subject, term.text) == ("type", "trace")):
             note(
-                "recorded flows contain only verdicts, and a reply counts as its request; "
-                "use 'cilia monitor --last N' for packets"
+                "recorded flows contain only verdicts, not replies or packet traces; "
+                "use 'cilia monitor --last N' to see those"
             )
     terms = [at_home(term, session.cluster) for term in arguments.terms if term.subject in BY_POD]
     peers = [peer for term in terms for peer in read_peers(term, namespaces_of(arguments.terms))]

@@ -56,7 +56,7 @@ class FlowPrinter:
             pass
         except TimeoutError:
             if not self._session.bus.connected:
-                raise Unavailable("bus", "the connection is lost") from None
+                raise Unavailable("bus", "the connection to NATS is lost") from None
             return 3 if self._arguments.count else 0
         return 0
 

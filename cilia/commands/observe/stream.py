@@ -83,4 +83,4 @@ def _print_notice(notice: Notice, noun: str) -> None:
         case NodeNotice(NodeState.UNAVAILABLE, nodes):
             warn(f"no {noun} from {name_some(nodes)}: the agent is not responding")
         case NodeNotice(NodeState.BUSY, nodes):
-            warn(f"no {noun} from {name_some(nodes)} yet: the agent has too many observers")
+            warn(f"no {noun} from {name_some(nodes)} yet: too many clients are already watching the agent")

@@ -32,7 +32,8 @@ def run(arguments: argparse.Namespace) -> None:
     if arguments.nats:
         raise BadInput(
             "--nats",
-            f"'cilia ui' is for local clusters and Kubernetes; elsewhere, hubble serves the web UI on port {PORT}",
+            "'cilia ui' is for local clusters and Kubernetes; "
+            f"elsewhere, the hubble component serves the web UI on port {PORT}",
         )
     if not 0 <= arguments.port < 1 << 16:
         raise BadInput("--port", f"{arguments.port} is not a number from 0 to 65535")

@@ -96,7 +96,7 @@ def add_delete_options(parser: argparse.ArgumentParser, things: str) -> None:
 def _add_change_options(parser: argparse.ArgumentParser, result: object) -> None:
     add_change(parser, result)
     add_clusters(parser)
-    summary = "send a trace of the change to this OTLP/HTTP collector"
+    summary = "send an OpenTelemetry trace of the change to this OTLP/HTTP collector"
     parser.add_argument("--otlp", metavar="URL", default="", help=summary)
 
 

@@ -35,7 +35,9 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy test cases.yaml --policies policies/ --coverage 90\n\n"
         "exit codes: 0 all cases pass, 1 a case fails or coverage is too low, 2 invalid input\n",
     )
-    parser.add_argument("file", help="cluster description with test cases (docs/policy.md), or - for standard input")
+    parser.add_argument(
+        "file", help="file that describes a cluster and its test cases (docs/policy.md), or - for standard input"
+    )
     add_policies(parser)
     parser.add_argument(
         "--coverage",

@@ -168,7 +168,7 @@ def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
         yield from (f"{policy_name(change.key)}: {text}" for text in change.warnings)
         if change.owner and change.action is not ChangeAction.UNCHANGED:
             yield (
-                f"{policy_name(change.key)} is managed by the watcher of {change.owner}, "
+                f"{policy_name(change.key)} is managed by 'cilia policy watch' (owner {change.owner}), "
                 "which will undo this change; edit its file instead"
             )
 
@@ -193,7 +193,10 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
     if len(found) > SHOWN_IDLE:
         found[SHOWN_IDLE:] = [f"{len(found) - SHOWN_IDLE} more policies select no endpoint"]
     if idle.lacks_api_server:
-        found.append("the entity kube-apiserver matches no address; set kube_apiserver_addresses of cilia-identity")
+        found.append(
+            "the entity kube-apiserver matches no address; "
+            "set kube_apiserver_addresses in the identity component's configuration"
+        )
     if Condition.OFF in idle.conditions:
         found.append("the enforcement mode is 'never': no policy has any effect")
     elif Condition.AUDITED in idle.conditions:

@@ -61,7 +61,8 @@ class ClusterChange(Struct, frozen=True):
 def add_clusters(parser: argparse.ArgumentParser) -> None:
     """Add ``--clusters``."""
     summary = (
-        "change all of these clusters or none: comma-separated names, or 'all' for the mesh (docs/mesh/operation.md)"
+        "clusters to change, comma-separated, or 'all' for the mesh; if one fails, the others are reverted "
+        "(docs/mesh/operation.md)"
     )
     parser.add_argument("--clusters", type=lambda text: text.split(","), metavar="NAMES", help=summary)
 

@@ -71,7 +71,7 @@ def add_verbs(verbs: Nouns) -> None:
         choices=tuple(FailOn),
         default=FailOn.DENIED,
         metavar="{denied,allowed,any,never}",
-        help="exit with code 1 if a flow's verdict changes to this (default %(default)s)",
+        help="exit with code 1 if a flow's verdict changes to the given value (default %(default)s)",
     )
     diff.add_argument(
         "--require-certain",
@@ -131,7 +131,8 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
     )
     if found.uncertain:
         note(
-            f"{count(len(found.uncertain), 'flow')} uncertain: requests are recorded only while a port is proxied, "
+            f"{count(len(found.uncertain), 'flow')} uncertain: "
+            "the verdict depends on HTTP requests, which are recorded only while a port is proxied, "
             "and without host, headers and query (docs/http-tools.md)"
         )
 
@@ -170,7 +171,10 @@ def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:
         arguments.output.table(("policy", "rule", "flows", "count", "last hit"), rows, empty="no rules")
         note(f"{len(unused)} of {len(uses)} rules unused")
         if any(use.is_uncertain for use in uses):
-            note("'uncertain' means that the rule depends on requests, or on parts of them, that are not recorded")
+            note(
+                "'uncertain' means that the rule depends on HTTP or TLS requests, or on parts of them, "
+                "that are not recorded"
+            )
     return int(arguments.fail and bool(unused))
 
 

@@ -37,7 +37,8 @@ class RequestIgnored(Failure):
 
     def __init__(self) -> None:
         super().__init__(
-            "the cluster's components are too old to evaluate a request; upgrade them, or omit the request"
+            "the cluster's components are too old to evaluate an HTTP or TLS request; "
+            "upgrade them, or omit options such as --method, --path and --server-name"
         )
 
 
@@ -67,7 +68,9 @@ def add_verbs(verbs: Nouns) -> None:
 
 def add_report(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of :func:`report`."""
-    parser.add_argument("--expect", choices=("allowed", "denied"), help="exit with code 1 if the verdict differs")
+    parser.add_argument(
+        "--expect", choices=("allowed", "denied"), help="exit with code 1 unless the flow has this verdict"
+    )
     parser.add_argument("--yaml", action="store_true", help="print only the minimal policies that would allow the flow")
     add_output(parser, Explained)
 
@@ -75,7 +78,11 @@ def add_report(parser: argparse.ArgumentParser) -> None:
 def add_flow(parser: argparse.ArgumentParser) -> None:
     """Add the arguments from which :func:`flow_request` builds a flow."""
     parser.add_argument(
-        "words", nargs="*", default=[], metavar="FROM TO PORT", help="short form of --from, --to and --port"
+        "words",
+        nargs="*",
+        default=[],
+        metavar="FROM TO PORT",
+        help="source, destination and port, as an alternative to --from, --to and --port",
     )
     for side in ("from", "to"):
         peer = parser.add_mutually_exclusive_group()
@@ -90,13 +97,13 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="NAME",
-        help="name by which the source looked up the destination; repeatable",
+        help="DNS name by which the source looked up the destination; repeatable",
     )
     parser.add_argument(
         "--query",
         default="",
         metavar="NAME",
-        help="explain a DNS query for this name to the destination (default port 53/UDP)",
+        help="explain a DNS query for this name; the destination is the DNS server (default port 53/UDP)",
     )
     parser.add_argument("--method", default="", help="method of an HTTP request (default GET)")
     parser.add_argument("--path", default="", help="path of an HTTP request, with its query (default /)")
@@ -160,7 +167,7 @@ def run(arguments: argparse.Namespace) -> int:
         cluster = read_cluster(arguments)
         return report(arguments, explain_flow(cluster.engine, request, cluster))
     if arguments.policies:
-        raise BadInput("--policies", "requires a cluster description; specify one with -f")
+        raise BadInput("--policies", "requires a file that describes the cluster; specify one with -f")
 
     async def ask(arguments: argparse.Namespace, session: Session) -> int:
         return report(arguments, await explain_in_cluster(session, request))

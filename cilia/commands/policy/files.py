@@ -77,7 +77,7 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
             manifests.read(source, text)
     for skipped in manifests.skipped:
         is_known = skipped.rpartition(": ")[2] in OBJECT_KINDS.values()
-        hint = "; 'cilia apply', 'delete' and 'validate' take all kinds" if is_known else ""
+        hint = "; 'cilia apply', 'delete' and 'validate' accept all kinds of objects" if is_known else ""
         hint += "; 'cilia secret apply' stores it" if skipped.endswith(": Secret") else ""
         warn(f"{skipped} is not a {manifests.noun} and was skipped{hint}")
     for text in manifests.warnings:

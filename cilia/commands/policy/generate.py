@@ -27,9 +27,11 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy generate --from-flows --namespace shop > shop.yaml\n"
         "  cilia policy generate --from-flows --workload shop/db --since 7d\n"
         "  # without a cluster:\n  cilia policy generate --from-flows --labels app=web --flows flows.json\n\n"
-        "exit codes: 0 exact, 1 a recorded flow is lost or extra traffic is allowed, 2 invalid input\n",
+        "exit codes: 0 success, 1 a recorded flow is denied or extra traffic is allowed, 2 invalid input\n",
     )
-    parser.add_argument("--from-flows", action="store_true", required=True, help="generate from recorded flows")
+    parser.add_argument(
+        "--from-flows", action="store_true", required=True, help="generate the policies from recorded flows"
+    )
     parser.add_argument("-n", "--namespace", default="", help="only for the workloads of this namespace")
     parser.add_argument(
         "--workload", default="", metavar="NAMESPACE/NAME", help="generate policies only for this workload"
@@ -42,21 +44,23 @@ def add_verbs(verbs: Nouns) -> None:
         type=parse_count,
         default=16,
         help=(
-            "maximum number of external prefixes in a rule; above it, "
-            "the rule uses the entity world (default %(default)s)"
+            "maximum number of external prefixes in a rule; "
+            "a rule that needs more allows the entity 'world' instead (default %(default)s)"
         ),
     )
     parser.add_argument(
         "--dns",
         choices=[*map(str, DnsRules)],
         default=DnsRules.RECORDED.value,
-        help="queries that DNS rules allow; 'none' generates no DNS rule and no toFQDNs (default %(default)s)",
+        help="which DNS queries the generated rules allow; 'none' generates no DNS rule and no toFQDNs "
+        "(default %(default)s)",
     )
     parser.add_argument(
         "--http",
         choices=("recorded", "none"),
         default="recorded",
-        help="requests and server names that rules allow; 'none' allows whole ports (default %(default)s)",
+        help="'recorded' allows only the recorded HTTP requests and TLS server names; "
+        "'none' generates port rules only (default %(default)s)",
     )
     add_recorded(parser, policies=False)
     add_output(parser, Proposal)
@@ -89,8 +93,9 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
         note(each)
     if any("toFQDNs" in rule for policy in proposal.policies for rule in policy["spec"]["egress"]):
         note(
-            "toFQDNs allows only addresses that were looked up under a DNS rule: a pod without such a rule so far loses its "
-            "connections until it looks the names up again, so apply the policies in audit mode first"
+            "apply these policies in audit mode first. "
+            "Their toFQDNs rules allow only addresses from DNS lookups that a DNS rule has inspected. "
+            "A pod that had no DNS rule before loses its connections until it repeats its lookups"
         )
     return int(not proposal.proof.is_exact)
 
@@ -105,4 +110,4 @@ def _note(proof: Proof) -> None:
             destination = with_names(flow.destination, flow.destination_names, flow.query, flow.request)
             note(f"{title}: {flow.source} -> {destination} {flow.port} ({flow.side})")
     if proof.opened_count > len(proof.opened):
-        note(f"and {proof.opened_count - len(proof.opened)} more")
+        note(f"and {proof.opened_count - len(proof.opened)} more flows that the policies would also allow")

@@ -42,7 +42,11 @@ def add_verbs(verbs: Nouns) -> None:
     summary = "wait until a revision is enforced"
     wait = command(verbs, "wait", with_session(wait_realised), summary, "  cilia policy wait 4711\n")
     wait.add_argument(
-        "revision", type=int, nargs="?", default=0, help="revision, as printed by apply (default: the newest)"
+        "revision",
+        type=int,
+        nargs="?",
+        default=0,
+        help="revision to wait for, as printed by 'cilia policy apply' (default: the newest)",
     )
     add_seconds(wait, "--timeout", 10.0, "maximum time to wait (default %(default)s)")
     add_output(wait, Realised)
@@ -54,7 +58,10 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy rollback 4711 --dry-run\n  cilia policy rollback 4711 --wait\n",
     )
     rollback.add_argument(
-        "revision", type=int, help="revision, as shown by 'history'; 0 is the state before the oldest stored revision"
+        "revision",
+        type=int,
+        help="revision to restore, as shown by 'cilia policy history'; "
+        "0 is the state before the oldest stored revision",
     )
     add_change(rollback)
     add_change(command(verbs, "undo", with_session(undo), "revert the newest revision", "  cilia policy undo --wait\n"))
@@ -150,7 +157,7 @@ async def undo(arguments: argparse.Namespace, session: Session) -> int:
     """Restore all policies to their state before the newest revision."""
     rows = (await ask_history(session, HistoryQuery(limit=1, brief=True))).rows
     if not rows:
-        raise BadInput("policy undo", "there is no revision yet")
+        raise BadInput("policy undo", "there is no revision to undo yet")
     return await _return_to(arguments, session, rows[0].revision - 1, f"undo {rows[0].revision}")
 
 

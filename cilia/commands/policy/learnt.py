@@ -72,11 +72,15 @@ def _describe_invalid(records: Sequence[FqdnRecord]) -> Iterator[str]:
     for each in records:
         if each.is_expired:
             yield (
-                f"the answer for {each.name} expired at {format_time(each.expires_ns)} (TTL {each.ttl_seconds} s plus "
+                f"the DNS answer for {each.name} expired at {format_time(each.expires_ns)} "
+                f"(TTL {each.ttl_seconds} s plus "
                 f"dns.grace_seconds); {each.pod} must look the name up again"
             )
         elif not each.counts_for_policy:
-            yield f"{each.pod} looked up {each.name} without a DNS rule for that server, so the answer does not count"
+            yield (
+                f"{each.pod} looked up {each.name} without a DNS rule for the DNS server, "
+                "so toFQDNs rules ignore the answer"
+            )
 
 
 async def _read(session: Session, source: str, request: ListFqdns) -> list[FqdnRecord]:
@@ -87,6 +91,6 @@ async def _read(session: Session, source: str, request: ListFqdns) -> list[FqdnR
         row for row in near if workload_of(row.name, row.owner) == name
     ]
     if len(pods) > MAX_PODS:
-        warn(f"only the DNS caches of {MAX_PODS} of the {len(pods)} pods of {source} are read")
+        warn(f"{source} has {len(pods)} pods; the DNS lookups of only {MAX_PODS} of them are considered")
     requests = [(pod.node, replace(request, endpoint=pod.id)) for pod in pods[:MAX_PODS]]
     return (await read_records(session, requests, limit=10_000))[0]

@@ -38,7 +38,8 @@ def add_verbs(verbs: Nouns) -> None:
         "mode",
         nargs="?",
         choices=[each.value for each in Mode],
-        help="default: only pods that a policy selects deny by default; always: all pods do; never: no policy has any effect",
+        help="'default': default deny applies only to pods that a policy selects; 'always': "
+        "it applies to all pods; 'never': no policy has any effect",
     )
     audit = command(
         verbs,
@@ -48,7 +49,9 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy audit on --wait\n  cilia policy audit on shop/web shop/db\n  cilia policy audit off shop/web\n",
     )
     audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
-    audit.add_argument("names", nargs="*", default=[], metavar="NAME", help=f"{NAME} (default: the cluster)")
+    audit.add_argument(
+        "names", nargs="*", default=[], metavar="NAME", help=f"policy to change: {NAME} (default: the whole cluster)"
+    )
     add_namespace(audit)
     add_change(mode, ChangeReport | EnforcementView)
     add_change(audit)

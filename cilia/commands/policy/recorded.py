@@ -104,7 +104,7 @@ def _from_files(arguments: argparse.Namespace) -> Recorded:
 
 
 def _no_services() -> dict[str, ServicePart]:
-    note("Services are unknown with --flows, so toServices rules match nothing")
+    note("the --flows file does not describe Services, so toServices rules match nothing")
     return {}
 
 
@@ -121,7 +121,8 @@ async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
         for key, each in parsed.items():
             if each.problem:
                 warn(
-                    f"{display_key(key)} is unreadable, so it fails closed here as it does on the nodes: {each.problem}"
+                    f"{display_key(key)} is unreadable, so this command treats it as the nodes do, "
+                    f"and denies traffic (fail closed): {each.problem}"
                 )
         options = enforcement_among(parsed.values()).unaudited(Options(cluster=session.cluster))
         services = cache(lambda: asyncio.run(_fetch_services(arguments)))

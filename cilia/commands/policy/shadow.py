@@ -49,8 +49,10 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy apply -f new.yaml --shadow\n  cilia policy shadow\n  cilia policy shadow shop/new\n"
         "  cilia policy shadow --follow\n  cilia policy promote shop/new --wait\n",
     )
-    shadow.add_argument("name", nargs="?", help=f"list the flows of this policy: {NAME}")
-    shadow.add_argument("--follow", action="store_true", help="print verdicts as they are published")
+    shadow.add_argument("name", nargs="?", help=f"list the flows that this shadow policy would affect: {NAME}")
+    shadow.add_argument(
+        "--follow", action="store_true", help="keep printing the verdicts that shadow policies would give to live flows"
+    )
     shadow.add_argument("--count", type=parse_count, help="with --follow: exit after this many verdicts")
     add_recorded(shadow)
     add_namespace(shadow)
@@ -117,7 +119,10 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
         arguments.output.table(columns, rows, empty="no shadow policies")
         for key, each in found.items():
             if each.uncertain:
-                note(f"{count(len(each.uncertain), 'flow')} uncertain; see 'cilia policy shadow {policy_name(key)}'")
+                note(
+                    f"{count(len(each.uncertain), 'flow')} with an uncertain verdict; "
+                    f"see 'cilia policy shadow {policy_name(key)}'"
+                )
 
 
 def _times(changes: tuple[FlowChange, ...]) -> int:

@@ -26,7 +26,7 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "verdicts",
         print_verdicts,
-        "print the verdict of every flow in a cluster description, as JSON; needs no cluster",
+        "print the verdict of every flow in a cluster that a file describes, as JSON; needs no cluster",
         "  cilia policy verdicts -f cluster.json\n"
         "  cilia policy verdicts -f cluster.yaml --policies policies/ --port 80/TCP --port dns/UDP\n",
     )
@@ -37,14 +37,17 @@ def add_verbs(verbs: Nouns) -> None:
         dest="ports",
         action="append",
         default=[],
-        help="probe this port instead of the description's; repeatable",
+        help="evaluate this port instead of the ports listed in the -f file; repeatable",
     )
 
 
 def add_description(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
     """Add the arguments from which :func:`read_cluster` builds a cluster."""
     parser.add_argument(
-        "-f", "--file", required=required, help="cluster description (docs/policy.md), or - for standard input"
+        "-f",
+        "--file",
+        required=required,
+        help="file that describes a cluster's pods and policies (docs/policy.md), or - for standard input",
     )
     add_policies(parser)
 
@@ -73,7 +76,7 @@ def print_verdicts(arguments: argparse.Namespace) -> None:
     cluster = read_cluster(arguments)
     probes = tuple(arguments.ports) or cluster.description.probes
     if not probes:
-        raise BadInput(arguments.file, "no probes: list ports in the file, or pass --port 80/TCP")
+        raise BadInput(arguments.file, "no ports to evaluate: list ports in the file, or pass --port 80/TCP")
     with note_if_slow("evaluating all flows"):
         found = [*judge_all(cluster, probes)]
     if arguments.output.is_data:

@@ -185,7 +185,7 @@ def _patterns(rule: PolicyRule) -> Sequence[tuple[str, int]]:
     if not (rule.key.is_about_names or rule.key.is_proxied):
         return [("-", rule.entry.cookie)]
     named = [(pattern or ".", cookie) for pattern, cookie in rule.entry.names]
-    return named or [("unknown until the agent reaches the bus", 0)]
+    return named or [("unknown until the agent connects to NATS", 0)]
 
 
 def _proxy_verdict(entry: PolicyEntry) -> str:

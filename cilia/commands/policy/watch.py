@@ -54,13 +54,19 @@ def add_verbs(verbs: Nouns) -> None:
     watch.add_argument(
         "directory", type=Path, help="directory of .yaml, .yml and .json files; subdirectories are ignored"
     )
-    watch.add_argument("--owner", default="", help="owner to record for the policies (default: the directory)")
+    watch.add_argument(
+        "--owner",
+        default="",
+        help="owner name that marks the policies as managed by this watcher (default: the directory)",
+    )
     add_namespace(watch)
     add_seconds(
         watch, "--debounce", 0.5, "apply a change once the files are stable for this long (default %(default)s)"
     )
     watch.add_argument(
-        "--adopt", action="store_true", help="take over existing policies of the same name that have no owner"
+        "--adopt",
+        action="store_true",
+        help="take over existing policies of the same name that no other watcher or source manages",
     )
     add_allow_unenforced(watch)
     watch.add_argument("--once", action="store_true", help="sync once and exit; exit code 1 if a file is invalid")
@@ -204,5 +210,5 @@ class Watcher:
                 note(f"revision {synced.changed.revision}")
             for name, reason in synced.broken.items():
                 if self.reported.get(name) != reason:
-                    note(f"{'' if name in reason else name + ': '}{reason}; its policies are left unchanged")
+                    note(f"{'' if name in reason else name + ': '}{reason}; this file's policies are left unchanged")
         self.reported = dict(synced.broken)

@@ -41,7 +41,7 @@ def _sequence(pieces: Iterator[str], *, in_range: bool) -> Template:
 
 def _part(piece: str, rest: Iterator[str]) -> Template:
     if piece == "{":
-        raise ValueError("a brace is not closed")
+        raise ValueError("a brace is not closed in the JSONPath template")
     inner = piece[1:-1].strip()
     if not piece.startswith("{") or inner.startswith(('"', "'")):
         literal: str = json.loads(f'"{inner[1:-1]}"') if piece.startswith("{") else piece

@@ -76,7 +76,7 @@ def create(arguments: argparse.Namespace) -> int:
     items = list(_given_items(arguments))
     secret = Secret(name, dict(items))
     if len(secret.items) < len(items):
-        raise BadInput(f"secret {name}", "two items have the same name")
+        raise BadInput(f"secret {name}", "two items (data keys) have the same name")
     try:
         check_secret(secret)
     except InvalidSecret as error:
@@ -130,7 +130,9 @@ def _store(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_b
     for secret in secrets:
         value, *others = secret.items.values()
         if not others and value.endswith(b"\n") and value.count(b"\n") == 1:
-            warn(f"the value of secret {secret.name} ends with a newline, so headerMatches cannot use it")
+            warn(
+                f"the value of secret {secret.name} ends with a newline, so a policy's headerMatches rule cannot use it"
+            )
     return with_session(send)(arguments)
 
 

@@ -67,12 +67,15 @@ def add_verbs(verbs: Nouns) -> None:
     mark.add_argument("name", metavar="SERVICE", help=NAME)
     mark.add_argument("backend", metavar="BACKEND", help="backend address, pod name, or CLUSTER/POD")
     mark.add_argument(
-        "--state", choices=MARKS, metavar="STATE", help=f"new state: {', '.join(MARKS)}; active clears the override"
+        "--state",
+        choices=MARKS,
+        metavar="STATE",
+        help=f"new state: {', '.join(MARKS)}; 'active' removes a state that was set with this command",
     )
     mark.add_argument(
         "--weight",
         type=partial(parse_number, MAX_WEIGHT),
-        help="relative share of new flows; the normal weight is 100",
+        help="the backend's relative share of new flows; the normal weight is 100",
     )
     mark.set_defaults(dry_run="none")
     add_wait(mark, ServicesReport)

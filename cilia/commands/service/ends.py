@@ -86,14 +86,14 @@ def flow_to_service(client: Client, to: Destination, service: Service) -> TraceS
     frontend.
     """
     if not service.cluster_ips:
-        raise BadInput(to.host, "is headless: it has no frontend")
+        raise BadInput(to.host, "is a headless Service, so it has no frontend address to trace")
     port = _find_port(to, service.ports)
     addresses = service.balancer_ips + service.external_ips if client.is_external else service.cluster_ips
     frontends = [(address, port.port) for address in addresses]
     if client.is_external and (number := port.node_port or port.host_port):
         frontends += [(address, number) for address in (client.node.ipv4, client.node.ipv6) if address]
     if not frontends:
-        raise BadInput(to.host, f"has no frontend for {client.name}, which is outside of the cluster")
+        raise BadInput(to.host, f"has no frontend address that {client.name} can reach from outside the cluster")
     return _first_flow(client, to, frontends, port.protocol)
 
 

@@ -152,7 +152,7 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     output.table(*table, empty="no backends", extra=("node", "flows"))
     for each in backends:
         if each.why_not not in ("", each.state):
-            say(f"skipped {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
+            say(f"skipped backend {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
     print_causes(result.missing_remote)
     if len(backends) > MAX_EVALUATED:
         note(f"policy was evaluated for the first {MAX_EVALUATED} backends; use 'cilia policy explain' for the others")

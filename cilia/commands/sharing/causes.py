@@ -76,7 +76,9 @@ def find_causes(name: str, ours: ClusterView, others: Mapping[str, ClusterView])
     for cluster in sorted({*expected, *sharing.offers}):
         offer, remote = sharing.offers.get(cluster), remotes.get(cluster)
         if choices.clusters and cluster not in choices.clusters:
-            reasons = [(Cause.NOT_ALLOWED, f"{CLUSTERS} omits {cluster}; add it to use the backends that it shares")]
+            reasons = [
+                (Cause.NOT_ALLOWED, f"the annotation {CLUSTERS} omits {cluster}; add that cluster to use its backends")
+            ]
         elif ours.mesh and (broken := _of_connection(cluster, remote, offer)):
             reasons = [broken]
         else:
@@ -110,7 +112,7 @@ def _of_service(sharing: Sharing, mesh: MeshReport | None) -> Iterator[Reason]:
         if is_local:
             yield (
                 Cause.LOCAL_POLICY,
-                f"{side}TrafficPolicy is Local; set Cluster to send {side} clients to other clusters",
+                f"{side}TrafficPolicy is Local; set it to Cluster to send {side} clients to other clusters",
             )
 
 
@@ -141,7 +143,7 @@ def _of_ports(service: Service, cluster: str, offer: Offer) -> Iterator[Reason]:
     text = f"{cluster} has no backend for port {_name_ports(missing)}"
     if spare:
         advice = "give the port the same name and protocol in both clusters"
-        yield Cause.PORT_MISMATCH, f"{text}, but for {_name_ports(sorted(spare))}; {advice}"
+        yield Cause.PORT_MISMATCH, f"{text}, only for {_name_ports(sorted(spare))}; {advice}"
     else:
         yield Cause.PORT_MISSING, f"{text}; add the port to the Service in {cluster}, or check its targetPort there"
 
@@ -159,7 +161,7 @@ def _of_families(service: Service, cluster: str, offer: Offer) -> Iterator[Reaso
 
 def _of_states(name: str, cluster: str, offer: Offer, *, is_explained: bool) -> Iterator[Reason]:
     if offer.left_out:
-        text = f"the nodes' maps have no space for {count(offer.left_out, 'backend')} of {cluster}"
+        text = f"the nodes' BPF maps have no space for {count(offer.left_out, 'backend')} of {cluster}"
         yield Cause.LEFT_OUT, f"{text}; use fewer remote backends, for example with {CLUSTERS}"
     if offer.serving:
         return

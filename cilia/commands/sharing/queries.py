@@ -77,5 +77,5 @@ async def _read_other(cluster: str, name: str) -> ClusterView | None:
     except NoContext:
         return None
     except (Failure, OSError) as failure:
-        warn(f"failed to look up {name} in {cluster}: {failure}")
+        warn(f"failed to look up Service {name} in cluster {cluster}: {failure}")
         return None

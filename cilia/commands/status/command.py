@@ -35,8 +35,11 @@ def add_parser(nouns: Nouns) -> None:
     parser = sole_command(nouns, "status", lambda arguments: asyncio.run(show(arguments)), examples)
     parser.add_argument("--brief", action="store_true", help="print only the summary line")
     parser.add_argument("--strict", action="store_true", help="also exit with code 1 for warnings")
-    parser.add_argument("--wait", action="store_true", help="repeat the check until it succeeds")
-    fresh = f"query every agent; by default, above {SMALL_CLUSTER_NODES} nodes, their last heartbeats are used"
+    parser.add_argument("--wait", action="store_true", help="keep checking until the cluster is healthy")
+    fresh = (
+        f"query every agent; by default, clusters of more than {SMALL_CLUSTER_NODES} nodes show each "
+        "agent's last heartbeat"
+    )
     parser.add_argument("--fresh", action="store_true", help=fresh)
     add_seconds(parser, "--timeout", 300.0, "timeout for --wait (default %(default)s)")
     add_output(parser, StatusReport)

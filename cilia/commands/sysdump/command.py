@@ -43,7 +43,9 @@ class OnTerminal(Failure):
     """The archive would be written to a terminal."""
 
     def __init__(self) -> None:
-        super().__init__("--file -: standard output is a terminal; redirect it, and pass -T to docker compose exec")
+        super().__init__(
+            "--file -: standard output is a terminal; redirect it to a file (with 'docker compose exec', also pass -T)"
+        )
 
 
 def add_parser(nouns: Nouns) -> None:

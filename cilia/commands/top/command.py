@@ -70,11 +70,14 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
             rates = rates_of(tally.take(), seconds, by=arguments.by, order=arguments.sort)
             _print(arguments, TrafficFrame(time.time_ns(), seconds, missed, *rates))
             if not session.bus.connected:
-                warn("lost the connection to the bus: these rates are not valid")
+                warn("lost the connection to the bus (NATS): the rates shown are not valid")
             elif busy:
-                warn(f"no flows from {name_some(sorted(busy))}: the agent has too many observers")
+                warn(f"no flows from {name_some(sorted(busy))}: too many clients are already watching the agent")
             elif silent:
-                warn(f"traffic may be missing from nodes that were stale at the start: {silent}")
+                warn(
+                    "traffic may be missing from nodes that were not sending heartbeats when this "
+                    f"command started: {silent}"
+                )
 
 
 async def _collect(backlog: Backlog, tally: Tally, seconds: float) -> tuple[int, set[str]]:

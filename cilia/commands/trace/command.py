@@ -54,7 +54,7 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
                         say(describe_drop(drop))
                     if drop.reason in BY_PROGRAMS and not (drop.is_in_pod or has_hinted):
                         note(
-                            f"{drop.reason} is a drop by the data plane; to see why, "
+                            f"{drop.reason} means that Cilia's data plane dropped the packet; to see why, "
                             f"run:\n    cilia monitor --drops --pod {pod}"
                         )
                         has_hinted = True

@@ -39,7 +39,7 @@ def read_facts(btf: Btf) -> KernelFacts:
         subsystems = (each for name, each in named.items() if each.kind is Kind.ENUM and name.endswith("_drop_reason"))
         values = [value for each in (*subsystems, named["skb_drop_reason"]) for value in btf.enum(each).values]
     except KeyError as missing:
-        raise Unavailable("tracing", f"this kernel has no {missing}") from None
+        raise Unavailable("tracing", f"this kernel has no {missing} in its BTF, which 'cilia trace' needs") from None
     return KernelFacts(macros, {number: name.removeprefix("SKB_DROP_REASON_") for name, number in values})
 
 

@@ -53,7 +53,7 @@ def test_the_history_has_each_act_with_its_author_and_reason_and_all_is_undone(c
     cilia("apply -f - --shadow -m 'to try'", isolate("vault"))
     for line in ("promote shop/vault", "audit on shop/vault", "mode always", f"watch {tmp_path} --once --owner git"):
         cilia(f"policy {line}")
-    assert "warning: shop/cart is managed by the watcher of git" in cilia(f"delete -f {tmp_path}").err
+    assert "warning: shop/cart is managed by 'cilia policy watch' (owner git)" in cilia(f"delete -f {tmp_path}").err
     causes = ["delete", "watch git", "mode always", "audit on", "promote", "apply in shadow: to try"]
     assert [row[2:4] for row in cilia("policy history --limit 6").table[1:]] == [["root", each] for each in causes]
     cilia("policy rollback 0")

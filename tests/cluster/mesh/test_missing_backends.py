@@ -39,7 +39,7 @@ def test_a_port_named_in_one_cluster_is_reported_until_it_is_fixed(stage: Stage)
     wait_for_causes(stage, "port-mismatch", "not-shared")
     wait_for_backends(ways_to(a), a)
     trace = run(stage, "service trace --from shop/client-a --to shop/web:80/TCP")
-    assert f"{b} has no backend for port 'tcp'/TCP, but for (unnamed)/TCP" in trace
+    assert f"{b} has no backend for port 'tcp'/TCP, only for (unnamed)/TCP" in trace
     for text in (trace, run(stage, "service get shop/web"), run(stage, "mesh check", code=1)):
         assert "same name and protocol" in text
         assert f"not shared in {c}" in text

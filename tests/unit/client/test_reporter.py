@@ -10,7 +10,7 @@ from cilia.commands.output import TerminalReporter
 from cilia.contracts.messages import Empty
 from tests.fakes.clock import end, in_fake_time
 
-LOST = "lost the connection to the bus: nothing is shown until it is restored"
+LOST = "lost the connection to the bus (NATS): nothing is shown until it is restored"
 RESTORED = "reconnected to the bus; events during the outage were not shown"
 
 

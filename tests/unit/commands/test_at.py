@@ -57,7 +57,7 @@ def test_named_policies_are_printed_as_they_were_written(cluster: FakeCluster) -
         ("yesterday policy", 2, "'yesterday' is neither an age"),
         (f"{TIME} policy shop/db", 2, "shop/db: there was no such policy at 19"),
         ("1h verdict --from a --to b", 2, "--port: is missing"),
-        ("now verdict a b 80", 3, "history needs hubble with --history-directory"),
+        ("now verdict a b 80", 3, "only if the hubble component runs with --history-directory"),
     ],
 )
 def test_failures_say_what_is_wrong(cluster: FakeCluster, line: str, code: int, said: str) -> None:

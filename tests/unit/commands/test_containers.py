@@ -151,7 +151,7 @@ async def test_labelled_containers_join_their_node_now_and_as_they_start(
         "container 'host': its network is 'host', and must be 'none'",
         "container 'one' is connected as shop/one on node1",
         "container 'plain' is connected as shop/plain on node1",
-        "container 'sly': label cilia.label.app=web comes from its image, which is not trusted;"
+        "container 'sly': label cilia.label.app=web comes from the container's image, which is not trusted;"
         " set a different value on the container",
         "container 'two' is connected as shop/two on node1",
     ]

@@ -97,7 +97,7 @@ def test_wait_shows_each_step_and_survives_a_new_leader(encrypted):
     assert run.err.splitlines() == [
         "enabling: nodes lower their pods' MTU and create keys",
         "  waiting for node2 (no WireGuard)",
-        "waiting for ipam's leader",
+        "waiting for the ipam component's leader",
         "enabling: nodes exchange public keys",
     ]
     assert encrypted.messages(CHANGE) == [ChangeEncryption(Phase.STRICT)]
@@ -114,7 +114,7 @@ def test_rotation_also_ends_after_a_further_rotation(encrypted):
     ("later", "code", "texts"),
     [
         (replace(STUCK, waiting=7), 3, ("within 20 s", "node2 (no WireGuard) and 6 more.", "cilia encrypt skip")),
-        (None, 3, ("the change is stored",)),
+        (None, 3, ("the encryption change is stored",)),
         (OFF, 1, ("replaced this change",)),
     ],
 )
@@ -137,7 +137,7 @@ def test_enable_works_if_the_stored_plan_is_unreadable(encrypted):
 
 
 def test_skip_warns_about_connectivity(encrypted):
-    assert "lose connectivity until they catch up" in encrypted.run("encrypt", "skip", "node2", "west/").err
+    assert "lose connectivity until they apply" in encrypted.run("encrypt", "skip", "node2", "west/").err
     assert encrypted.messages(CHANGE) == [ChangeEncryption(skip=("node2", "west/"))]
 
 

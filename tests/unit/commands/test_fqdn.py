@@ -32,7 +32,7 @@ def test_all_pages_are_listed_although_another_node_does_not_respond(cluster: Fa
     assert run.table[1] == [API, "192.0.2.1", "shop/web", "node1", "30s", "in 3d", "yes"]
     assert [row[-1] for row in run.table[2:]] == ["no: no DNS rule", "no: expired"]
     assert run.code == 3
-    assert "failed to list the names of node2" in run.err
+    assert "failed to list the DNS names that pods on node2" in run.err
 
 
 def test_ciliums_spelling_passes_the_filters_and_stops_at_the_limit(cluster: FakeCluster) -> None:

@@ -143,7 +143,7 @@ def test_a_node_that_is_silent_is_said_to_be_missing(shop: FakeCluster) -> None:
         ("flows --to shop/nobody", "no endpoint 'shop/nobody'"),
         ("monitor --not", "--not: must be followed by a filter"),
         ("monitor --since 1m --until 2m", "--until: is before --since"),
-        ("flows --from-port 9", "--from-port: recorded flows lack this field"),
+        ("flows --from-port 9", "--from-port: recorded flows lack the field"),
     ],
 )
 def test_what_could_never_match_is_refused(shop: FakeCluster, line: str, said: str) -> None:

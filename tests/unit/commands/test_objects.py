@@ -92,7 +92,7 @@ def test_policies_alone_give_the_result_of_the_policy_command(cluster: FakeClust
         ("delete ippool -f -", MIXED, "not both"),
         ("get", "", "specify either"),
         ("get ipools", "", "did you mean ippools?"),
-        ("get pods,svc", "", "must stand alone"),
+        ("get pods,svc", "", "must be the only kind"),
         ("get all web", "", "single kind"),
     ],
     ids=lambda value: value[:24],

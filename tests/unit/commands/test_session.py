@@ -81,7 +81,7 @@ async def test_an_empty_table_is_no_error() -> None:
 @in_fake_time
 async def test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds() -> None:
     broker = Broker()
-    with pytest.raises(Unavailable, match="ipam is unavailable: no snapshot of nodes within 5 s"):
+    with pytest.raises(Unavailable, match="ipam is unavailable: failed to read the nodes table within 5 s"):
         await Session(broker.bus(), "test", reporter=TerminalReporter()).read(NODE_TABLE)
     assert now() == 5.0
     assert broker.subscriptions == [], "nothing listens any more"

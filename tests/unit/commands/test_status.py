@@ -200,7 +200,7 @@ def test_values_that_a_replica_cannot_read_are_an_error_that_names_them() -> Non
         (replace(ON, warnings=("west does not encrypt",)), NODE, "WARNING", "west does not encrypt"),
         (STUCK, None, "WARNING", "waiting for node2 (no WireGuard)"),
         (replace(STUCK, plan=replace(STUCK.plan, changed_ns=1)), None, "DEGRADED", "waiting for node2"),
-        (REFUSED, NODE, "OK", "nodes report strict"),
+        (REFUSED, NODE, "OK", "nodes report the state strict"),
     ],
 )
 def test_encryption_is_checked(well: FakeCluster, answer: Any, node: Any, verdict: str, said: str) -> None:

@@ -118,7 +118,9 @@ def test_one_side_shows_what_leaves_it(busy: FakeCluster, side: tuple[str, str])
 def test_silence_is_told_from_busy_nodes_and_a_bus_that_is_away(busy: FakeCluster) -> None:
     run = busy.run("top", "--count", "1", "--port", "1")
     assert ("no traffic" in run.out, "bus" in run.err) == (True, False)
-    assert "node1, node2: the agent has too many observers" in busy.run("top", "--count", "1", "--interval", "30").err
+    assert (
+        "node1, node2: too many clients are already watching" in busy.run("top", "--count", "1", "--interval", "30").err
+    )
     busy.connected = False
     assert "lost the connection to the bus" in busy.run("top", "--count", "1").err
 

@@ -157,7 +157,7 @@ def test_commands_say_what_they_did_and_no_key(tmp_path: Path, capsys: pytest.Ca
     assert main(["pki", "rotate", *where, "--authority", "retire"]) == 1
     assert main(["pki", "status", *where]) == 0
     out, told = capsys.readouterr()
-    assert "nothing was missing" in told
+    assert "no certificate was missing" in told
     assert "no credentials for 'root': there is no role 'root'" in told
     assert "agent.n1" in out
     assert "PRIVATE" not in out + told

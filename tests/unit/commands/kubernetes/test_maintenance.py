@@ -47,7 +47,7 @@ def test_an_upgrade_stops_no_member_that_the_quorum_needs(
         ("restore /no/such --yes", "/no/such: No such file"),
         ("restore db --name a", "--name a: this option needs --data-dir"),
         ("restore db --data-dir /no/such --control-plane a", "--control-plane a: this option is only for Kubernetes"),
-        ("pki rotate", "--authority: it is required"),
+        ("pki rotate", "--authority: required on Kubernetes"),
     ],
 )
 def test_a_refused_command_names_the_cause_and_only_reads(

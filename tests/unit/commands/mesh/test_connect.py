@@ -80,7 +80,11 @@ def test_nothing_is_stored_or_issued_by_a_dry_run_or_if_either_refuses(mesh: Mes
 def test_a_cluster_gets_no_other_ones_place_by_saying_that_it_is_that(mesh: Mesh) -> None:
     mesh.west.membership = replace(mesh.west.membership, name="north")
     run = mesh.east.run("mesh", "connect", "west")
-    assert (run.code, run.err, mesh.east.remotes) == (1, "cilia: cluster west reports a different name, 'north'\n", {})
+    assert (run.code, run.err, mesh.east.remotes) == (
+        1,
+        "cilia: expected to reach cluster west, but the cluster that responded is named 'north'\n",
+        {},
+    )
 
 
 def test_what_is_missing_is_named_before_anything_is_stored(mesh: Mesh) -> None:
@@ -102,7 +106,10 @@ def test_what_is_missing_is_named_before_anything_is_stored(mesh: Mesh) -> None:
     del mesh.west.cluster.answers["request.mesh.survey"]
     assert refusal("west")[1].startswith("the mesh component of west is unavailable: no replica is running")
     mesh.contexts.write_text('[west]\ntls = "x"')
-    assert refusal("west") == (2, "contexts.toml: [west] needs either nats or kubernetes")
+    assert refusal("west") == (
+        2,
+        "contexts.toml: the context [west] needs either the key 'nats' or the key 'kubernetes'",
+    )
     mesh.contexts.write_text('[west]\nnast = "x"')
     assert "unknown field `nast`" in refusal("west")[1]
 
@@ -123,7 +130,7 @@ def test_waiting_ends_only_with_news_since_the_connection(full: Mesh, reach: Rea
     run = full.east.run("mesh", "connect", "west", "--wait", "--timeout", "3")
     assert (run.code, run.err.splitlines()[-1]) == (
         3,
-        "cilia: east is unavailable: west did not sync with it within 3 s: no route",
+        "cilia: east is unavailable: west did not sync with east within 3 s: no route",
     )
 
 
@@ -135,8 +142,8 @@ def test_two_admins_connect_by_invitations_and_each_is_good_for_its_guest_and_ho
         run = guest.run("mesh", "connect", *words, "--from", "-", text=text)
         return run.err if run.code else run.out
 
-    assert "it is for 'east', and this cluster is north" in accept(mesh.north)
-    assert "it is from 'west', not from north" in accept(mesh.east, "north")
+    assert "was created for cluster 'east', but this cluster is north" in accept(mesh.north)
+    assert "comes from cluster 'west', not from north" in accept(mesh.east, "north")
     assert "not a valid invitation" in accept(mesh.east, text="{}")
     assert accept(mesh.east).startswith("west: id 2 of 8 bits; pods 10.2.0.0/16")
     assert (held(mesh.east, "west"), mesh.west.remotes) == (mesh.west.pki.peers()[Principal(Role.PEER, "east")], {})

@@ -54,7 +54,7 @@ def test_a_whole_mesh_has_no_fault_nor_has_one_whose_others_cannot_be_asked(full
         (
             {"standing": Standing(), "age_seconds": None},
             "error",
-            "connecting; check that north:2378 is reachable from the importing cluster",
+            "connecting; check that north:2378 is reachable from the mesh component",
         ),
         ({"refused": 2, "refusals": ("a: b",)}, "warning", "2 imported rows refused; a: b"),
         ({"expires_ns": time.time_ns() + 9 * DAY_NS}, "warning", "'cilia --cluster west mesh rotate north' renews it"),
@@ -73,7 +73,8 @@ def test_connections_that_are_one_sided_or_missing_are_named_with_their_command(
         (
             "west <- north",
             "error",
-            "one-sided: only north is connected; 'cilia --cluster west mesh connect north' completes it",
+            "one-sided: north is connected to west, but not the reverse; "
+            "'cilia --cluster west mesh connect north' completes the connection",
         )
     ]
     del full.north.remotes["west"]

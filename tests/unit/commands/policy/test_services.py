@@ -108,4 +108,4 @@ def test_a_diff_takes_services_from_the_cluster(cluster: FakeCluster) -> None:
 def test_a_diff_of_files_says_that_it_knows_none(cluster: FakeCluster, tmp_path: Path) -> None:
     flows = write_flows(tmp_path / "flows.json", FLOWS)
     run = cluster.run("policy", "diff", "-f", "-", "--flows", flows, text=json.dumps(of_clients(by_name())))
-    assert "Services are unknown" in run.err
+    assert "does not describe Services" in run.err

@@ -155,7 +155,7 @@ def test_a_denial_names_what_isolates_what_comes_near_and_what_would_allow_it(cl
         (VerdictReason.OPEN, "no policy isolates shop/db in this direction"),
         (VerdictReason.HOST, "a node always reaches its own pods"),
         (VerdictReason.HAIRPIN, "a pod can always reach itself through its Service"),
-        (VerdictReason.REFUSED, "before it applies HTTP rules"),
+        (VerdictReason.REFUSED, "before applying HTTP rules"),
         (VerdictReason.MODE, "enforcement is off"),
         (VerdictReason.PROHIBITED, "such packets are always dropped between these peers, regardless of policy"),
         (VerdictReason.NOT_ENFORCED, "shop/db is not an endpoint of the cluster; no policy is enforced there"),
@@ -213,7 +213,10 @@ def test_peers_are_asked_for_by_name_or_as_pods_that_would_have_labels(cluster: 
 def test_policies_beside_a_running_cluster_are_refused(cluster: FakeCluster) -> None:
     words = ("--from", "a", "--to", "b", "--port", "80/TCP", "--policies", "new.yaml")
     run = cluster.run("policy", "explain", *words)
-    assert (run.code, run.err) == (2, "cilia: --policies: requires a cluster description; specify one with -f\n")
+    assert (run.code, run.err) == (
+        2,
+        "cilia: --policies: requires a file that describes the cluster; specify one with -f\n",
+    )
 
 
 @pytest.mark.parametrize(

@@ -196,7 +196,7 @@ def test_a_broken_file_keeps_its_policies_and_the_others_are_synced(cluster: Fak
     assert run.code == 1
     assert run.err.splitlines() == [
         "revision 42",
-        "web.yaml: not a policy (kind: 'Pod'); its policies are left unchanged",
+        "web.yaml: not a policy (kind: 'Pod'); this file's policies are left unchanged",
     ]
     first, second = cluster.messages(SYNC)
     assert (len(first.files), first.keep) == (2, ())
@@ -235,7 +235,7 @@ def test_files_that_are_refused_together_change_nothing(cluster: FakeCluster, di
     assert run.code == 1
     assert run.json == {"changed": None, "broken": {"": "exhausted: no room"}}
     people = cluster.run("policy", "watch", str(directory), "--once")
-    assert people.err == "exhausted: no room; its policies are left unchanged\n"
+    assert people.err == "exhausted: no room; this file's policies are left unchanged\n"
 
 
 def test_a_service_that_is_away_is_asked_again_until_it_answers(cluster: FakeCluster, directory: Path) -> None:

@@ -83,7 +83,7 @@ def test_other_kinds_are_skipped_unless_that_is_forbidden(cluster: FakeCluster, 
 def test_a_file_for_the_other_noun_is_no_success(cluster: FakeCluster) -> None:
     assert "contains no service" in cluster.run(*FROM_STDIN, text=TEXT).err
     run = cluster.run("policy", "apply", "-f", "-", text=service())
-    assert (run.code, "'cilia apply', 'delete' and 'validate' take all kinds" in run.err) == (2, True)
+    assert (run.code, "'cilia apply', 'delete' and 'validate' accept all kinds" in run.err) == (2, True)
 
 
 @pytest.mark.parametrize(("answer", "code"), [(REFUSED, 2), (UNAVAILABLE, 3)])

@@ -77,7 +77,7 @@ def test_the_node_that_decides_is_asked(cluster: FakeCluster, line: str, node: s
         ("shop/db peers", "is headless"),
         ("shop/db [fd00:96::7]:80", "has no address in the same IP family"),
         ("shop/db shop/web --node node1", "shop/db is load-balanced on node2"),
-        ("198.18.0.1 dns:dns", "has no frontend for 198.18.0.1"),
+        ("198.18.0.1 dns:dns", "has no frontend address that 198.18.0.1 can reach"),
     ],
 )
 def test_a_flow_that_cannot_be_is_wrong_usage(cluster: FakeCluster, line: str, said: str) -> None:

@@ -110,7 +110,7 @@ def test_an_audited_policy_reports_and_does_not_lift_a_requirement():
     [
         (REQUIRED, WEB, True, "only while encryption is on"),
         (REQUIRED, WORLD, False, "only pods and the pod's own node"),
-        (FAILS, WEB, False, "the mode is test-always-fail"),
+        (FAILS, WEB, False, "authentication mode is test-always-fail"),
     ],
 )
 def test_an_explanation_names_the_mode(mode, peer, allowed, text):
