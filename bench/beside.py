@@ -1,4 +1,7 @@
-"""Implements ``--beside``: times the BPF programs of another git revision in the same rounds."""
+"""Implements the benchmarks' option ``--beside``, which compares with another git revision.
+
+The BPF programs of both revisions are timed in the same rounds, so that noise affects them equally.
+"""
 
 import argparse
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,4 +1,6 @@
-"""BGP against FRR: ``python -m bench.bgp [--json]``. It needs ``tools/bootstrap bgp``.
+"""Measures BGP failover time, route update time and memory, with FRR as the router.
+
+Run ``python -m bench.bgp [--json]``. It needs ``tools/bootstrap bgp``.
 
 Failover: the time from a node's silence until the router's kernel drops it as a next hop. BFD at
 its default timers, with graceful restart, is compared with a hold time of 3 s without either.

@@ -1,15 +1,17 @@
-"""DNS policy: ``python -m bench.dns [lookups] [packets] [names] [--json]``.
+"""Measures the cost of DNS policy, and the speed of resolving Service names.
 
-It needs ``tools/bootstrap dns``.
+Run ``python -m bench.dns [lookups] [packets] [names] [--json]``. It needs ``tools/bootstrap dns``.
 
-Lookups: dnsperf in a pod asks dnsmasq in another pod of the node for the A and AAAA records of 500
-names. *Direct* lookups use a port that is neither under a rule nor observed, so they take the fast
-path. The other pods have one pattern, 1,000 patterns, only visibility, or a second dnsmasq without
-a cache as their forwarder. The agent runs with its defaults and reads the events.
+``lookups``: dnsperf in a pod queries dnsmasq in another pod of the same node, for the A and AAAA
+records of 500 names. The baseline, *direct*, uses a port that Cilia does not inspect. It is
+compared with a DNS rule of one pattern, a rule of 1,000 patterns, DNS visibility without a rule,
+and forwarding through a second dnsmasq without a cache. The agent runs with its defaults and reads
+the events.
 
-Packets: time in from_pod, on a node whose pod has learnt 100,000 addresses and on one without DNS.
+``packets``: the time per packet in the BPF program from_pod. A node whose pod has resolved 100,000
+addresses is compared with a node without DNS policy.
 
-Names: service names against CoreDNS (:mod:`bench.dns_names`).
+``names``: lookups of Service names, compared with CoreDNS (:mod:`bench.dns_names`).
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Rate of lookups of Service names, against CoreDNS: ``python -m bench.dns_names``.
+"""Compares how fast Cilia and CoreDNS resolve Service names: ``python -m bench.dns_names``.
 
 Both servers have the same 10,000 Services and one core, and dnsperf has another. CoreDNS reads a
 zone file, and runs with and without its cache; the better rate counts.

@@ -1,4 +1,4 @@
-"""Traffic through an uplink, beside plain Linux routing with nftables masquerading, in one run.
+"""Compares Cilia's masquerading and native routing with plain Linux routing and nftables.
 
 ``python -m bench.host_routing [--rounds N] [--json]``. The method is that of ``bench.datapath``.
 Both sides have two nodes, a router and an external host, and the same links and MTU.

@@ -1,4 +1,6 @@
-"""Time from ``pip install`` of the wheel, and from ``git clone``, to the end of the demo.
+"""Measures how long a new user needs to install Cilia and run its demo.
+
+One variant starts with ``pip install`` of the wheel, and the other with ``git clone``.
 
 pip and npm start with empty caches, so the figures include their downloads. Debian's packages are
 already installed, and are not included. The clone has HEAD, without uncommitted changes.

@@ -1,4 +1,7 @@
-"""The nftables baseline: plain routing, with one accept rule per port of Cilia's test policy."""
+"""A baseline for benchmarks: plain routing, with nftables rules in place of Cilia's policy.
+
+It has one accept rule for each port that the policy allows.
+"""
 
 import subprocess
 from collections.abc import Iterator

@@ -1,4 +1,6 @@
-"""Measures ipam with many nodes: concurrent registration, heartbeats, recovery from a NATS stall.
+"""Measures the ipam component with many nodes.
+
+It covers concurrent node registration, heartbeats, and recovery after NATS has stalled.
 
 Each node is the agent's real registration loop, and 100 nodes share a connection. NATS, etcd and
 ipam are real. Run ``python -m bench.nodes [--quick] [--json]``.

@@ -1,8 +1,8 @@
 """Measures the web page's time to first render and its longest frame, with 200 workloads.
 
-It needs Chromium (``tools/bootstrap browser``), which runs without a GPU here. The relay sorts
-flows 20 times per second. An injected script splits these batches into more than 60 updates per
-second.
+It needs Chromium (``tools/bootstrap browser``), which runs without a GPU here. The Hubble relay
+sends sorted batches of flows 20 times per second. An injected script splits these batches into more
+than 60 updates per second.
 """
 
 import argparse

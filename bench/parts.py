@@ -1,4 +1,4 @@
-"""Command line of a benchmark that has parts: ``[PART ...] [--quick] [--json]``."""
+"""Parses ``[PART ...] [--quick] [--json]`` for benchmarks whose parts can run separately."""
 
 import argparse
 from collections.abc import Callable, Iterator, Mapping

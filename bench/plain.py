@@ -1,4 +1,4 @@
-"""Plain Linux for comparison: the same pods, links, addresses and MTU under the kernel's routing.
+"""A baseline for benchmarks: Cilia's pods, links, addresses and MTU, with plain Linux routing.
 
 ::
 

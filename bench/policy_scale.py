@@ -1,8 +1,11 @@
-"""Measures policy resolution with 1,000 policies, 10,000 identities and 200 ports, without NATS.
+"""Measures how fast policies are resolved into policy map entries, in a large cluster.
+
+The input is 1,000 policies, 10,000 identities and 200 ports. NATS is not involved.
 
 Each policy selects an application (10 identities), and allows a team (100 identities) on 200 ports
-that share no prefix. Fully expanded, that is 20,000 entries for each of 10,000 identities, or 200
-million. It runs in a separate process, so that the memory figures include nothing else.
+that cannot be merged into port prefixes. Fully expanded, that is 20,000 entries for each of 10,000
+identities, or 200 million. It runs in a separate process, so that the memory figures include
+nothing else.
 """
 
 import json

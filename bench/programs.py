@@ -1,8 +1,9 @@
 """Times the BPF programs per packet with BPF_PROG_TEST_RUN, against an empty and a minimal program.
 
-Only ``drop_flood`` uses the agent's default event rate limits; in the other figures, no event is
-suppressed. Masquerading uses two NAT entries that swap two ports of a pod, so that each repetition
-finds a packet to rewrite.
+Only the measurement ``drop_flood`` limits the rate of flow events, as the agent does by default.
+The kernel reuses the rewritten packet for the next repetition. The masquerading measurement
+therefore uses two NAT entries that swap two ports of a pod, so that each repetition rewrites the
+packet.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,8 @@
-"""Measures how fast a replicated table's deltas and snapshots reach many subscribers over NATS.
+"""Measures how fast a component's state table is replicated to many subscribers over NATS.
 
-For deltas, the subscribers run in a second process, with one connection each. Both processes read
-the same CLOCK_MONOTONIC. Run ``python -m bench.table [--json]``.
+It times full snapshots and deltas (incremental updates). For deltas, the subscribers run in a
+second process, with one connection each. Both processes read the same CLOCK_MONOTONIC. Run
+``python -m bench.table [--json]``.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""Keeps the released import path of ``LocalCluster`` (:mod:`cilia.localcluster.cluster`) valid."""
+"""Re-exports ``LocalCluster``, so that imports written for earlier releases keep working.
+
+The class is defined in :mod:`cilia.localcluster.cluster`.
+"""
 
 from cilia.aliases import keep_old_names
 

@@ -1,4 +1,7 @@
-"""Starts a mesh of local clusters. :func:`laboratory.partitions.cut` partitions it."""
+"""Starts a mesh of local clusters for tests.
+
+To simulate a network partition in the mesh, use :func:`laboratory.partitions.cut`.
+"""
 
 from collections.abc import Mapping, Sequence
 from itertools import combinations

@@ -1,8 +1,8 @@
 """Partitions a local cluster with nftables: drops packets between two parts, one way or both.
 
 All traffic passes through the hub, the network namespace that connects the nodes, so each partition
-is a table there. The control plane's components share the hub's address with etcd and NATS. A
-component's existing sockets are therefore matched by port, and its later sockets by cgroup.
+is an nftables table there. The control plane's components share the hub's address with etcd and
+NATS. A component's existing sockets are therefore matched by port, and its later sockets by cgroup.
 """
 
 import subprocess

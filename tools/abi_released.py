@@ -1,7 +1,8 @@
-"""Parts of cilia.abi that a release has offered and that the C headers no longer determine.
+"""Keeps the generated package cilia.abi compatible with earlier releases.
 
-Programs build the generated named tuples by position and import the generated constants. Both must
-keep working when a C struct is reordered or a variable is renamed.
+cilia.abi is generated from the data plane's C headers. Other programs build its named tuples by
+position and import its constants, so reordering a C struct or renaming a variable would break them.
+This module lists the released field orders and constants, which the generator preserves.
 """
 
 from collections.abc import Mapping

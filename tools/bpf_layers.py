@@ -1,4 +1,4 @@
-"""Check that the BPF headers include each other in the order of their layers.
+"""Checks that BPF headers include only headers of their own layer or of a lower layer.
 
 ``python -m tools.bpf_layers`` exits 1 if a header is outside the known folders, includes a higher
 layer, is part of an include cycle, or does not compile on its own. The last rule keeps a header

@@ -1,9 +1,9 @@
-"""Check the stack use of the BPF programs as Linux 6.1 counts it, because newer kernels allow more.
+"""Checks that the BPF programs fit the stack limit of Linux 6.1. Newer kernels are less strict.
 
 The verifier allows a call chain 512 bytes and 8 frames. Linux 6.1 rounds each frame up to 32 bytes
 (``check_max_stack_depth`` in kernel/bpf/verifier.c). Cilia's own limit is lower, so that another
-compiler or a new feature still fits. A feature that needs more becomes a stage of its own
-(bpf/lib/pipeline/stage.h).
+compiler or a new feature still fits. A feature that needs more stack must become a separate stage
+of the packet pipeline (bpf/lib/pipeline/stage.h).
 
 ``python -m tools.bpf_stack`` prints each program's deepest chain, and exits 1 if a chain is over
 the limit. It reads the object files, so it also counts code that the verifier would prune.

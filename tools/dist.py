@@ -1,7 +1,7 @@
 """Build the sdist, the full wheel, the command line's wheel and the chart archive.
 
-The wheels and the chart are built from the sdist. That keeps stale build output out of them, gives
-them one commit, and shows that the sdist is complete.
+The wheels and the chart are built from the sdist. That keeps stale build output out of them,
+ensures that all come from the same commit, and shows that the sdist is complete.
 """
 
 import argparse

@@ -1,7 +1,8 @@
 """Extract the descriptors of the parts of Envoy's API that cilia-proxy uses.
 
-tools/build.py runs this. The descriptors come from PyPI's xds-protos, which only the build may use:
-it overwrites opentelemetry-proto with older files, and so breaks the OTLP export.
+tools/build.py runs this. The descriptors come from the PyPI package xds-protos. That package must
+not be installed at run time, because it overwrites opentelemetry-proto with older files, and so
+breaks the OTLP export.
 """
 
 from importlib import import_module

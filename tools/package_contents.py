@@ -1,6 +1,6 @@
-"""Build hook that adds the commit, the chart and the examples to each package.
+"""Build hook that adds the git commit ID, the Helm chart and the examples to each package.
 
-For the package ``cilia-cli`` it also adds the library. The hook compiles nothing.
+For the package ``cilia-cli``, it also adds the Python code of ``cilia``. The hook compiles nothing.
 """
 
 import os

@@ -1,4 +1,7 @@
-"""Build hook of the full wheel: checks for the compilers, compiles, and sets the wheel's tag."""
+"""Build hook of the ``cilia`` wheel: compiles the non-Python parts, and sets the platform tag.
+
+It first checks that the compilers are installed.
+"""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""The cost of encryption, as ratios within one run. docs/performance.md describes the method.
+"""Measures the cost of WireGuard encryption. See docs/performance.md for the method.
 
 ``python -m bench.encryption [PART...] [--quick] [--json]``
 """

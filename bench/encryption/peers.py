@@ -1,6 +1,7 @@
-"""Cost of idle peers on one WireGuard device that is up.
+"""Measures the time to add, read and remove thousands of idle WireGuard peers, and their memory.
 
-``python -m bench.encryption.peers`` prints the kernel's figures in one line, for ``make kernels``.
+``python -m bench.encryption.peers`` measures the kernel's WireGuard, and prints the results in one
+line for ``make kernels``.
 """
 
 import os

@@ -1,6 +1,7 @@
-"""Time of an established packet in all BPF programs between pods of two nodes.
+"""Measures the BPF time per packet between pods on two nodes, with and without encryption.
 
-An encrypted packet passes one more program, from_wireguard. No WireGuard takes part.
+The packet belongs to an established flow. With encryption, it passes one more program,
+from_wireguard. The time of WireGuard itself is not included.
 """
 
 import socket

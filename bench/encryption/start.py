@@ -1,8 +1,8 @@
 """Measures an agent's restart time among thousands of nodes, with and without encryption.
 
 With encryption, the WireGuard peers are already configured. The cluster has one real node. The
-others are rows in etcd, whose addresses have no route. They are removed while encryption is
-switched on or off, because they cannot acknowledge a step.
+others are rows in etcd, whose addresses have no route. Switching encryption on or off waits for
+every node to acknowledge it, so these simulated nodes are removed during a switch.
 """
 
 import asyncio

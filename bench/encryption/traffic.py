@@ -1,6 +1,6 @@
-"""Traffic of an encrypted cluster, beside plain VXLAN over the same implementation of WireGuard.
+"""Compares Cilia's encrypted pod traffic with plain VXLAN over the same WireGuard implementation.
 
-Rates are per second of real time, because WireGuard works in other threads than the traffic's.
+Rates are per wall-clock second, not per CPU second, because WireGuard encrypts in its own threads.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Measures searches in hubble's flow history, which holds a million flows from one day.
+"""Measures searches in the hubble component's flow history, with a million flows from one day.
 
 Few flows match, so each search covers the entire history. In the generated data, 600 pods on 20
 nodes connect to 20 other pods each and to 2,000 external addresses, with ephemeral ports and

@@ -1,12 +1,14 @@
-"""HTTP rules: ``python -m bench.http [--only PART...] [--beside REVISION] [--json]``.
+"""Measures the cost of HTTP policy rules.
+
+Run ``python -m bench.http [--only PART...] [--beside REVISION] [--json]``.
 
 It needs ``tools/bootstrap http`` and takes about three minutes. The parts are:
 
-- ``requests``: the request rate, beside the same Envoy configured by hand.
-- ``changes``: the time until a changed HTTP rule is enforced, beside a changed port.
+- ``requests``: the request rate, against the same Envoy configured by hand.
+- ``changes``: the time until a changed HTTP rule is enforced, against a changed port.
 - ``peers``: messages to Envoy while pods come and go.
 - ``processes``: processes that HTTP rules start on a node that has none of them.
-- ``packets``: the time of packets that are not proxied, beside a revision without HTTP rules.
+- ``packets``: the time of packets that are not proxied, against a revision without HTTP rules.
 """
 
 import argparse

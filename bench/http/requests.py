@@ -1,7 +1,8 @@
-"""Requests per second from h2load to nginx on the same node, over 32 HTTP/1.1 connections.
+"""Measures the HTTP request rate through Cilia's Envoy, compared with a hand-configured Envoy.
 
-The Envoy that is configured by hand runs in a third pod. It has the same rule as a route, no log,
-and Envoy's defaults otherwise. Each Envoy has one worker.
+h2load sends requests to nginx on the same node, over 32 HTTP/1.1 connections. The hand-configured
+Envoy runs in a third pod. It implements the policy's HTTP rule as a route, writes no log, and
+otherwise uses Envoy's defaults. Each Envoy has one worker.
 """
 
 import json

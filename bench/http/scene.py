@@ -1,4 +1,7 @@
-"""A cluster with a client and nginx on each node. Two of the servers have an HTTP rule."""
+"""Sets up the cluster of the HTTP benchmarks, with a client and an nginx server on each node.
+
+An HTTP policy rule applies to two of the servers.
+"""
 
 import json
 import os

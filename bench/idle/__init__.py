@@ -1,1 +1,1 @@
-"""What an idle cluster of three nodes costs, compared with an earlier release."""
+"""Measures the CPU and memory use of an idle three-node cluster, against an earlier release."""

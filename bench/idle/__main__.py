@@ -1,8 +1,9 @@
 """Processor time and memory of an idle cluster, compared with release 36902125.
 
 ``python -m bench.idle [--json]`` needs root and takes about four minutes. Three clusters run at the
-same time, so that they see the same machine: the release, this tree, and this tree with its control
-plane in one process. Each is what ``cilia cluster up`` starts, with two pods on each node.
+same time, so that noise affects them equally: that release, the current code, and the current code
+with its control plane in one process. Each is what ``cilia cluster up`` starts, with two pods on
+each node.
 
 ``idle.cpu.ratio`` covers all processes, including etcd and NATS. The control plane's memory covers
 Cilia's components, including hubble. The figures of the role ``agent`` are sums over three nodes.

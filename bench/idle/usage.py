@@ -1,4 +1,4 @@
-"""Reads the processor time, wake-ups and memory of processes, and sums them by role."""
+"""Reads the CPU time, wake-ups and memory of processes, and sums them by kind, such as agent."""
 
 import re
 import time

@@ -1,4 +1,6 @@
-"""Runs real agents in a child process, each with an in-memory kernel and its own NATS connection.
+"""Runs the mesh benchmark's agents in a child process.
+
+Each is a real agent, with a fake in-memory kernel and its own NATS connection.
 
 The parent passes a :class:`Nodes`, and controls the child through a pipe. It waits until the agents
 are prepared, starts them, and waits until all enforce their policies.

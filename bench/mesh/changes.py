@@ -1,8 +1,8 @@
-"""Measures how long a new pod takes to reach an agent in another cluster, and one in its own.
+"""Measures how soon agents learn of a new pod, in the pod's own cluster and in a remote cluster.
 
-Both times start just before the same request, which publishes the pod. For ``endpoint_known``, the
-pod's identity already exists. For ``policy_realised``, it is new, so a policy in each cluster gains
-an entry.
+Both timers start just before the request that publishes the pod. The result ``endpoint_known`` is
+for a pod whose security identity already exists. The result ``policy_realised`` is for a pod with a
+new identity, for which the agent in each cluster must also add a policy map entry.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
-"""Measures the load of a large mesh on one real cluster, whose policies select no remote pod.
+"""Measures how much load a large cluster mesh puts on one cluster's components and agent.
 
-The cluster and its agent are measured alone, with one remote cluster, and with all. Then the remote
-clusters stop, and the components restart without them.
+The measured cluster is real, and the remote clusters are simulated. No policy selects a remote pod.
+The load is measured three times: without remote clusters, with one, and with all of them. Finally,
+the benchmark stops the remote clusters, and times a restart of the local components.
 """
 
 import asyncio

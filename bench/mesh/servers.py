@@ -1,4 +1,4 @@
-"""Runs etcd, NATS and the components of one cluster of the measured mesh."""
+"""Runs etcd, NATS and Cilia's components for one cluster of the mesh benchmark."""
 
 import asyncio
 import tempfile

@@ -1,4 +1,4 @@
-"""Creates the state files and pod links that a restarted agent finds, for simulated nodes."""
+"""Creates state files and pod links for simulated nodes, so that their agents start with pods."""
 
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Sends policy acknowledgements for the simulated nodes whenever their pods' policies change."""
+"""Acknowledges policy changes on behalf of the scale benchmark's simulated nodes."""
 
 import asyncio
 import time

@@ -1,4 +1,7 @@
-"""Replaces random pods on real and simulated nodes. A tenth of them are backends of Services."""
+"""Generates pod churn for the scale benchmark, by replacing random pods on all nodes.
+
+It covers real and simulated nodes. A tenth of the replaced pods are backends of Services.
+"""
 
 import asyncio
 from collections import defaultdict, deque

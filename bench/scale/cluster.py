@@ -1,4 +1,4 @@
-"""The real part of the measured cluster: a local cluster with two replicas of each component."""
+"""Runs the real processes of the scale benchmark: a local cluster, two replicas per component."""
 
 import asyncio
 import math

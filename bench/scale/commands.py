@@ -1,4 +1,4 @@
-"""Phases that time the real command line, including the start of its process."""
+"""Times ``cilia`` commands in the scale benchmark, including process startup."""
 
 import asyncio
 import resource

@@ -1,4 +1,4 @@
-"""Phases that measure memory, CPU time and bus traffic."""
+"""Measures memory, CPU time and NATS traffic in the scale benchmark."""
 
 import asyncio
 import re

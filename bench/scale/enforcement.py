@@ -1,4 +1,4 @@
-"""Phases that measure how soon policies and new pods take effect on the nodes."""
+"""Measures how soon policies and new pods take effect on the nodes, in the scale benchmark."""
 
 import asyncio
 import math

@@ -1,4 +1,4 @@
-"""Phases about leaders: unplanned elections, and the fail-over after a leader is killed."""
+"""Times failover after a component's leader is killed, and counts unplanned leader elections."""
 
 import asyncio
 import time

@@ -3,7 +3,8 @@
 ``python -m bench.scale.loop_probe FILE python -m services.policy ...``
 
 A timer fires every 20 ms. The time between two ticks is an upper bound of the longest block, and
-exceeds it by at most one period. The timer would wake an idle process, so it is not in the product.
+exceeds it by at most one period. Cilia itself has no such timer, because it would keep waking idle
+processes.
 """
 
 import asyncio

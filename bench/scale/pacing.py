@@ -1,4 +1,4 @@
-"""Runs background load at a given rate."""
+"""Runs the scale benchmark's background load at a given rate."""
 
 import asyncio
 import time

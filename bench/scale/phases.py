@@ -1,4 +1,4 @@
-"""Runs the phases of the benchmark, so that a failed phase does not lose the others' figures."""
+"""Runs the phases of the scale benchmark. If one fails, the results of the others are kept."""
 
 import asyncio
 import sys

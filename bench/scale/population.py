@@ -1,4 +1,4 @@
-"""Pods and policies of a simulated cluster, computed from their numbers. No I/O."""
+"""Generates the pods and policies of a simulated cluster, each from its index. No I/O."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

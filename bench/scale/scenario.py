@@ -1,4 +1,4 @@
-"""The order of the benchmark's phases."""
+"""Defines the order in which the scale benchmark sets up its cluster and takes its measurements."""
 
 import asyncio
 import gc

@@ -1,8 +1,8 @@
-"""The agents of all nodes that exist only as rows. They share one connection to the bus.
+"""Simulates the agents of the scale benchmark's nodes that exist only as entries in etcd.
 
-They copy one real agent, the *model*: its latest heartbeat, and its response to each request. Their
-messages therefore have the real content and size, and they never respond before a real kernel has
-been programmed.
+The simulated agents share one NATS connection. They copy one real agent, the *model*: its latest
+heartbeat, and its response to each request. Their messages therefore have the real content and
+size, and they never respond before a real kernel has been programmed.
 """
 
 import time

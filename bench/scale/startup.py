@@ -1,4 +1,4 @@
-"""Phases that fill the cluster and start its processes."""
+"""Sets up the scale benchmark: stores policies, Services, nodes and pods, and starts Cilia."""
 
 import asyncio
 import re

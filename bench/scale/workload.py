@@ -1,8 +1,8 @@
-"""The pods, Services and policies of the measured cluster, in proportion to its nodes. No I/O.
+"""Defines the scale benchmark's pods, Services and policies for a given number of nodes. No I/O.
 
 Each node runs 200 pods of Deployments, placed at random, and one pod of a DaemonSet. A namespace
-has 250 pods with nine identities, and five Services with five backends each. Pods are computed from
-their numbers, so that the benchmark does not keep a million objects.
+has 250 pods with nine identities, and five Services with five backends each. Each pod is computed
+from its index, so that the benchmark does not keep a million objects.
 """
 
 from array import array

@@ -1,7 +1,7 @@
-"""Connections per second from several clients through several services, on one node.
+"""Measures connections per second from several clients through several Services, on one node.
 
-Each connection draws one of four client pods and one of four services. Each service has two of
-four server pods as its backends, and a policy applies at both ends. The same clients also connect
+Each connection picks one of four client pods and one of four Services. Each Service has two of four
+server pods as its backends, and a policy applies at both ends. The same clients also connect
 directly to the four servers.
 """
 

@@ -1,7 +1,8 @@
 """The kube-proxy baseline: generates ClusterIP rules like those of its nftables and iptables modes.
 
-Three omissions favour kube-proxy: its filter chains, its chains for other Service types, and the
-verdict map of a Service with one backend (nftables needs a minute to load 10,000 maps).
+The rules omit three things, which makes the baseline faster than the real kube-proxy: its filter
+chains, its chains for other Service types, and the verdict map of a Service with one backend
+(nftables needs a minute to load 10,000 maps).
 """
 
 import subprocess

@@ -1,4 +1,6 @@
-"""Times Service packets in the BPF programs, against pod-to-pod packets and the minimal program.
+"""Measures the BPF time per packet for traffic to Services.
+
+The baselines are pod-to-pod packets, and a minimal BPF program (bpf/tests/minimal.c).
 
 A wrapper (:mod:`.replay`) restores the frame before each run, and its median cost is subtracted.
 Each round checks that its last run translated the frame as expected.

@@ -1,4 +1,7 @@
-"""Measures the loadbalancer and an agent with many Services: latency, memory, idle CPU, restart."""
+"""Measures the loadbalancer component and an agent in a cluster with many Services.
+
+The results are latency, memory, idle CPU use and restart time.
+"""
 
 import os
 import time

@@ -1,7 +1,8 @@
-"""Converts results into plain data for JSON, YAML and JSONPath output (docs/cli.schema.json).
+"""Converts command results into plain data for JSON, YAML and JSONPath output.
 
-Unlike in the wire format, rows have field names and policy documents are objects. Each timestamp
-also appears as a string, under its name without ``_ns``.
+docs/cli.schema.json describes the output. It differs from the messages on NATS: table rows have
+field names, and policy documents are nested objects. Each timestamp field ``NAME_ns`` also appears
+as a string in the field ``NAME``.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Requests the state of WireGuard encryption from ipam's leader, and formats it for display."""
+"""Requests the state of WireGuard encryption from the ipam component, and formats it as text."""
 
 from typing import Final
 

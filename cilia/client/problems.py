@@ -1,4 +1,4 @@
-"""Describes and classifies the problems with which components refuse requests. No I/O."""
+"""Formats and classifies the errors that components return when they refuse a request. No I/O."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Passes a session's progress notes and warnings to the program that uses the session."""
+"""Passes the client library's progress notes and warnings to its caller, such as the CLI."""
 
 import logging
 from contextlib import AbstractContextManager, nullcontext

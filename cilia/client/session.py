@@ -1,4 +1,4 @@
-"""Sends requests to a cluster's components and agents over NATS, and reads their tables."""
+"""Sends requests to a cluster's components and agents over NATS, and reads their state tables."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence

@@ -1,10 +1,11 @@
-"""Contexts: named connection settings for clusters other than the command's own.
+"""Looks up how to connect to another cluster by name, for commands that use several clusters.
 
-A name is that of a local cluster, ``k8s:CONTEXT``, or a table of the file ``$CILIA_CONTEXTS``::
+The name is a local cluster's name, ``k8s:CONTEXT``, or a *context*. A context is a section of the
+TOML file ``$CILIA_CONTEXTS``::
 
     [west]
     nats = "nats://nats.west.example:4222"
-    tls = "west/admin.ann"       # paths begin at the file
+    tls = "west/admin.ann"       # relative to this file
     pki = "west"                 # only for 'cilia mesh'
 
     [north]

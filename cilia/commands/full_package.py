@@ -1,4 +1,4 @@
-"""Refuses the commands that the package ``cilia-cli`` cannot run, because they need the agent."""
+"""Refuses commands that need the agent's code if only the package ``cilia-cli`` is installed."""
 
 import argparse
 from pathlib import Path

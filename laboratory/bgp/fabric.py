@@ -1,4 +1,4 @@
-"""Adds BGP to a local cluster: FRR in the namespace between the nodes, and a speaker per node."""
+"""Adds BGP to a local test cluster: an FRR router between the nodes, and a speaker on each node."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""BGP objects and L2 policies, as users write them. No I/O."""
+"""Builds manifests of BGP objects and L2 announcement policies for tests. No I/O."""
 
 from collections.abc import Mapping
 from typing import Any, Final

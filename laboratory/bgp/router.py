@@ -1,4 +1,7 @@
-"""Runs FRR in a network namespace. It shares no code with BIRD, the nodes' speaker."""
+"""Runs FRR in a network namespace, as the nodes' BGP peer in tests.
+
+The nodes run BIRD, so FRR tests them against an independent implementation.
+"""
 
 import json
 import shutil

@@ -1,4 +1,4 @@
-"""Policies with DNS rules and toFQDNs, for a DNS server that is labelled as in Kubernetes."""
+"""Builds test policies with DNS rules and toFQDNs. The default DNS server is kube-dns."""
 
 import json
 from collections.abc import Sequence

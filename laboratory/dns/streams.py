@@ -1,4 +1,4 @@
-"""Both ends of DNS over TCP, for tests that decide each message and its order themselves."""
+"""A DNS-over-TCP client and server, for tests that control the content and order of messages."""
 
 import asyncio
 import socket

@@ -1,7 +1,7 @@
-"""Firewall rules that common software leaves on a host, in nftables' syntax.
+"""nftables rules that imitate common host firewalls, for testing Cilia alongside them.
 
-Each rule set has the effect of that software's defaults on forwarded traffic. It is a table of its
-own, so several can be loaded together.
+Each rule set has the effect of one program's default rules on forwarded traffic. Each is a separate
+nftables table, so several can be loaded together.
 """
 
 import subprocess

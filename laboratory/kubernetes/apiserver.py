@@ -1,6 +1,7 @@
 """A real kube-apiserver with an etcd of its own on 127.0.0.1, with RBAC and service accounts.
 
-No controller runs beside it: a deleted namespace stays, and a pod needs no service account.
+It is for tests, and runs without controllers. A deleted namespace is therefore never removed, and a
+pod needs no service account.
 """
 
 import json

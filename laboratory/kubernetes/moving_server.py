@@ -1,6 +1,8 @@
-"""An API server behind the Service ``kubernetes`` that moves between network namespaces.
+"""Moves the API server behind the Service ``kubernetes`` to a new address, for tests.
 
-The cluster's first API server keeps serving kubelets and controllers, but leaves the Service.
+Each move starts an API server in a given network namespace, and stops the previous one. The
+cluster's original API server keeps serving kubelets and controllers, but is no longer a backend of
+the Service.
 """
 
 import os

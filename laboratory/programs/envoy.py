@@ -1,6 +1,6 @@
-"""Paths of the programs that ``tools/bootstrap http`` installs for tests and benchmarks.
+"""Locates Envoy and the other programs that ``tools/bootstrap http`` installs for tests.
 
-They are not on PATH, so that only a test that asks for Envoy has it.
+They are not on PATH, so a test or benchmark runs without Envoy unless it uses these paths.
 """
 
 import shutil

@@ -1,4 +1,4 @@
-"""Single attempts of one machine to reach another by TCP, UDP or ICMP.
+"""Tests with a single TCP, UDP or ICMP attempt whether a pod or host can reach another.
 
 A failed attempt is logged with its reason and source port, which pytest shows if the test fails.
 """

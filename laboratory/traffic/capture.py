@@ -1,7 +1,7 @@
-"""Captures the underlay of local clusters, to find clear text and IP fragments.
+"""Captures the traffic between test nodes, to find unencrypted packets and IP fragments.
 
-A packet socket in each hub reads the frames that nodes send to the bridge. A thread inspects them,
-so the capture continues while the test blocks.
+A packet socket reads the frames on the bridge that connects each cluster's nodes. A thread inspects
+them, so the capture continues while the test blocks.
 """
 
 import socket

@@ -1,4 +1,4 @@
-"""Opens TCP connections during a change, and counts those that fail."""
+"""Keeps opening TCP connections while a test changes the cluster, and counts those that fail."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,6 +1,7 @@
-"""Checks CONTRIBUTING.md's walkthroughs, the tables of files that a packet or request passes.
+"""Checks the walkthroughs in CONTRIBUTING.md.
 
-Every file must exist, no file may be in two steps, and steps must be numbered in order.
+A walkthrough is a table of the source files that handle a packet or request, step by step. Every
+file must exist, no file may be in two steps, and steps must be numbered in order.
 """
 
 import re

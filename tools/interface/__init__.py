@@ -1,7 +1,8 @@
-"""Compares today's interface with the inventory of each release (docs/compatibility.md).
+"""Checks that Cilia still has the public interface of earlier releases (docs/compatibility.md).
 
-An inventory maps an owner, such as ``command policy apply``, to the names that it offers. The
-collectors also run inside the tree of a release, so they import the product by name only.
+Each release has an *inventory*, which lists its public names. For example, the entry
+``command policy apply`` lists that command's flags. The modules that collect an inventory also run
+in the source trees of old releases, so they look up Cilia's modules by name at run time.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Inventory of the command line: commands, flags, choices, and the fields of JSON results."""
+"""Lists the CLI's commands, flags, choices and JSON fields, for the compatibility check."""
 
 import argparse
 from collections.abc import Iterator

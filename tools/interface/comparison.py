@@ -1,4 +1,4 @@
-"""Finds the parts of a release's inventory that today's inventory lacks."""
+"""Finds the public names, such as flags, that an earlier release had and the current code lacks."""
 
 import re
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Inventory of the public Python names, with the fields of messages and the arguments of calls."""
+"""Lists public Python names, message fields and function arguments, for the compatibility check."""
 
 import ast
 import inspect

@@ -1,4 +1,7 @@
-"""Lists the components' interface: programs, settings, calls, subjects, metrics, Helm values."""
+"""Lists the components' public interface, for the compatibility check.
+
+It covers programs, settings, RPCs, NATS subjects, metrics and Helm values.
+"""
 
 import ast
 import inspect

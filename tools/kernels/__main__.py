@@ -1,9 +1,11 @@
-"""Tests the data plane on several Debian kernels in QEMU, using this machine's root read-only.
+"""Tests the data plane on several Debian kernels in QEMU.
+
+The guests mount this machine's root file system read-only.
 
 ``python -m tools.kernels`` boots all kernels in parallel, and prints the result of each step on
 each. It exits 1 if a step failed or was not reached. build/kernels/*.console shows the progress.
-``--record`` writes each verifier's numbers to bpf/complexity.txt. ``--arch arm64`` boots arm64
-kernels instead, one after another, with a separate arm64 root.
+``--record`` writes each kernel's verifier statistics to bpf/complexity.txt. ``--arch arm64`` boots
+arm64 kernels instead, one after another, with a separate arm64 root.
 """
 
 import argparse

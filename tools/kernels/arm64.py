@@ -1,8 +1,9 @@
-"""The arm64 guest: Debian's kernels, and a root of Debian's packages and the locked wheels.
+"""Prepares the kernels and the root file system for testing the data plane on arm64 in QEMU.
 
-The guest cannot use this machine's root, so it gets its own under build/kernels/arm64. apt works on
-a private state there, and this machine's dpkg never learns of another architecture. Packages are
-only unpacked, because their maintainer scripts cannot run on the host.
+An arm64 guest cannot run this machine's programs, so it gets its own root under
+build/kernels/arm64. The root contains Debian's packages and Cilia's pinned Python dependencies. apt
+keeps separate state there, so this machine's dpkg configuration is unchanged. Packages are only
+unpacked, because their maintainer scripts cannot run on the host.
 """
 
 import shutil

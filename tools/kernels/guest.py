@@ -1,4 +1,4 @@
-"""Runs the test steps inside a QEMU guest, and reports each as a JSON line on a serial port."""
+"""Runs the data plane's tests in a QEMU guest, and reports results as JSON on a serial port."""
 
 import ctypes
 import json

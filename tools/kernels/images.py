@@ -1,8 +1,8 @@
-"""Bootable kernels out of Debian's packages: an image, and an initramfs with the tests' modules.
+"""Builds a kernel image and an initramfs from Debian's packages, for tests in QEMU.
 
 ``apt-get download`` checks the package against the archive's signature. The initramfs holds a
-static busybox, the modules and tools/kernels/init; everything else comes from this machine's own
-root, which the guest sees read-only.
+static busybox, the kernel modules that the tests need, and tools/kernels/init; everything else
+comes from this machine's own root, which the guest sees read-only.
 """
 
 import lzma

@@ -1,4 +1,4 @@
-"""Generates the metrics reference from the calls that register metrics.
+"""Generates the metrics reference (docs/reference) from the function calls that register metrics.
 
 A component registers its metrics only while it runs, so this module reads the names, types and help
 texts from the source code. metrics.toml adds the facts that those calls do not show.

@@ -1,4 +1,7 @@
-"""Chooses the suites of one CI run before it starts, from the commit alone."""
+"""Chooses the test suites of a CI run, because not all suites fit into one run.
+
+Some suites always run. The others are divided into groups, and the commit's hash selects one group.
+"""
 
 from collections.abc import Sequence
 from typing import Final

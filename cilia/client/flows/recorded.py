@@ -1,4 +1,7 @@
-"""Converts the recorder's flow summaries to flow events, for filtering and display. No I/O."""
+"""Converts the recorder component's flow summaries to flow events. No I/O.
+
+Recorded flows can then be filtered and displayed like live flows.
+"""
 
 from cilia.client.flows.descriptions import BY_DEFAULT, BY_RULE
 from cilia.client.flows.filters import VERDICTS

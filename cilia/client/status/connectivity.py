@@ -1,4 +1,7 @@
-"""Builds the node connectivity check and matrix from the agents' probe results. No I/O."""
+"""Summarises the agents' node-to-node health probes for ``cilia status``. No I/O.
+
+The results are one status line, and a matrix of which nodes reach each other.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

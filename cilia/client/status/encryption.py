@@ -1,4 +1,4 @@
-"""Status checks of encryption. No I/O."""
+"""Checks for ``cilia status`` that all nodes have applied the encryption settings. No I/O."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,4 +1,4 @@
-"""Runs all status checks on the responses of a cluster, and builds the report."""
+"""Builds the report of ``cilia status``, by running all checks on the components' responses."""
 
 import time
 from collections.abc import Sequence

@@ -1,4 +1,7 @@
-"""``cilia completion``: generates static shell completion, so pressing Tab starts no Python."""
+"""``cilia completion``: prints a shell completion script.
+
+The script is static, so pressing Tab does not have to start Python.
+"""
 
 import argparse
 from typing import Any

@@ -1,6 +1,7 @@
-"""Makes NATS and etcd reload the credentials that they do not reread by themselves.
+"""Makes NATS and etcd reload their credentials after ``cilia pki`` has changed them.
 
-Cilia's own systemd units, images and clusters do this automatically (``deploy/on-change``).
+The servers do not reread all credential files by themselves. Cilia's own systemd units, images and
+clusters trigger the reload automatically (``deploy/on-change``).
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """``cilia restore``: recreates etcd's data directory from a backup, while etcd is stopped.
 
-On Kubernetes it restores and restarts all members (:mod:`cilia.commands.kubernetes.restore`).
-The components can keep running. They detect the restore and start a new revision history
-(:mod:`cilia.kvstore.history`).
+On Kubernetes the command restores and restarts all etcd members
+(:mod:`cilia.commands.kubernetes.restore`). Cilia's components can keep running. They detect the
+restore, and treat later etcd revisions as unrelated to earlier ones (:mod:`cilia.kvstore.history`).
 """
 
 import argparse

@@ -1,6 +1,7 @@
-"""Collects the builds that a cluster runs, with one request per component.
+"""Finds out which versions of Cilia a cluster runs, for ``cilia version``.
 
-No agent is contacted, because the leader of ipam knows the agents' builds from their heartbeats.
+It sends one request per component. No agent is contacted, because the agents' heartbeats report
+their versions to the ipam component.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Checks that the test's traffic between pods of different nodes was encrypted.
+"""Checks that the traffic of ``cilia connectivity test`` was encrypted between nodes.
 
 A flow's ``encrypted`` flag is evidence about one connection, but flow events can be limited or
 turned off. The WireGuard devices' counters always exist, but also count other traffic. The check

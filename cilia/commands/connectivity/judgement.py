@@ -1,4 +1,6 @@
-"""Evaluates a connection attempt from the client's result and the reported drops. No I/O.
+"""Decides whether a connection attempt of ``cilia connectivity test`` went as expected. No I/O.
+
+The evidence is the client's result and the drops that nodes report.
 
 A missing reply does not prove a denial, because a dead server or a wrong address looks the same. A
 path counts as denied only if it worked just before and a node reports a policy drop.

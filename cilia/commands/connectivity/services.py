@@ -1,4 +1,4 @@
-"""Temporary Services in front of the test's server pods."""
+"""Creates temporary Services for the server pods of ``cilia connectivity test``."""
 
 import json
 from collections.abc import Collection, Sequence

@@ -1,8 +1,8 @@
-"""The steps of the connectivity test: a policy and the paths that it should allow. No I/O.
+"""Defines the steps of ``cilia connectivity test``: policies and their expected verdicts. No I/O.
 
-Each step inverts every verdict of the previous one. A denied path is thus known to have just
-worked, and policy changes both open and close every path. A node can always reach its own pods and
-the world.
+A path is a source, a destination and a protocol. The first step has no policy. The second denies
+some paths, and the third swaps the allowed and the denied paths. Each denied path has therefore
+worked in the step before. As an exception, a node can always reach its own pods and external hosts.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,8 @@
 """``cilia docker serve``: the Docker network driver (docs/docker.md).
 
 Docker calls :mod:`.plugin` while a container starts and stops. :mod:`.reconciler` repairs whatever
-those calls missed, so the driver stores nothing. :mod:`.host` holds its routes and published ports.
+those calls missed, so the driver stores nothing. :mod:`.host` manages the containers' routes and
+published ports.
 """
 
 import argparse

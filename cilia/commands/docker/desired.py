@@ -1,4 +1,4 @@
-"""Translates Docker's options, labels and ports into an endpoint, or refuses them. No I/O."""
+"""Validates a Docker container's options, labels and ports, and derives its endpoint. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple

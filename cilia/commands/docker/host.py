@@ -1,4 +1,4 @@
-"""The driver's state on the Docker host: a route and the published ports of each container."""
+"""Manages each container's route and published ports on the host, for the Docker driver."""
 
 import asyncio
 import errno

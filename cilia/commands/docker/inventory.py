@@ -1,6 +1,7 @@
-"""Reads networks and containers from Docker, with calls that take no container's lock.
+"""Reads networks and containers from Docker's API, for Cilia's Docker network driver.
 
-Docker holds that lock while it waits for the driver, so inspecting the container would deadlock.
+Docker locks a container while it waits for the driver, so inspecting that container would deadlock.
+This module therefore uses only API calls that do not take the lock.
 """
 
 import asyncio

@@ -1,8 +1,9 @@
-"""Docker's remote network driver protocol (moby: libnetwork/docs/remote.md).
+"""Serves Docker's remote network driver protocol (moby: libnetwork/docs/remote.md).
 
-Docker needs the addresses in ``CreateEndpoint``, before it reveals the container. It lists the
-container in the network by the time of ``Join``, which therefore creates Cilia's endpoint. ``Join``
-returns once the policy is enforced. Docker then moves the device and starts the process.
+Docker first calls ``CreateEndpoint``, which must return IP addresses although the container is
+still unknown. When Docker calls ``Join``, the container can be looked up, so the driver creates
+Cilia's endpoint then. ``Join`` returns once policy is enforced. Docker then moves the network
+device into the container, and starts the container's process.
 """
 
 import os

@@ -1,7 +1,8 @@
 """Compares Docker's containers with the agents' endpoints, and repairs the differences.
 
-It reopens published ports after a restart of the driver, deletes the endpoints of containers that
-stopped meanwhile, connects containers that join by labels, and reports problems to an agent.
+After the network driver restarts, this module reopens published ports, and deletes the endpoints of
+containers that stopped meanwhile. It also connects containers that request an endpoint through
+their labels. It reports problems to an agent, so that ``cilia status`` shows them.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""Gives a container the node's resolver, by rewriting the resolv.conf that Docker created for it.
+"""Points a Docker container at its node's DNS resolver, by rewriting the container's resolv.conf.
 
 Docker has no call with which a network driver could choose a DNS server. It creates the file at
-each start, before it calls ``Join``, and leaves a modified file alone.
+each start, before it calls the driver's ``Join``, and leaves a modified file alone.
 """
 
 from pathlib import Path

@@ -1,8 +1,8 @@
-"""Starts the containers that Docker failed to restart because the driver or a node was not ready.
+"""Starts the containers that Docker failed to restart because Cilia was not ready yet.
 
-Docker restores containers before its API responds, which the driver needs. It tries only once,
-whatever the container's restart policy says. It may also try an agent before the container whose
-network the agent shares.
+The Docker daemon restarts containers before it serves its API. Cilia's network driver needs that
+API, so those restarts fail. Docker tries only once, whatever the restart policy says. An agent's
+container can also fail, if Docker starts it before the container whose network it shares.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Routes from the Docker host to its containers, for nodes that are containers themselves."""
+"""Adds routes from the Docker host to containers, when Cilia's nodes are themselves containers."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""Runs the network driver: its socket, and a reconciler round after each of Docker's events."""
+"""Runs the Docker network driver: serves its socket, and reconciles after each Docker event."""
 
 import argparse
 import asyncio

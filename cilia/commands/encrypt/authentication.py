@@ -1,4 +1,7 @@
-"""Finds the policies whose rules depend on encryption, before it is disabled."""
+"""Finds the policies that require authentication, before ``cilia encrypt disable`` proceeds.
+
+Without encryption, rules that require authentication allow no traffic between nodes.
+"""
 
 from collections.abc import Sequence
 from typing import Final

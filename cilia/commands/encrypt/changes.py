@@ -1,4 +1,4 @@
-"""``cilia encrypt enable``, ``disable``, ``rotate`` and ``skip``."""
+"""``cilia encrypt enable``, ``disable``, ``rotate`` and ``skip``: change WireGuard encryption."""
 
 import argparse
 

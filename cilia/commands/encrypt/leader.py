@@ -1,4 +1,7 @@
-"""Reads the encryption status from ipam's leader, and waits for a change to finish."""
+"""Reads the encryption status, and waits until all nodes have applied an encryption change.
+
+The status comes from the leader of the ipam component, which coordinates these changes.
+"""
 
 import asyncio
 from typing import Final

@@ -1,4 +1,4 @@
-"""``cilia encrypt status``: the cluster's plan, and the WireGuard devices of its nodes."""
+"""``cilia encrypt status``: shows the state of encryption, and each node's WireGuard devices."""
 
 import argparse
 import time

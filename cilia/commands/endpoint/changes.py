@@ -1,4 +1,4 @@
-"""``cilia endpoint create``, ``join``, ``relabel``, ``audit`` and ``delete``."""
+"""``cilia endpoint create``, ``join``, ``relabel``, ``audit`` and ``delete``: change endpoints."""
 
 import argparse
 import re

@@ -1,7 +1,7 @@
-"""``cilia endpoint list`` and ``get``: endpoints, with status from agents and from policy.
+"""``cilia endpoint list`` and ``get``: show endpoints and their status.
 
-If a component does not respond, its columns show ``unknown``. No status is requested for the pods
-of remote clusters.
+The status comes from the agents and the policy component. If a component does not respond, its
+columns show ``unknown``. No status is requested for the pods of remote clusters.
 """
 
 import argparse

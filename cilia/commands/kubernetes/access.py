@@ -1,4 +1,4 @@
-"""Gets an installation's NATS address, and the credentials in its admin Secret."""
+"""Gets the NATS address and the admin credentials of a Cilia installation on Kubernetes."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,8 +1,8 @@
-"""Replaces the certificate authorities of a Kubernetes installation, one step at a time.
+"""``cilia pki rotate --authority`` on Kubernetes: replaces the certificate authorities (CAs).
 
-A step changes the authorities' Secret and then replaces all of Cilia's pods. etcd reads its
-authorities only at startup, a new pod is certain to mount current Secrets, and no connection
-outlives the authority that admitted it.
+Each step updates the Secret that holds the CAs, and then replaces all of Cilia's pods. The pods are
+replaced because etcd reads its CAs only at startup, and only a new pod is certain to mount current
+Secrets. Replacing them also closes all connections that were authenticated with a removed CA.
 """
 
 import hashlib

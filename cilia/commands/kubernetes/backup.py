@@ -1,4 +1,8 @@
-"""Takes an etcd snapshot through an issuer's pod, which has the etcd admin's certificate."""
+"""``cilia backup`` on Kubernetes: downloads an etcd snapshot with ``kubectl exec``.
+
+The snapshot is taken in a cilia-nats pod, because Cilia's certificate issuer runs there and has the
+etcd admin's certificate.
+"""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The options and the Helm rollout that ``install`` and ``upgrade`` share."""
+"""Shared code of ``cilia install`` and ``cilia upgrade``: their options, and running Helm."""
 
 import argparse
 import json

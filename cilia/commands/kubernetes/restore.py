@@ -1,8 +1,9 @@
 """Restores a snapshot on all etcd members of a Kubernetes installation.
 
-A temporary pod on each node unpacks the snapshot, so etcd's own pods may be in any state. Only when
-all nodes have succeeded is the result named ``restored``. etcd's pods are then deleted, and their
-successors start from that directory (``files/prepare-etcd.sh`` in the chart).
+A temporary pod on each node unpacks the snapshot, so the restore works even if etcd's pods are
+down. Once all nodes have succeeded, the unpacked directory is renamed to ``restored``. etcd's pods
+are then deleted, and their successors start from that directory (``files/prepare-etcd.sh`` in the
+chart).
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Connects labelled containers as endpoints, each on the node that its labels name.
+"""Connects Docker or Podman containers as endpoints, if they have a label that names a node.
 
 Connecting is idempotent, so it is simply repeated for all running containers. No cleanup is needed,
 because the agent deletes an endpoint when its network namespace disappears.

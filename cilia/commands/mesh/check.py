@@ -1,4 +1,4 @@
-"""``cilia mesh check``: queries all clusters that the user can reach, and compares them."""
+"""``cilia mesh check``: finds mesh problems by comparing the state of all reachable clusters."""
 
 import argparse
 import asyncio

@@ -1,6 +1,6 @@
 """``cilia mesh connect`` and ``rotate``: connect two clusters, and renew their certificates.
 
-Each of the two clusters stores its own direction of the connection.
+A connection has two directions: each cluster stores how to read the state of the other.
 """
 
 import argparse

@@ -1,4 +1,7 @@
-"""``cilia mesh disconnect``: disconnects the local side even if the remote side is unreachable."""
+"""``cilia mesh disconnect``: removes the connection between two clusters.
+
+If the remote cluster is unreachable, only the local cluster removes its side of the connection.
+"""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""Finds the clusters of a mesh that disagree about encryption. No I/O."""
+"""Finds mesh clusters that do not encrypt although other clusters of the mesh do. No I/O."""
 
 from collections.abc import Iterator, Mapping
 

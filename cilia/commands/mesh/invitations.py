@@ -1,6 +1,7 @@
-"""``cilia mesh invite``: writes a file that sets up one direction of a connection.
+"""``cilia mesh invite``: writes a file with which another cluster can connect to this one.
 
-It is for administrators who have no credentials for each other's clusters.
+Each file sets up one direction of a mesh connection. The command is for administrators who have no
+credentials for each other's clusters.
 """
 
 import argparse

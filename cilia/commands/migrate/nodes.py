@@ -1,4 +1,4 @@
-"""Runs the cleanup on Kubernetes nodes, in one short-lived pod per node."""
+"""Runs ``cilia migrate cleanup`` on Kubernetes nodes, in one short-lived pod per node."""
 
 import argparse
 import json

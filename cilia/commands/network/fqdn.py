@@ -1,4 +1,4 @@
-"""``cilia fqdn``: lists the names that pods have looked up, with their addresses."""
+"""``cilia fqdn``: lists the DNS names that pods have looked up, with their addresses."""
 
 import argparse
 import asyncio

@@ -1,7 +1,8 @@
-"""Makes one change in both the policy and the loadbalancer component.
+"""Applies or deletes policies and Services together, for ``cilia apply`` and ``cilia delete``.
 
-The components share no transaction, so both check their part before either stores anything.
-Policies are applied first and deleted last, so that a failure leaves no Service without them.
+The policy component stores policies, and the loadbalancer component stores Services. They share no
+transaction, so both validate their objects before either stores anything. Policies are applied
+first and deleted last, so that a failure never leaves a Service without its policies.
 """
 
 import argparse

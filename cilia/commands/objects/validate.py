@@ -1,4 +1,4 @@
-"""``cilia validate``: checks files without a cluster."""
+"""``cilia validate``: checks manifest files for errors, without a cluster."""
 
 import argparse
 

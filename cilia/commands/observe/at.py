@@ -1,4 +1,4 @@
-"""``cilia at TIME``: shows past endpoints, identities, policies and verdicts from the history."""
+"""``cilia at TIME``: shows the endpoints, identities, policies and verdicts of a past time."""
 
 import argparse
 import time

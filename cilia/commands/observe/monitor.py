@@ -1,6 +1,7 @@
-"""``cilia monitor``: shows flow events, live or from the agents' buffers and hubble's history.
+"""``cilia monitor``: shows live or past flow events.
 
-The nodes apply the filters before they send flows.
+Past flows come from the agents' buffers and the hubble component's flow history. The nodes apply
+the filters before they send flows.
 """
 
 import argparse

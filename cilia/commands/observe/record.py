@@ -1,4 +1,4 @@
-"""Fetches distinct flows from the recorder."""
+"""Fetches the recorded flows from the recorder component, which counts each distinct flow."""
 
 import asyncio
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""``cilia ui``: forwards a port to hubble's web page, in a local cluster or on Kubernetes."""
+"""``cilia ui``: forwards a port to Cilia's web UI, in a local cluster or on Kubernetes."""
 
 import argparse
 import asyncio

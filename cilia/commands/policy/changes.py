@@ -1,4 +1,4 @@
-"""Submits policy changes, and reports their plan, revision and rollout to the nodes."""
+"""Submits policy changes, and prints what they change and when the nodes enforce them."""
 
 import argparse
 import asyncio

@@ -1,4 +1,7 @@
-"""``cilia policy edit``: opens a stored policy in an editor, and keeps the edits on failure."""
+"""``cilia policy edit``: opens a stored policy in an editor, and applies the result.
+
+If that fails, the edits are kept in a file.
+"""
 
 import argparse
 import asyncio

@@ -1,4 +1,7 @@
-"""Explains flows to Services. Policy is evaluated for each backend, on the backend's port."""
+"""Handles ``cilia policy explain`` when the destination is a Service.
+
+Policy is evaluated for each backend of the Service, on the backend's port.
+"""
 
 from collections.abc import Mapping
 from functools import partial

@@ -1,4 +1,4 @@
-"""Adds data from the source pod's DNS cache to a flow, so that ``toFQDNs`` can be explained.
+"""Reads the source pod's DNS cache, so that ``cilia policy explain`` can evaluate ``toFQDNs``.
 
 The cache gives the names of a destination address, and the addresses of a destination name.
 """

@@ -2,7 +2,8 @@
 
 It polls file fingerprints, which works on every file system and with the symlinks that Kubernetes
 uses to update mounted volumes. Changes are debounced, so that files saved together form one
-revision. Each policy is stored with its owner and file, so a restarted watcher recognises its own.
+revision. Each policy is stored with the watcher's ``--owner`` name and its file name, so a
+restarted watcher recognises the policies that it manages.
 """
 
 import argparse

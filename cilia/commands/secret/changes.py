@@ -1,4 +1,4 @@
-"""``cilia secret apply``, ``create`` and ``delete``."""
+"""``cilia secret apply``, ``create`` and ``delete``: change the secrets that policies refer to."""
 
 import argparse
 import os

@@ -1,4 +1,7 @@
-"""``cilia service``: Services, backends and pools. Files and revisions work as for policies."""
+"""``cilia service``: manages Services, their backends, and LoadBalancer address pools.
+
+Manifest files and the revision history work as in ``cilia policy``.
+"""
 
 from cilia.commands.arguments import Nouns, noun
 from cilia.commands.service import changes, history, pools, trace, views

@@ -1,4 +1,7 @@
-"""``cilia service apply``, ``delete`` and ``mark``: make changes and report their rollout."""
+"""``cilia service apply``, ``delete`` and ``mark``: change Services and their backends.
+
+With ``--wait``, the commands also report when the nodes have applied the change.
+"""
 
 import argparse
 import re

@@ -1,4 +1,7 @@
-"""Resolves a traced flow's source and destination, and the node that picks the backend. No I/O."""
+"""Resolves the client and the destination of ``cilia service trace``. No I/O.
+
+It also finds the node that would pick the backend for that client.
+"""
 
 import re
 from collections.abc import Iterable, Sequence

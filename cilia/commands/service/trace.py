@@ -1,4 +1,4 @@
-"""``cilia service trace``: the backend that a client's node would choose, and policy's verdict."""
+"""``cilia service trace``: shows which backend a client would get, and the policy verdict."""
 
 import argparse
 from collections.abc import Sequence

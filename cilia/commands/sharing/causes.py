@@ -1,7 +1,7 @@
 """Finds the reasons why a Service lacks backends of remote clusters. No I/O.
 
-A cluster exports only backends, not Services. If it shares none, the reason is known only to a user
-who can query that cluster too.
+A remote cluster exports its backends, but not its Service definitions. If it exports no backend,
+the reason can therefore be found only if the user has access to that cluster too.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,4 +1,7 @@
-"""Collects a sysdump's files with separate timeouts, so that a dead component blocks no other."""
+"""Collects the files of ``cilia sysdump``.
+
+Each file has its own timeout, so that an unresponsive component does not block the other files.
+"""
 
 import asyncio
 import io

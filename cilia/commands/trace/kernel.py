@@ -1,4 +1,7 @@
-"""Reads the version-dependent kernel details that the drop probe needs from the kernel's BTF."""
+"""Reads struct offsets and drop reasons from the kernel's BTF, for ``cilia trace``.
+
+The probe that traces packet drops needs both, and they differ between kernel versions.
+"""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,8 @@
 """In-memory devices, routes and addresses of a simulated node.
 
-The agent passes functions that block on RTNL or RCU to a worker thread. ``MemoryWorker`` runs a
-fake of each such function instead. Other functions, such as methods of fake maps, run unchanged.
+The agent uses a worker thread for functions that block in the kernel (on the RTNL lock or on RCU).
+``MemoryWorker`` runs a fake of each such function instead. Other functions, such as methods of fake
+maps, run unchanged.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The fake kernel that a simulated agent opens. Its maps, links and routes survive the agent.
+"""The fake kernel of one simulated node. Its maps, links and routes survive agent restarts.
 
 ::
 

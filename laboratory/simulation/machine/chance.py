@@ -1,7 +1,7 @@
 """Replaces the standard library's clocks and random generators while a simulation runs.
 
-Third-party libraries look the clocks up by name, so patching the modules is enough for them. Cilia
-takes clocks as parameters, whose defaults were bound when the functions were defined. Those
+Third-party libraries look the clocks up by name, so patching the modules is enough for them.
+Cilia's functions take clocks as default arguments, which such a patch does not reach. Those
 defaults are replaced once, by wrappers that use the simulation's clock whenever a simulation is
 running.
 """

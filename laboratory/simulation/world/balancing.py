@@ -1,4 +1,8 @@
-"""Compares the simulated nodes' Service maps with the model, without using the agent's code."""
+"""Checks that the simulated nodes' BPF maps contain the expected Services and backends.
+
+The expected state comes from the simulation's model, so the check does not rely on the agent's
+code.
+"""
 
 from collections.abc import Iterator, Mapping
 

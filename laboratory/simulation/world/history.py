@@ -1,4 +1,6 @@
-"""The text format of simulation scenarios: each line has a time in seconds, an act and arguments.
+"""The text format of simulation scenarios.
+
+Each line has a time in seconds, an *act* (a user action or a fault), and the act's arguments.
 
 ::
 

@@ -1,7 +1,8 @@
-"""Tracks the possible values of an object, such as a policy, under concurrent and failed requests.
+"""Tracks which values an object, such as a policy, may have during a simulation.
 
-A request that timed out may or may not have taken effect. However, it must not take effect after a
-later request has succeeded. The simulation's model uses one register per object.
+Several values are possible while requests are concurrent, or after a request has timed out. A
+request that timed out may or may not have taken effect. However, it must not take effect after a
+later request has succeeded. The simulation keeps one such record, a *register*, for each object.
 """
 
 from dataclasses import dataclass, field

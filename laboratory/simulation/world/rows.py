@@ -1,4 +1,4 @@
-"""Checks the address blocks and the operator's warnings in the simulated etcd after each write."""
+"""Checks the simulated etcd after each write: the nodes' pod CIDRs, and the operator's warnings."""
 
 from collections.abc import Callable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network

@@ -1,4 +1,7 @@
-"""Minimises a failing simulation scenario by removing steps: first halves, finally single lines."""
+"""Reduces a failing simulation scenario to the steps that are needed for the failure.
+
+It first tries to remove half of the steps, then smaller groups, and finally single steps.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
