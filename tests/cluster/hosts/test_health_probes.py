@@ -153,7 +153,10 @@ def test_a_firewall_that_sees_half_a_flow_is_noticed_although_pings_and_handshak
 
 def test_a_closed_node_port_alone_is_a_warning(cluster: LocalCluster, cilia: Shell) -> None:
     with partition(cluster, "node1", "node2", only="tcp dport 4241"):
-        assert cilia.until("status", "WARNING node2 to node1: no answer at a NodePort;").code == 0
+        assert (
+            cilia.until("status", "WARNING the path from node2 to node1 is impaired: no answer at a NodePort;").code
+            == 0
+        )
 
 
 def test_a_detached_uplink_program_shows_in_the_probes_and_as_a_failed_repair(

@@ -106,7 +106,7 @@ def test_bad_input_is_refused_before_connecting(cluster: FakeCluster, words: str
 def test_both_components_check_before_policies_and_then_services_are_stored(cluster: FakeCluster) -> None:
     run = cluster.run("--cluster", "k8s", "apply", "-f", "-", "-o", "json", text=MIXED)
     assert (run.json["policies"]["revision"], run.json["services"]["revision"]) == (7, 8)
-    assert "use kubectl" in run.err
+    assert "apply them with kubectl" in run.err
     order = [(each.subject.split(".")[1], each.message.dry_run) for each in cluster.requests]
     assert order == [("policy", True), ("loadbalancer", True), ("policy", False), ("loadbalancer", False)]
 

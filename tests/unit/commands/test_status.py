@@ -74,7 +74,7 @@ def test_a_node_that_is_not_ready_is_named_with_the_reason(well: FakeCluster, an
             {"loops": (LoopStatus(LoopName.DRIFT, 9, 0, 2, "gone"),)},
             "drift: repaired 2 external changes to kernel state",
         ),
-        ({"loops": (LoopStatus(LoopName.FLOWS, 0, 0, 42, "limit"),)}, "42 events were not shown: limit"),
+        ({"loops": (LoopStatus(LoopName.FLOWS, 0, 0, 42, "limit"),)}, "42 flow events were not shown: limit"),
         ({"loops": (LoopStatus(LoopName.FLOW_QUOTA, 9, 1, 0, "endpoint 7"),)}, "endpoint 7: at the conntrack quota"),
         ({"loops": (LoopStatus(LoopName.RECORDS, 9, 0, 2),)}, "2 damaged endpoint state files"),
     ],

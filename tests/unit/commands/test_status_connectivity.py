@@ -37,7 +37,11 @@ def agents(*rows: str) -> list[AgentStatus]:
     ("rows", "level", "said"),
     [
         ("-.? .-. ..-", "ok", "5 of 6 paths probed, 0 failing"),
-        ("-.t .-t ..-", "warning", "n1, n2 to n3: no answer by TCP; 6 of 6 paths probed, 2 failing"),
+        (
+            "-.t .-t ..-",
+            "warning",
+            "the path from n1, n2 to n3 is impaired: no answer by TCP; 6 of 6 paths probed, 2 failing",
+        ),
         ("-.X .-X XX-", "error", "n1, n2 can't reach n3: no answer at all; 6 of 6 paths probed, 4 failing"),
         ("-X. t-. t.-", "error", "n1 can't reach n2: no answer at all; 6 of 6 paths probed, 3 failing"),
     ],

@@ -52,7 +52,7 @@ def test_a_second_time_renews_certificates_keeps_timers_and_names_new_claims(mes
     first = held(mesh.east, "west")
     mesh.west.membership = replace(mesh.west.membership, pod_networks=("10.0.0.0/8",))
     run = mesh.east.run("mesh", "connect", "west", "--forget-after", "never")
-    assert "warning: west now has pods 10.0.0.0/8 instead of 10.2.0.0/16" in run.err
+    assert "warning: the configuration has changed: west now has pods 10.0.0.0/8 instead of 10.2.0.0/16" in run.err
     assert held(mesh.east, "west").serial != first.serial
     assert not is_revoked(first, mesh.west)
     remote = mesh.west.remotes["east"].remote

@@ -74,7 +74,7 @@ def test_the_node_that_decides_is_asked(cluster: FakeCluster, line: str, node: s
         ("shop/db 10.96.0.7:65536", "needs a port"),
         ("shop/db fd00:96::7:80", "expected a value such as"),
         ("shop/db dns:53/SCTP", "expected a value such as"),
-        ("shop/db peers", "is headless"),
+        ("shop/db peers", "is a headless Service"),
         ("shop/db [fd00:96::7]:80", "has no address in the same IP family"),
         ("shop/db shop/web --node node1", "shop/db is load-balanced on node2"),
         ("198.18.0.1 dns:dns", "has no frontend address that 198.18.0.1 can reach"),
@@ -96,7 +96,7 @@ def test_policy_judges_each_backend_at_its_own_port_and_a_denial_is_explained(cl
         ["10.244.0.2:8080", "web", "node1", "active", "300", "0", "75 %", "ALLOWED"],
         ["198.51.100.1:8443", "-", "-", "active", "100", "-", "25 %", "DENIED"],
         ["10.244.0.9:8080", "old", "node1", "maintenance", "100", "-", "0 %", "ALLOWED"],
-        ["skipped old: it is in maintenance"],
+        ["skipped backend old: it is in maintenance"],
         [],
         ["10.244.0.66 -> 198.51.100.1 8443/TCP: DENIED"],
     ]
@@ -126,7 +126,7 @@ def test_a_remote_backend_is_shown_with_its_cluster(cluster: FakeCluster) -> Non
     cluster.answers["node.node2.services-trace"] = replace(TRACED, backends=(remote, BACKENDS[2]))
     shown = trace(cluster, "shop/db shop/web").table
     assert [row[:2] for row in shown[5:7]] == [["10.244.0.2:8080", "(this)"], ["10.2.0.1:8080", "b"]]
-    assert ["skipped web of b: the service's affinity is local"] in shown
+    assert ["skipped backend web of b: the service's affinity is local"] in shown
 
 
 @pytest.mark.parametrize(("protocol", "causes"), [("UDP", []), ("TCP", ["port-missing"])])

@@ -101,7 +101,7 @@ def test_policies_are_read_from_files_beside_the_description(tmp_path: Path) -> 
         ({"pod": []}, "unknown field `pod`"),
         ({"pods": [{"name": "a"}, {"name": "a"}]}, "default/a is defined twice"),
         ({"probes": ["80/HTTP"]}, "must be a port/protocol"),
-        ({"probes": []}, "no probes"),
+        ({"probes": []}, "no ports to evaluate"),
         ({"mode": "sometimes"}, "sometimes"),
         ({"entities": ["moon"]}, "'moon'"),
         ({"pods": [{"name": "a", "addresses": ["10.0.0.300"]}]}, "10.0.0.300"),
