@@ -1,7 +1,9 @@
-"""Measures the BPF run time per packet under real traffic, using kernel.bpf_stats.
+"""Measures how long Cilia's BPF program takes per packet under real traffic (kernel.bpf_stats).
 
-The baseline is the minimal program (bpf/tests/minimal.c), attached in front of Cilia's on the same
-pods' links. It learns flows from Cilia's conntrack map, and passes unknown packets on to Cilia.
+For comparison, it also times a baseline program (bpf/tests/minimal.c), which only looks up a
+packet's flow and forwards the packet. The baseline is attached to the same pod interfaces, and runs
+before Cilia's program. It copies flows from Cilia's conntrack map, and leaves packets of unknown
+flows to Cilia's program.
 """
 
 import json

@@ -74,7 +74,9 @@ class RestoreDetector:
         for event in reversed(events):
             record = found.get(event.key)
             if record is not None and record.mod_revision < event.revision:
-                raise Restored(event.revision, f"etcd key {event.key} is back at revision {record.mod_revision}")
+                raise Restored(
+                    event.revision, f"etcd key {event.key} has reverted to the older revision {record.mod_revision}"
+                )
             if record is None and not event.removed and not await _was_there(etcd, event):
                 raise Restored(event.revision, f"etcd has no record that key {event.key} was written then")
             if record is not None or not event.removed:

@@ -1,4 +1,7 @@
-"""An aiohttp response that aborts an unfinished connection, so a hung server cannot hold it."""
+"""An aiohttp client response that drops its connection if it is closed before the body has ended.
+
+A normal TLS shutdown waits for the server, so a hung server would keep the client's socket open.
+"""
 
 import aiohttp
 

@@ -1,17 +1,18 @@
 """Shared framework of the control-plane components that keep state in etcd and publish it on NATS.
 
-=============  ==================================================================================
-config         settings common to these components
-resources      connections, which are opened first and closed last
-mirror         watches etcd, and handles a restore from a backup
-restore_lock   held by the replica that writes rows again after a restore
-survivors      rows that are written again after a restore
-vitals         checks the replica's connections to etcd and the bus
-cache          interface between the informer and a component's cache
-unreadable     skips values that this version cannot decode
-informer       the loop that applies etcd's changes to the cache and the tables
-history        revision history of the objects that users apply
-leadership     leader-only work: publishing, and other loops
-service        runs all loops of a replica under the supervisor
-=============  ==================================================================================
+Each replica of a component watches etcd and caches the state in memory. The replica that is elected
+leader publishes the state. The package has these modules:
+
+- ``config`` defines the settings that these components share.
+- ``resources`` opens a replica's connections at startup, and closes them at shutdown.
+- ``mirror`` watches etcd, and recovers when etcd is restored from a backup.
+- ``survivors`` writes live state, such as nodes and endpoints, back to etcd after a restore.
+- ``restore_lock`` ensures that only one replica at a time writes that state back.
+- ``vitals`` checks the replica's connections to etcd and NATS.
+- ``informer`` applies each change in etcd to the cache and to the published tables.
+- ``cache`` defines the interface that a component's cache must implement.
+- ``unreadable`` skips etcd values that this release cannot decode.
+- ``history`` keeps the earlier revisions of the objects that users apply.
+- ``leadership`` runs the tasks that only the leader performs, such as publishing.
+- ``service`` starts and supervises all tasks of a replica.
 """

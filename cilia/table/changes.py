@@ -1,8 +1,12 @@
-"""Queues the received changes of a replicated table for the one task that processes them.
+"""Buffers the table updates that a subscriber receives from NATS until it can process them.
 
-While that task is busy, changes to the same partition (*shard*) are merged, so the queue cannot
-outgrow the table. Shards that changed in one transaction are delivered together. Their updates are
-held until the publisher's next heartbeat confirms that all have arrived.
+A table is a set of records, such as all endpoints, and is divided into partitions (*shards*). One
+task reads the buffer. While that task is busy, updates to the same shard are merged, so the buffer
+cannot grow larger than the table.
+
+One transaction can change several shards, and the task should see those changes together. The
+buffer therefore holds them until the publisher's next heartbeat confirms that all were sent, or
+until a timeout expires.
 """
 
 import asyncio

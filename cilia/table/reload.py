@@ -1,4 +1,9 @@
-"""Prepares a full reload of a published table in small steps, so the switch is quick. No I/O."""
+"""Prepares the replacement of all records in a table that a component publishes on NATS.
+
+Rebuilding a large table in one go would block the event loop. This module therefore collects the
+new records and compares them with the old records in small steps. The publisher can then swap in
+the new records quickly. The module does no I/O.
+"""
 
 from collections.abc import Mapping
 from typing import Final, Generic, TypeVar

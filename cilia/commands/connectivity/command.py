@@ -123,7 +123,8 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
         watch_encryption(session, check.namespace, nodes) as encryption,
     ):
         note(
-            f"{len(check.ways)} paths between {', '.join(node.name for node in nodes)}, in namespace {check.namespace}"
+            f"testing {len(check.ways)} network paths on {', '.join(node.name for node in nodes)}, "
+            f"using temporary pods in namespace {check.namespace}"
         )
         async for step, found in check.run():
             results += found

@@ -76,7 +76,10 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia cluster status\n",
         aliases=("list", "get"),
     )
-    state.add_argument("--name", help="cluster name (default: --cluster, $CILIA_CLUSTER, or all)")
+    state.add_argument(
+        "--name",
+        help="cluster to show (default: the value of --cluster or $CILIA_CLUSTER; if neither is set, all clusters)",
+    )
     add_output(state, list[ProcessView])
     _add_verbs_of_processes(verbs)
     stop = command(verbs, "down", down, "stop a cluster and delete all its state", "  cilia cluster down --name two\n")

@@ -165,7 +165,8 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
         if previous is None or previous.remote.leave_seconds:
             raise BadInput(claims.name, f"{way.session.cluster} is not connected to {claims.name}")
         return Connect(previous.remote, way.invitation.credentials)
-    say(f"{claims.name}: {describe_claims(claims)}; exported at {','.join(way.invitation.endpoints)}")
+    endpoints = ",".join(way.invitation.endpoints)
+    say(f"cluster {claims.name}: {describe_claims(claims)}; other clusters read its state from {endpoints}")
     if previous and (changed := describe_difference(previous.remote.membership, claims)):
         warn(f"the configuration has changed: {claims.name} now has {changed}")
     timers = {field: getattr(previous.remote, field) for field in TIMERS} if previous else {}

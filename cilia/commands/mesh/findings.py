@@ -36,7 +36,12 @@ def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
             if name in members[ours]:
                 assert known is not None
                 if theirs and (changed := _changes(known, theirs)):
-                    yield Check(part, Level.ERROR, f"{name} now has {changed}; {advice} accepts the change")
+                    yield Check(
+                        part,
+                        Level.ERROR,
+                        f"the configuration of cluster {name} has changed since {ours} connected to it: "
+                        f"{name} now has {changed}; to accept the new configuration, run {advice}",
+                    )
             elif ours in members.get(name, ()):
                 yield Check(
                     part,

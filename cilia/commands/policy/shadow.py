@@ -49,7 +49,11 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy apply -f new.yaml --shadow\n  cilia policy shadow\n  cilia policy shadow shop/new\n"
         "  cilia policy shadow --follow\n  cilia policy promote shop/new --wait\n",
     )
-    shadow.add_argument("name", nargs="?", help=f"list the flows that this shadow policy would affect: {NAME}")
+    shadow.add_argument(
+        "name",
+        nargs="?",
+        help=f"name of a shadow policy, to list the flows that it would affect if enforced (format: {NAME})",
+    )
     shadow.add_argument(
         "--follow", action="store_true", help="keep printing the verdicts that shadow policies would give to live flows"
     )

@@ -1,12 +1,15 @@
-"""Reduces policy rules to the entries of the BPF policy map.
+"""Converts policy rules into entries of the BPF policy map, and omits overridden entries.
 
-An entry allows or denies a direction, protocol and port range (a :class:`Match`). Two matches
-either do not overlap, or the *broader* one contains the other.
+An entry allows or denies traffic by direction, protocol and port range (a :class:`Match`). Matches
+never overlap partly: if two overlap, the *broader* match contains the narrower match.
 
-The data plane looks up the most specific entry for the packet's peer, and the most specific entry
-for any peer. The one with higher precedence decides. A narrow allow would thus hide a broader deny,
-so an entry is omitted if a broader one has higher precedence. With equal precedence, the narrow
-entry is redundant (as in Cilium's pkg/policy/mapstate.go).
+The data plane does two lookups for a packet: among the entries for the peer's identity, and among
+the entries that apply to all peers. Each lookup returns only its most specific match. Of these two
+results, the entry with the higher precedence decides the verdict.
+
+For example, a lookup would find "allow TCP port 80" and miss "deny all TCP", although the deny must
+win. This module therefore omits an entry if a broader entry has higher precedence. If both have the
+same precedence, the narrower entry is redundant (as in Cilium's pkg/policy/mapstate.go).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

@@ -27,8 +27,8 @@ class ServicesUnknown(PolicyError):
 
     def __init__(self, rule: RulePath) -> None:
         super().__init__(
-            f"the verdict depends on toServices of {rule.policy} {rule.rule}: "
-            "past Services are not recorded, so the verdict cannot be computed"
+            f"cannot compute the past verdict: the policy rule {rule.policy} {rule.rule} uses toServices, "
+            "and Cilia does not record which Services existed at that time"
         )
 
 

@@ -1,7 +1,9 @@
-"""Reads and writes the cluster's current and desired WireGuard state (the *plan*) in etcd.
+"""Stores the cluster's WireGuard encryption state in etcd.
 
-It also checks that all nodes have published a new public key before the cluster relies on those
-keys.
+One record, the *plan*, contains both the current state and the desired state.
+
+When encryption is enabled or keys are rotated, each node must publish a new public key before other
+nodes can use it. This module also finds the nodes that have not published their new key yet.
 """
 
 import logging

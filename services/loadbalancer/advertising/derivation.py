@@ -1,8 +1,10 @@
-"""Keeps each node's L2 and BGP configuration, and the related status conditions, up to date.
+"""Computes what each node must advertise through L2 announcements and BGP.
 
-The results are the tables ``announcements`` and ``conditions``. When a node or Service changes,
-only one row is recomputed. When an L2 announcement policy or a BGP object changes, all nodes are
-recomputed.
+The results are two tables. ``announcements`` contains each node's L2 and BGP configuration.
+``conditions`` contains the Kubernetes-style status conditions that report on this configuration.
+
+Updates are incremental: a change to a node or Service normally recomputes only that node or
+Service. A change to an L2 announcement policy or a BGP object recomputes the records of all nodes.
 """
 
 from collections import Counter

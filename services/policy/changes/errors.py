@@ -1,15 +1,16 @@
-"""Errors that reject a policy change. When one is raised, nothing has been changed.
+"""Errors with which the policy component rejects a request to apply or delete policies.
 
-``Refused``
-    ``TooManyPolicies``, ``ChangeTooLarge``   the change does not fit into one etcd transaction
-    ``TooManyStored``                         there would be more policies than agents can receive
-    ``TooManyEntries``                        the change does not fit into a node's policy map
-    ``TooManyNames``                          name patterns do not fit into an automaton or a node
-    ``TooManyHttpRules``                      HTTP and TLS rules do not fit into an entry or a pod
-    ``NoSuchPolicies``                        a policy to delete does not exist
-    ``OwnedByOthers``                         a policy belongs to another owner
-    ``ChangedMeanwhile``                      the edit is based on an outdated version
-    ``PoliciesContended``                     concurrent requests changed the same policies
+A rejected request changes nothing. All of these errors are subclasses of ``Refused``:
+
+- ``TooManyPolicies``, ``ChangeTooLarge``: the request is too large for one etcd transaction.
+- ``TooManyStored``: the cluster would exceed its maximum number of policies.
+- ``TooManyEntries``: a node's BPF policy map would overflow.
+- ``TooManyNames``: the DNS name patterns are too many or too complex for a node to match.
+- ``TooManyHttpRules``: the HTTP and TLS rules are too large, or need too many Envoy listeners.
+- ``NoSuchPolicies``: the request deletes a policy that does not exist.
+- ``OwnedByOthers``: a policy is managed by another owner, such as Kubernetes.
+- ``ChangedMeanwhile``: a policy has changed since the client read it.
+- ``PoliciesContended``: concurrent requests kept changing the same policies.
 """
 
 from collections.abc import Sequence

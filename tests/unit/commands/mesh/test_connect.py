@@ -32,7 +32,7 @@ def is_revoked(holder: Holder, host: Member) -> bool:
 def test_each_gets_the_others_claims_and_a_certificate_of_the_others_authority(mesh: Mesh) -> None:
     run = mesh.east.run("mesh", "connect", "west", "--wait")
     assert run.code == 0
-    assert "west: id 2 of 8 bits; pods 10.2.0.0/16; nodes 172.31.0.0/16; routing native" in run.out
+    assert "cluster west: id 2 of 8 bits; pods 10.2.0.0/16; nodes 172.31.0.0/16; routing native" in run.out
     for guest, host in ((mesh.east, mesh.west), (mesh.west, mesh.east)):
         remote, holder = guest.remotes[host.cluster.name].remote, held(guest, host.cluster.name)
         assert (remote.membership, remote.endpoints) == (host.membership, host.endpoints)
@@ -145,10 +145,10 @@ def test_two_admins_connect_by_invitations_and_each_is_good_for_its_guest_and_ho
     assert "was created for cluster 'east', but this cluster is north" in accept(mesh.north)
     assert "comes from cluster 'west', not from north" in accept(mesh.east, "north")
     assert "not a valid invitation" in accept(mesh.east, text="{}")
-    assert accept(mesh.east).startswith("west: id 2 of 8 bits; pods 10.2.0.0/16")
+    assert accept(mesh.east).startswith("cluster west: id 2 of 8 bits; pods 10.2.0.0/16")
     assert (held(mesh.east, "west"), mesh.west.remotes) == (mesh.west.pki.peers()[Principal(Role.PEER, "east")], {})
     assert "west is already connected" in accept(mesh.east)
-    assert accept(mesh.east, "west").startswith("west: id 2")
+    assert accept(mesh.east, "west").startswith("cluster west: id 2")
 
 
 def test_a_cluster_of_kubernetes_signs_by_the_authority_in_its_secret(mesh: Mesh) -> None:

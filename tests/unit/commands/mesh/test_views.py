@@ -93,8 +93,14 @@ def test_claims_and_addresses_that_have_changed_are_named_and_so_are_their_confl
     full.west.endpoints = ("moved:1",)
     found = {part: detail for part, _, detail in faults(full)}
     assert found.keys() == {"east <- north", "west <- north", "east <- west", "north <- west", "north, west"}
-    assert found["east <- north"].startswith("north now has pods 10.2.0.0/17 instead of 10.3.0.0/16")
-    assert found["east <- west"].startswith("west now has its export endpoint at moved:1")
+    assert found["east <- north"].startswith(
+        "the configuration of cluster north has changed since east connected to it: "
+        "north now has pods 10.2.0.0/17 instead of 10.3.0.0/16"
+    )
+    assert found["east <- west"].startswith(
+        "the configuration of cluster west has changed since east connected to it: "
+        "west now has its export endpoint at moved:1"
+    )
     assert "10.2.0.0/17" in found["north, west"]
 
 
