@@ -92,7 +92,10 @@ async def measure_agents() -> list[Figure]:
 
 
 async def _with_agents(bus: Bus, url: str) -> list[Figure]:
-    nodes = [(await register(bus, f"n{number}", f"192.0.2.{number}")).incarnation for number in range(AGENTS)]
+    nodes = [
+        (await register(bus, f"n{number}", f"198.18.{number // 250}.{1 + number % 250}")).incarnation
+        for number in range(AGENTS)
+    ]
     place = "k8s:io.kubernetes.pod.namespace=bench"
     labels = ("k8s:spread=yes", place)
     await publish(bus, "n0", 2, nodes[0], "k8s:app=client", place)

@@ -21,7 +21,7 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.procfs import cpu_seconds, resident_bytes
 from laboratory.balancing.control import Services, text_of
 from laboratory.balancing.manifests import NAMESPACE
-from laboratory.wait import PATIENCE_SECONDS
+from laboratory.wait import PATIENCE_SECONDS, block_until
 
 BACKENDS: Final = 5
 AT_ONCE: Final = 1000
@@ -91,7 +91,8 @@ def _changes(cluster: LocalCluster, count: int) -> Iterator[Figure]:
         timings.append(apply(cluster, [each._replace(backends=each.backends[1:])]))
         time.sleep(PAUSE_SECONDS)
     with Map.open_pinned(cluster.layout.pins / "node1", maps.BACKENDS) as backends:
-        assert len(list(backends.keys())) == count * BACKENDS
+        # The agent deletes replaced backends in its next sweep, up to a second later.
+        block_until(lambda: len(list(backends.keys())) == count * BACKENDS)
     yield summarize("services.endpoint_changed.ms", "ms", [each.in_force for each in timings])
     yield summarize("services.endpoint_changed.storing.ms", "ms", [each.storing for each in timings])
     yield summarize("services.endpoint_changed.stored.ms", "ms", [each.in_force - each.storing for each in timings])
