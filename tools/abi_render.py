@@ -26,7 +26,7 @@ REMARK = "Generated from BTF by tools/abi.py (make abi); don't edit."
 
 def render_enums(enums: Iterable[Enum]) -> str:
     """Return the source of enums.py."""
-    parts = [f'"""Closed choices of the data plane. {REMARK}"""\n\nfrom enum import IntEnum\n']
+    parts = [f'"""The C enums of the data plane. {REMARK}"""\n\nfrom enum import IntEnum\n']
     for enum in enums:
         members = "\n".join(f"    {_member_name(enum, name)} = {value}" for name, value in enum.values)
         parts.append(f'class {class_name(enum.name)}(IntEnum):\n    """``enum {enum.name}``."""\n\n{members}\n')
@@ -157,7 +157,7 @@ def render_maps(maps: Iterable[MapDefinition]) -> str:
     body = "\n".join(lines)
     words = [word for word in ("MapLayout", "RingLayout") if f"{word}(" in body]
     head = (
-        f'"""Maps of the data plane; who writes and who reads them stands in bpf/maps.\n\n{REMARK}\n"""\n\n'
+        f'"""Layouts of the BPF maps. The headers in bpf/maps name their writers and readers.\n\n{REMARK}\n"""\n\n'
         "from typing import Final\n\nfrom cilia.abi import codec, structs\n"
         f"from cilia.abi.codec import {', '.join(words)}\nfrom cilia.abi.kinds import MapKind\n"
     )
@@ -196,7 +196,7 @@ def render_defaults(variables: Iterable[Variable]) -> str:
     """Return the source of defaults.py."""
     lines = [f"{one.name.upper()}: Final = {_default(one)}" for one in variables]
     lines += [f"{name}: Final = {value}" for name, value in RETIRED_DEFAULTS.items()]
-    head = f'"""Configuration of the data plane as long as nobody sets it (bpf/lib/base/config.h).\n\n{REMARK}\n"""\n'
+    head = f'"""Default values of the data plane settings (bpf/lib/base/config.h).\n\n{REMARK}\n"""\n'
     return f"{head}\nfrom typing import Final\n\n" + "\n".join(lines) + "\n"
 
 

@@ -1,4 +1,4 @@
-"""Configuration of the data plane as long as nobody sets it (bpf/lib/base/config.h).
+"""Default values of the data plane settings (bpf/lib/base/config.h).
 
 Generated from BTF by tools/abi.py (make abi); don't edit.
 """

@@ -1,4 +1,4 @@
-"""Closed choices of the data plane. Generated from BTF by tools/abi.py (make abi); don't edit."""
+"""The C enums of the data plane. Generated from BTF by tools/abi.py (make abi); don't edit."""
 
 from enum import IntEnum
 

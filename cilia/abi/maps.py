@@ -1,4 +1,4 @@
-"""Maps of the data plane; who writes and who reads them stands in bpf/maps.
+"""Layouts of the BPF maps. The headers in bpf/maps name their writers and readers.
 
 Generated from BTF by tools/abi.py (make abi); don't edit.
 """
