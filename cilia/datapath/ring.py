@@ -60,7 +60,7 @@ class RingBuffer(Descriptor):
         self._outcome = ffi.new("struct cilia_drained *")
         self._ring = lib.cilia_ring_open(fd, info.max_entries, record_size)
         if self._ring == ffi.NULL:
-            failure = KernelError(f"map {name}", ffi.errno)
+            failure = KernelError(f"mmap the ring buffer {name}", ffi.errno)
             self.close()
             raise failure
 

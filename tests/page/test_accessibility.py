@@ -52,7 +52,7 @@ def test_keys_alone_lead_from_a_filter_to_an_explanation_and_back(page: Page, li
         keys.press("Tab")
     keys.press("Enter")
     expect(details).to_be_focused()
-    expect(details).to_contain_text("Leaving shop/batch")
+    expect(details).to_contain_text("Egress of shop/batch")
     keys.press("Escape")
     expect(button(page, "shop/batch to shop/catalog, 80/TCP")).to_be_focused()
     expect(page.locator("tbody tr").nth(1)).to_be_visible()

@@ -46,6 +46,6 @@ def test_an_acknowledgement_of_what_is_not_in_force_is_noticed(monkeypatch: pyte
     async def at_once(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(BalancerSubsystem, "_wait_in_force", at_once)
+    monkeypatch.setattr(BalancerSubsystem, "_wait_programmed", at_once)
     monkeypatch.setattr(ServiceDirectory, "feed_services", lambda *_: None)
     assert "as None, not as one of" in failure_of("")

@@ -163,7 +163,7 @@ def test_a_map_of_another_kind_is_refused(producer: Producer, monkeypatch: pytes
 def test_a_ring_that_cannot_be_mapped_is_named() -> None:
     read, write = os.pipe()
     os.close(write)
-    with pytest.raises(KernelError, match="map events: EACCES"):
+    with pytest.raises(KernelError, match="mmap the ring buffer events: EACCES"):
         RingBuffer(read, record_size=RECORD_BYTES, limit=1, name="events")
 
 
