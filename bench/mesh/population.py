@@ -1,19 +1,20 @@
 """Generates a simulated cluster's nodes and pods, and the etcd rows that it exports to a mesh.
 
 The pods come from :mod:`bench.scale.population`. Cluster N numbers its nodes from 256 * N + 1,
-which puts its pods into 10.N.0.0/16 and its nodes into 172.16.N.0/24.
+which gives its pods a /16 of their own, and puts its nodes into 172.16.N.0/24.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from ipaddress import ip_network
 from typing import Final
 
 from msgspec.json import encode
 from msgspec.structs import replace
 
 from bench.scale.population import Growth, SimulatedPod, Size, pods_of
-from bench.scale.rows import Rows, endpoint_row, node_row
+from bench.scale.rows import Rows, block_of, endpoint_row, node_row
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.keys import ExportKeys
@@ -52,7 +53,8 @@ class Population:
     @property
     def membership(self) -> Membership:
         """The name, identity range, networks and routing mode that the cluster declares."""
-        return Membership(self.name, Numbering(self.id), (f"10.{self.id}.0.0/16",), ("172.16.0.0/16",), ROUTING)
+        pod_network = ip_network(block_of(self.nodes[0])).supernet(new_prefix=16)
+        return Membership(self.name, Numbering(self.id), (str(pod_network),), ("172.16.0.0/16",), ROUTING)
 
     @cached_property
     def pods(self) -> list[SimulatedPod]:
