@@ -478,8 +478,8 @@ class KubernetesConfig(Struct, frozen=True, kw_only=True):
     ``kubernetes.enabled``.
     """
     node_labels: tuple[str, ...] = ("topology.kubernetes.io/region", "node-role.kubernetes.io/*")
-    """Keys of the Node labels that policies can select, in addition to the zone. ``*`` matches any
-    text. Nodes that differ in one of these labels have different identities.
+    """Keys of the Node labels that are sent to the agents of other nodes, in addition to the zone.
+    ``*`` matches any text. Nodes that differ in one of these labels have different identities.
     """
     wait_seconds: float = 10.0
     """How long a new pod waits for its data from Kubernetes before the runtime gets an error, up to
