@@ -110,8 +110,10 @@ check: setup ## check style, types, layers, generated files, compatibility and v
 	$(PYTHON) -m tools.suites --check
 	$(PYTHON) -m tools.interface
 
-bench: setup ## run the benchmarks, and print their results
-	@for name in kvstore table identity datapath noisy_neighbour endpoint policy scale cli flows kubernetes mesh; do $(PYTHON) -m bench.$$name || exit 1; done
+bench: setup ## run the benchmarks, in over an hour, and generate docs/performance.md from the results
+	tools/bootstrap bgp browser dns http
+	@$(PYTHON) -m bench.performance.record
+	@$(PYTHON) -m bench.performance.pages
 
 proofs: setup ## demonstrate why Cilia does not use etcd3, bcc as its loader, or pyroute2 in the agent
 	@$(PYTHON) -m tools.proofs.etcd3

@@ -1,8 +1,7 @@
-"""Draw what bench.datapath measured: ``python -m bench.chart FIGURES.jsonl CHART.svg --note "when,
-on what"``.
+"""Draws the results of bench.datapath as an SVG chart. Bars are medians, and thin lines are ranges.
 
-``FIGURES.jsonl`` is what ``python -m bench.datapath --json`` printed. Bars are medians, the thin
-lines their spread.
+Run ``python -m bench.chart FIGURES.jsonl CHART.svg --note "hardware and kernel"``, where
+``FIGURES.jsonl`` is the output of ``python -m bench.datapath --json``.
 """
 
 import argparse
