@@ -16,6 +16,7 @@ from cilia.abi import maps
 from cilia.client.session import Session
 from cilia.contracts.loadbalancer import ApplyServices, ServicesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
+from cilia.contracts.services import AGENT_IDS
 from cilia.datapath.maps import Map
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.procfs import cpu_seconds, resident_bytes
@@ -92,7 +93,8 @@ def _changes(cluster: LocalCluster, count: int) -> Iterator[Figure]:
         time.sleep(PAUSE_SECONDS)
     with Map.open_pinned(cluster.layout.pins / "node1", maps.BACKENDS) as backends:
         # The agent deletes replaced backends in its next sweep, up to a second later.
-        block_until(lambda: len(list(backends.keys())) == count * BACKENDS)
+        # Its own health port also has a backend.
+        block_until(lambda: sum(key.service not in AGENT_IDS for key in list(backends.keys())) == count * BACKENDS)
     yield summarize("services.endpoint_changed.ms", "ms", [each.in_force for each in timings])
     yield summarize("services.endpoint_changed.storing.ms", "ms", [each.storing for each in timings])
     yield summarize("services.endpoint_changed.stored.ms", "ms", [each.in_force - each.storing for each in timings])
