@@ -33,7 +33,8 @@ _LOCAL_SCOPE: Final = {False: "a pod of this cluster", True: "an address in this
 def differ_from_selector(selector: Selector, end: Party, criterion: Criterion) -> tuple[Mismatch, ...]:
     """Return the reasons why a rule's subject or peer selector does not match a party."""
     found = [_unmet(item, end, criterion) for item in selector.requirements if not item.admits(end.peer.labels)]
-    if not reaches(selector, end.peer):
+    # A local pod would not match an entity such as world either, so the cluster is not the reason.
+    if not reaches(selector, end.peer) and not any(each.kind is MismatchKind.ENTITY for each in found):
         return (
             Mismatch(
                 criterion, MismatchKind.CLUSTER, _LOCAL_SCOPE[selector.is_by_address], f"cluster={end.peer.cluster}"

@@ -117,3 +117,8 @@ def test_the_examples_cases_hold_and_fail_without_its_policies() -> None:
     cases = str(EXAMPLES / "cases.yaml")
     assert record.run("test", cases, "--policies", str(EXAMPLES / "policies.yaml")).returncode == 0
     assert record.run("test", cases).returncode == 1
+
+
+def test_a_rule_for_the_world_does_not_claim_to_require_a_local_pod():
+    (near,) = explain(meshed(document(ingress=[{"fromEntities": ["world"]}])), "b/shop/web").ingress.nearest
+    assert [(each.kind, each.wanted) for each in near.mismatches] == [("entity", "world")]
