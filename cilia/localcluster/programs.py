@@ -16,8 +16,10 @@ PACKAGES: Final = {"etcd": "etcd-server", "nats-server": "nats-server", "ip": "i
 """Program -> its package in Debian and Ubuntu."""
 MIN_VERSIONS: Final = {"etcd": (3, 4), "nats-server": (2, 10)}
 _TRIXIE: Final = r"""  cd /etc/apt
-  echo 'deb http://deb.debian.org/debian trixie main' >>sources.list
-  printf '\nPackage: *\nPin: release n=trixie\nPin-Priority: 1\n' >>preferences
+  echo 'deb http://deb.debian.org/debian trixie main' \
+    >sources.list.d/trixie.list
+  printf 'Package: *\nPin: release n=trixie\nPin-Priority: 1\n' \
+    >preferences.d/trixie
   apt-get update
 """
 """Makes Debian 13's packages available on request only. Each line fits into 80 columns."""

@@ -155,7 +155,8 @@ def up(arguments: argparse.Namespace) -> None:
     )
     if other:
         join(cluster, lambda name: note(f"  {name}"))
-    note(f"cluster {name!r} is up, with {count(len(cluster.state.nodes), 'node')}; 'cilia status' shows its health")
+    nodes = count(len(cluster.state.nodes), "node")
+    note(f"cluster {name!r} is up, with {nodes}; check it with 'cilia --cluster {name} status'")
 
 
 def status(arguments: argparse.Namespace) -> int:
