@@ -34,7 +34,11 @@ def check_service(at: Field) -> Iterator[Result]:
         if text_at(port, "protocol") != "SCTP":
             ports.append(port.value)
         elif text_at(at, "spec", "clusterIP") != "None":
-            yield Support.UNSUPPORTED, f"port {child(port, 'port').value}/SCTP is not balanced", port
+            yield (
+                Support.UNSUPPORTED,
+                f"port {child(port, 'port').value}/SCTP is not load-balanced, because only TCP and UDP are supported",
+                port,
+            )
     given = mapping_at(at, "metadata", "annotations")
     texts = {key: "" if each.value is None else str(each.value) for key, each in given.items()}
     used = used_by_service(texts, uses_pools=kind == "LoadBalancer" and chosen in ("", *OUR_CLASSES))

@@ -6,7 +6,7 @@
     +-- BadObject          the object is invalid in this cluster
         +-- Taken          another object has the requested value
         +-- Missing        the object, or one that it refers to, does not exist
-        +-- NoRoom         addresses, ports or the nodes' map capacity are exhausted
+        +-- NoCapacity     addresses, ports or the nodes' map capacity are exhausted
 """
 
 from typing import ClassVar
@@ -37,7 +37,7 @@ class Missing(BadObject):
     code = ProblemCode.NOT_FOUND
 
 
-class NoRoom(BadObject):
+class NoCapacity(BadObject):
     """A limit is reached."""
 
     code = ProblemCode.EXHAUSTED

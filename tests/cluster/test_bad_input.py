@@ -120,7 +120,7 @@ COMMANDS = {
     ),
     "a cluster that doesn't run": (("--cluster", "atlantis", "status"), 2, "atlantis"),
     "an impossible name of a cluster": (("cluster", "up", "--name", "A b"), 2, "A b"),
-    "a cluster without nodes": (("cluster", "up", "--name", "none", "--nodes", "0"), 2, "nodes = 0"),
+    "a cluster without nodes": (("cluster", "up", "--name", "none", "--nodes", "0"), 2, "cannot start 0 nodes"),
     "a cluster that isn't there to end": (("cluster", "down", "--name", "atlantis"), 2, "atlantis"),
     "a bus that doesn't answer": (("--nats", "nats://127.0.0.1:9", "node", "list"), 3, "127.0.0.1:9"),
 }

@@ -6,7 +6,7 @@ from typing import Final
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
 from cilia.net.spans import address_at, family_of, number_of
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import BadObject, NoRoom, Taken
+from services.loadbalancer.errors import BadObject, NoCapacity, Taken
 from services.loadbalancer.state.catalog import pool_with
 from services.loadbalancer.state.records import Claim
 
@@ -57,12 +57,12 @@ def allocate_cluster_ip(draft: Draft, spec: ServiceSpec, family: int) -> str:
     """Return a free ClusterIP.
 
     Raises:
-        NoRoom: The ClusterIP range is exhausted.
+        NoCapacity: The ClusterIP range is exhausted.
     """
     span = draft.networks.cluster[family]
     number = draft.next_free(f"IPv{family}", span, draft.is_vacant, start=STATIC_BAND)
     if number is None:
-        raise NoRoom(spec.key, "spec.clusterIP", span, "has no free address (setting cluster_networks)")
+        raise NoCapacity(spec.key, "spec.clusterIP", span, "has no free address (setting cluster_networks)")
     return address_at(number)
 
 

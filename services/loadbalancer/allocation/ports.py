@@ -9,7 +9,7 @@ from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import NODE_PORTS, Service, ServicePort, ServiceType
 from cilia.net.spans import Span
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import NoRoom, Taken
+from services.loadbalancer.errors import NoCapacity, Taken
 from services.loadbalancer.state.records import NODES, Claim
 
 SPAN: Final = Span(NODE_PORTS[0], NODE_PORTS[-1])
@@ -42,7 +42,7 @@ def allocate_ports(draft: Draft, spec: ServiceSpec, service: Service) -> Service
     """Allocate a Service's missing node ports. TCP and UDP of the same port share one node port.
 
     Raises:
-        NoRoom: The NodePort range is exhausted.
+        NoCapacity: The NodePort range is exhausted.
     """
     ports, given = list(service.ports), dict[int, int]()
     for index, port in enumerate(ports):
@@ -80,5 +80,5 @@ def _free_port(draft: Draft, spec: ServiceSpec, field: str) -> int:
 
     number = draft.next_free(NODES, SPAN, is_free, start=len(NODE_PORTS) // 2)
     if number is None:
-        raise NoRoom(spec.key, field, f"{SPAN.first}-{SPAN.last}", "has no free port")
+        raise NoCapacity(spec.key, field, f"{SPAN.first}-{SPAN.last}", "has no free port")
     return number

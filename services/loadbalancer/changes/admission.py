@@ -10,7 +10,7 @@ from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import MAX_BACKENDS
 from cilia.net.spans import family_of
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.errors import NoRoom
+from services.loadbalancer.errors import NoCapacity
 from services.loadbalancer.state.catalog import Catalog, key_of, service_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
@@ -27,7 +27,7 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
     """Forecast the maps' usage. A change that needs no additional entries is always admitted.
 
     Raises:
-        NoRoom: A map would be too full, or a Service would have too many backends.
+        NoCapacity: A map would be too full, or a Service would have too many backends.
     """
     slices, total = _slices_after(cache.catalog, changed), cache.tables.demand
     demands: dict[str, Demand] = {}
@@ -43,7 +43,7 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
                 yield
             demands[name] = demand_of(held.service, targets)
             if (largest := max(counts.values(), default=0)) > MAX_BACKENDS and demands[name] > before:
-                raise NoRoom(
+                raise NoCapacity(
                     spec.key, "spec", largest, f"backends in one IP family exceed the limit of {MAX_BACKENDS:,}"
                 )
         total = exchange(total, before, demands[name])
@@ -65,7 +65,7 @@ def _check_capacity(index: int, entries: int, changed: Mapping[str, Demand], kno
             f"entries of {layout.name} are needed, plus {spare:,} for updates; "
             f"this BPF map holds only {layout.max_entries:,} on each node"
         )
-        raise NoRoom(key_of(largest), "spec", entries, reason)
+        raise NoCapacity(key_of(largest), "spec", entries, reason)
 
 
 def _slices_after(catalog: Catalog, changed: Mapping[str, AnySpec | None]) -> dict[str, dict[str, SliceSpec]]:

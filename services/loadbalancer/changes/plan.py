@@ -20,7 +20,7 @@ from services.loadbalancer.changes.admission import admit
 from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import Missing, NoRoom
+from services.loadbalancer.errors import Missing, NoCapacity
 from services.loadbalancer.state.catalog import Catalog, service_of
 from services.loadbalancer.state.records import OwnKeys
 from services.loadbalancer.tables.cache import Cache
@@ -62,7 +62,7 @@ def plan_objects(
     changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
-        raise NoRoom("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")
+        raise NoCapacity("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")
     changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
     specs = {key: new.spec if new else None for key, new in changed.items()}
     draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)

@@ -1,12 +1,13 @@
 """Tests that the mesh benchmark's simulated clusters do not conflict and export realistic data."""
 
+from ipaddress import ip_address, ip_network
 from itertools import islice
 
 import msgspec
 
 from bench.mesh.population import Population, routed_node
 from bench.scale.population import Size
-from bench.scale.rows import rows_of_pods
+from bench.scale.rows import address_of, rows_of_pods
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Record, Reset
@@ -22,7 +23,7 @@ SIZE = Size(3, 60)
 def test_an_export_is_what_the_mesh_service_makes_of_such_a_cluster() -> None:
     population = Population(7, SIZE)
     keys, encode = Keys(population.name), msgspec.json.encode
-    rows = {keys.numbering: encode(population.membership.numbering), keys.pool("p"): encode(Pool("10.7.0.0/16", 24))}
+    rows = {keys.numbering: encode(population.membership.numbering), keys.pool("p"): encode(Pool("10.8.0.0/16", 24))}
     rows |= {keys.node(node.name): encode(node) for node in map(routed_node, population.nodes)}
     rows |= rows_of_pods(keys, population.pods)
     cache = MeshCache(keys, Config(cluster=population.name))
@@ -48,3 +49,11 @@ def test_changes_are_of_pods_nodes_and_identities_and_each_is_news() -> None:
         "identities",
         "endpoints",
     }
+
+
+def test_each_of_51_clusters_has_its_pods_in_a_network_of_its_own():
+    clusters = [Population(number, Size(2, 20)) for number in range(1, 52)]
+    networks = [ip_network(each.membership.pod_networks[0]) for each in clusters]
+    assert len(set(networks)) == len(clusters)
+    for cluster, network in zip(clusters, networks, strict=True):
+        assert all(ip_address(address_of(pod)) in network for pod in cluster.pods)

@@ -61,7 +61,7 @@ WRONG_USAGE = [
     (("node", "list", "-o", "xml"), "'xml'"),
     (("cluster", "up", "--nodes", "many"), "'many'"),
     (("cluster", "up", "--nodes", "0"), "cannot start 0 nodes: a local cluster must have 1 to 200 nodes"),
-    (("cluster", "up", "--nodes", "201"), "nodes = 201"),
+    (("cluster", "up", "--nodes", "201"), "cannot start 201 nodes"),
     (("cluster", "up", "--replicas", "0"), "cannot start 0 replicas: each component must have 1 to 5 replicas"),
     (("cluster", "up", "--name", "Shop"), "cluster name 'Shop'"),
     (("cluster", "up", "--name", "../etc"), "cluster name '../etc'"),

@@ -195,7 +195,7 @@ def test_values_that_a_replica_cannot_read_are_an_error_that_names_them() -> Non
     [
         (OFF, None, "OK", "off"),
         (ON, replace(NODE, implementation="wireguard-go"), "OK", "on for pod traffic; wireguard-go on node1, node2"),
-        (ON, None, "DEGRADED", "step strict: node1 at off"),
+        (ON, None, "DEGRADED", "step strict, but some nodes are not: node1 at off"),
         (ON, replace(NODE, waiting="port in use"), "WARNING", "node1 (port in use)"),
         (replace(ON, warnings=("west does not encrypt",)), NODE, "WARNING", "west does not encrypt"),
         (STUCK, None, "WARNING", "waiting for node2 (no WireGuard)"),

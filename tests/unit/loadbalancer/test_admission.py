@@ -13,7 +13,7 @@ from services.agent.balancer.directory import ServiceView
 from services.agent.balancer.eligibility import Place
 from services.agent.balancer.entries import LAYOUTS, parts_of
 from services.loadbalancer.changes import admission, plan
-from services.loadbalancer.errors import NoRoom
+from services.loadbalancer.errors import NoCapacity
 from services.loadbalancer.tables.demand import MAPS
 from tests.unit.loadbalancer.world import World, endpoint_slice, service
 
@@ -55,14 +55,14 @@ def test_maglevs_tables_count_before_there_are_backends(world: World) -> None:
     largest = MAGLEV | {"service.cilia.io/maglev-table-size": "131071"}
     ports = [{"name": f"p{number}", "port": number} for number in range(1, 101)]
     world.apply(*(service(name, largest, ports=ports) for name in "abc"))
-    with pytest.raises(NoRoom, match="Service/shop/d: 117200 entries of cilia_maglev"):
+    with pytest.raises(NoCapacity, match="Service/shop/d: 117200 entries of cilia_maglev"):
         world.apply(service("small"), service("d", largest, ports=ports))
 
 
 @pytest.mark.usefixtures("small_maps")
 def test_an_eighth_stays_free(world: World) -> None:
     world.apply(*(service(f"s{number}") for number in range(7)))
-    with pytest.raises(NoRoom, match="16 entries of cilia_frontends"):
+    with pytest.raises(NoCapacity, match="16 entries of cilia_frontends"):
         world.apply(service())
 
 
@@ -70,7 +70,7 @@ def test_an_eighth_stays_free(world: World) -> None:
 def test_the_largest_service_has_room_beside_its_successor(world: World) -> None:
     world.apply(service(), endpoint_slice(*addresses(7)))
     world.apply(endpoint_slice(*addresses(8)))
-    with pytest.raises(NoRoom, match="9 entries of cilia_backends are needed, plus 8 for updates"):
+    with pytest.raises(NoCapacity, match="9 entries of cilia_backends are needed, plus 8 for updates"):
         world.apply(service("other", backends=addresses(1)))
 
 
@@ -86,12 +86,12 @@ def test_maps_that_pods_have_filled_can_be_emptied(world: World) -> None:
 def test_a_service_has_only_so_many_backends(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "MAX_BACKENDS", 3)
     world.apply(service(backends=addresses(3)))
-    with pytest.raises(NoRoom, match="4 backends in one IP family"):
+    with pytest.raises(NoCapacity, match="4 backends in one IP family"):
         world.apply(endpoint_slice("198.51.100.99"))
 
 
 def test_slices_of_no_service_are_bounded_too(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "MAX_OBJECTS", 1)
     world.apply(endpoint_slice())
-    with pytest.raises(NoRoom, match="2 objects would be stored"):
+    with pytest.raises(NoCapacity, match="2 objects would be stored"):
         world.apply(endpoint_slice(name="more"))

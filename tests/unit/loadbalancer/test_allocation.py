@@ -11,7 +11,7 @@ from cilia.errors import BadConfig
 from cilia.net.spans import Span, family_of
 from services.loadbalancer.allocation import ports
 from services.loadbalancer.config import Config
-from services.loadbalancer.errors import BadObject, NoRoom
+from services.loadbalancer.errors import BadObject, NoCapacity
 from tests.unit.loadbalancer.world import KEYS, World, balancer, pool, service
 
 
@@ -123,7 +123,7 @@ def test_a_service_that_shrinks_gives_back(world: World) -> None:
 def test_cluster_ips_run_out_and_come_round() -> None:
     world = World(cluster_networks=("10.96.0.0/30",))
     world.apply(service("a"), service("b"))
-    with pytest.raises(NoRoom, match=r"10.96.0.1-10.96.0.2 has no free address"):
+    with pytest.raises(NoCapacity, match=r"10.96.0.1-10.96.0.2 has no free address"):
         world.apply(service("c"))
     world.delete("b")
     world.apply(service("c"))
@@ -133,7 +133,7 @@ def test_cluster_ips_run_out_and_come_round() -> None:
 def test_node_ports_run_out(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ports, "SPAN", Span(30_000, 30_001))
     world.apply(service("a", type="NodePort"), service("b", ports=[{"port": 1, "hostPort": 30_000, "protocol": "UDP"}]))
-    with pytest.raises(NoRoom, match="30000-30001 has no free port"):
+    with pytest.raises(NoCapacity, match="30000-30001 has no free port"):
         world.apply(service("c", type="NodePort"))
 
 

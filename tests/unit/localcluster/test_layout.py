@@ -58,14 +58,14 @@ def test_nodes_are_numbered_from_one() -> None:
 
 @pytest.mark.parametrize("count", [-1, 0, MAX_NODES + 1])
 def test_a_number_of_nodes_out_of_range_is_refused(count: int) -> None:
-    with pytest.raises(BadNodeCount, match=f"nodes = {count}"):
+    with pytest.raises(BadNodeCount, match=f"cannot start {count} nodes"):
         node_names(count)
 
 
 @pytest.mark.parametrize("replicas", [0, 6])
 def test_a_number_of_replicas_out_of_range_is_refused(replicas: int) -> None:
     check_replicas(1)
-    with pytest.raises(BadReplicaCount, match=f"replicas = {replicas}"):
+    with pytest.raises(BadReplicaCount, match=f"cannot start {replicas} replicas"):
         check_replicas(replicas)
 
 

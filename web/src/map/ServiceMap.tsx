@@ -108,7 +108,7 @@ function Scene({ graph, layout, address, nowMs }: { graph: Graph; layout: Layout
                 edge={edge}
                 route={route}
                 nowMs={nowMs}
-                isRoomy={layout.isRoomy}
+                isLarge={layout.isLarge}
                 emphasis={emphasis(edge)}
                 onPress={() => go({ from: edge.source, to: edge.target })}
               />

@@ -32,7 +32,7 @@ export interface Layout {
   width: number;
   height: number;
   /** Whether cards have space for an icon, and arrows for a text label. */
-  isRoomy: boolean;
+  isLarge: boolean;
   cards: Map<string, Box>;
   groups: Map<string, Box>;
   routes: Map<string, Route>;

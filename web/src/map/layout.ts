@@ -56,7 +56,7 @@ function layOutLayers({ cards, edges, isUpright }: Shape): Layout {
   return {
     width: graph.graph().width,
     height: graph.graph().height,
-    isRoomy: size === CARD,
+    isLarge: size === CARD,
     cards: boxes,
     groups,
     routes,

@@ -27,5 +27,5 @@ export function layOutRing({ cards, edges, isUpright }: Shape): Layout {
     };
   }
   const routes = new Map(edges.map(([id, source, target]) => [id, route(source, target)]));
-  return { width, height, isRoomy: false, cards: boxes, groups: new Map(), routes };
+  return { width, height, isLarge: false, cards: boxes, groups: new Map(), routes };
 }

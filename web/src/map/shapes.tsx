@@ -103,7 +103,7 @@ export function CardShape(props: {
 export function Wire(props: {
   edge: Edge;
   route: Route;
-  isRoomy: boolean;
+  isLarge: boolean;
   emphasis: string;
   nowMs: number;
   onPress: () => void;
@@ -112,7 +112,7 @@ export function Wire(props: {
   const worst = edge.links.filter((link) => link.verdict === edge.verdict);
   const isMixed = worst.length < edge.links.length;
   const text = isMixed ? `${worst.length} of ${edge.links.length}` : namePorts(new Set(worst.map((link) => link.port)));
-  const tag = props.isRoomy ? LABEL : { width: 18, height: 18 };
+  const tag = props.isLarge ? LABEL : { width: 18, height: 18 };
   const active = edge.links.filter((link) => !isIdle(link, props.nowMs));
   const best = (active.at(-1) ?? edge.links.at(-1)!).verdict;
   const fading = !active.length ? "idle" : active[0]!.verdict !== edge.verdict ? "idle-label" : "";
@@ -125,7 +125,7 @@ export function Wire(props: {
       <path class={`stroke ${best}`} d={route.path} stroke-width={width} marker-end={`url(#${best})`} />
       <rect x={route.label.x - tag.width / 2} y={route.label.y - tag.height / 2} {...tag} rx={10} />
       <text x={route.label.x} y={route.label.y + 4}>
-        {props.isRoomy ? text : SIGNS[edge.verdict]}
+        {props.isLarge ? text : SIGNS[edge.verdict]}
       </text>
     </g>
   );

@@ -129,8 +129,8 @@ async def test_a_look_that_the_kernel_refuses_is_said_and_the_others_go_on(caplo
 
     await DriftLoop({"ipcache": refused, "programs": no_device, "endpoints": fine}, reporter, seconds=5.0).look()
     assert seen == ["fine"]
-    assert "failed to check the ipcache for drift" in caplog.text
-    assert "failed to check the programs for drift" in caplog.text
+    assert "failed to check the ipcache for external changes" in caplog.text
+    assert "failed to check the programs for external changes" in caplog.text
 
 
 @pytest.mark.parametrize(

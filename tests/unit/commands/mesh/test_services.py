@@ -73,7 +73,7 @@ def web(annotations: dict[str, str] | None = None, **spec: Any) -> dict[str, Any
 TWO_PORTS = [{"name": "tcp", "port": 80}, {"name": "admin", "port": 81}]
 CASES: list[tuple[str, str, Callable[[Pair], object]]] = [
     ("port-mismatch", "'tcp'/TCP, only for (unnamed)/TCP", lambda p: p.share(ports=(("", 6, 80),))),
-    ("port-mismatch", "but for 'tcp'/UDP", lambda p: p.share(ports=(("tcp", 17, 80),))),
+    ("port-mismatch", "only for 'tcp'/UDP", lambda p: p.share(ports=(("tcp", 17, 80),))),
     ("port-mismatch", r"xxx'/TCP", lambda p: p.share(ports=(("\x1b" + "x" * 9999, 6, 80),))),
     ("port-missing", "'admin'/TCP", lambda p: p.share().east.apply(web(ports=TWO_PORTS))),
     ("family-mismatch", "no IPv4 backend", lambda p: p.share("fd00:2::1")),

@@ -43,7 +43,7 @@ def test_empty_rules_are_a_plain_allow_with_a_warning(rules: Json) -> None:
     [
         (fqdns(".a.test"), "write **.a.test"),
         ({"toPorts": [dns("a..test")]}, "dns[0].matchPattern: 'a..test' never matches"),
-        (fqdns("a" * 64), "a label 63"),
+        (fqdns("a" * 64), "each label at most 63"),
         (fqdns("a." * 127 + "a"), "253 characters"),
         (fqdns("192.0.2.1"), "use toCIDR"),
         (fqdns("a") | {"toPorts": [dns(port="https")]}, "use its number"),

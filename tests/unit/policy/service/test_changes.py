@@ -47,7 +47,7 @@ async def test_nothing_is_stored_when_others_win_time_and_again() -> None:
         etcd.set(KEYS.policy(key("a")), msgspec.json.encode(row("a", str(etcd.revision))))
 
     etcd.before_txn += [win] * (2 * ATTEMPTS)
-    with pytest.raises(Refused, match=rf"busy.*other changes {ATTEMPTS} times"):
+    with pytest.raises(Refused, match=rf"busy.*other changes of the same policies {ATTEMPTS} times"):
         await store.apply([row("a")])
 
 
