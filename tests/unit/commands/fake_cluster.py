@@ -7,11 +7,16 @@ import sys
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import cache
+from importlib import import_module
+from pkgutil import walk_packages
+from types import ModuleType
 from typing import Any
 
 import msgspec
 import pytest
 
+from cilia import commands
 from cilia.bus import Bus
 from cilia.bus.client import BusCounters
 from cilia.bus.refusals import Refusals
@@ -69,6 +74,21 @@ def run_command(
     printed = capsys.readouterr()
     check_result(words, printed.out)
     return Run(code, printed.out, printed.err)
+
+
+@cache
+def _modules_with_open_session() -> list[ModuleType]:
+    modules = (import_module(each.name) for each in walk_packages(commands.__path__, "cilia.commands."))
+    return [module for module in modules if hasattr(module, "open_session")]
+
+
+def replace_open_session(monkeypatch: pytest.MonkeyPatch, fake: Callable[..., Any]) -> None:
+    """Replace ``open_session`` in all commands.
+
+    They are imported first, because a module that is loaded during the test would keep the fake.
+    """
+    for module in _modules_with_open_session():
+        monkeypatch.setattr(module, "open_session", fake)
 
 
 @dataclass(frozen=True)
@@ -207,8 +227,7 @@ class FakeCluster:
     connected: bool = True
 
     def __post_init__(self) -> None:
-        for module in ("session", "policy.recorded", "policy.edit", "admin.running_builds", "status.command"):
-            self.monkeypatch.setattr(f"cilia.commands.{module}.open_session", self._open)
+        replace_open_session(self.monkeypatch, self._open)
         self.monkeypatch.setattr("asyncio.events.new_event_loop", FakeTimeLoop)
         self.monkeypatch.delenv("CILIA_CLUSTER", raising=False)
 

@@ -6,6 +6,7 @@ import pytest
 
 from cilia.client.session import Session
 from cilia.contracts.encryption import Phase
+from tests.unit.commands.fake_cluster import replace_open_session
 from tests.unit.ipam.encryption.rig import running
 
 
@@ -20,7 +21,7 @@ def run(cluster, monkeypatch):
                 await rig.change(phase)
                 yield Session(rig.broker.bus(), "test")
 
-        monkeypatch.setattr("cilia.commands.session.open_session", open_session)
+        replace_open_session(monkeypatch, open_session)
         return cluster.run("encrypt", *line.split())
 
     return run_from

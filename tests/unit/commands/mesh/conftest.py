@@ -17,7 +17,7 @@ from cilia.contracts.mesh_service import Connect, Counts, Disconnect, MeshReport
 from cilia.contracts.messages import Empty
 from cilia.localcluster.credentials import make_credentials
 from cilia.pki.directory import PkiDirectory
-from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeBus, FakeCluster, FakeSession, Run
+from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeBus, FakeCluster, FakeSession, Run, replace_open_session
 
 
 class Member:
@@ -92,8 +92,7 @@ def mesh(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tm
         session.credentials = member.pki.path / "admin.ann" if member.has_tls else None
         yield session
 
-    for module in ("session", "contexts", "policy.clusters"):
-        monkeypatch.setattr(f"cilia.commands.{module}.open_session", open_session)
+    replace_open_session(monkeypatch, open_session)
     contexts = tmp_path / "contexts.toml"
     contexts.write_text("".join(f'[{name}]\nnats = "nats://{name}"\npki = "{name}"\n' for name in members))
     monkeypatch.setenv("CILIA_CONTEXTS", str(contexts))
