@@ -80,8 +80,8 @@ def pytest_collection_modifyitems(items):
 def pytest_runtest_makereport(item):
     """Add the cluster's latest drops to a failed test's report, to explain a rare lost packet."""
     report = yield
-    cluster = item.funcargs.get("cluster") if report.failed and report.when == "call" else None
-    if isinstance(cluster, LocalCluster):
+    cluster = item.funcargs.get("cluster") or item.funcargs.get("shared_cluster")
+    if report.failed and report.when == "call" and isinstance(cluster, LocalCluster):
         command = f"--cluster {cluster.layout.name} observe --verdict DROPPED --last 15"
         try:
             run = run_cilia(*command.split(), timeout_seconds=15)

@@ -113,7 +113,9 @@ static __always_inline int check_destination(struct __sk_buff *ctx, const struct
 	if (packet->hook == HOOK_FROM_POD && !packet->is_known && !packet->translation &&
 	    is_external_identity(destination->identity) && is_service_address(&packet->destination))
 		return -DROP_NO_FRONTEND;
-	if (packet->hook == HOOK_FROM_OVERLAY)
+	/* A NAT mapping outlives its pod. The stack would route its replies out again.
+	 */
+	if (packet->hook == HOOK_FROM_OVERLAY || packet->hook == HOOK_FROM_UPLINK)
 		return is_here ? 0 : -DROP_NO_ENDPOINT;
 	if (is_strict && is_external_identity(destination->identity) &&
 	    encrypted_kind_of(&packet->destination) == ENCRYPTED_PODS)

@@ -133,7 +133,7 @@ class Routes:
 
     Args:
         dead_end: Device that drops packets to the unused addresses of this node's own blocks, so
-            that they do not return to the router that sent them; 0: these blocks get no route.
+            that they do not take the default route, or loop; 0: these blocks get no route.
     """
 
     def __init__(self, node: NodeName, way: Way, dead_end: int = 0) -> None:
@@ -182,6 +182,11 @@ class Routes:
         """Recompute all routes, after the routing mode or its inputs have changed."""
         for block in (*self._holders, *self._abroad):
             self._update(block)
+
+    def count_remote(self) -> int:
+        """Return the number of routes without those of this node's own blocks."""
+        own = _blocks(self._nodes.get(self._node)) if self._dead_end else ()
+        return len(self.desired) - sum(self._holders.newest(block) == self._node for block in own)
 
     def take_changes(self) -> dict[Network, Route | None]:
         """Return the routes that changed since the last call. None marks a removed route."""

@@ -85,6 +85,10 @@ class RouteReconciler(Reconciler[Network, Route]):
         self._routes.feed(upserts, removes)
         self.wake()
 
+    def count_remote(self) -> int:
+        """Return the number of desired routes to other nodes' pods."""
+        return self._routes.count_remote()
+
     def is_harmless(self, notice: bytes) -> bool:
         """Return True if a deleted route is not desired, such as that of a removed node or pod."""
         return noticed_network(notice) not in self._routes.desired
@@ -155,8 +159,10 @@ def routes_for(config: Config, devices: Callable[[], NodeDevices], gateways: dic
     if config.native_fallback is NativeFallback.ROUTES:
         return Routes(config.node, FallbackWay(direct, lambda: devices().subnets), devices().net)
     if config.native_fallback is NativeFallback.TUNNEL:
-        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets, tunnel))
-    return Routes(config.node, direct if config.routing is RoutingMode.NATIVE else tunnel)
+        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets, tunnel), devices().net)
+    if config.routing is RoutingMode.NATIVE:
+        return Routes(config.node, direct, devices().net)
+    return Routes(config.node, tunnel)
 
 
 def _in_words(route: Route) -> str:

@@ -101,7 +101,7 @@ class RouteSubsystem(Subsystem):
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of the routes."""
         routes = self.reconciler
-        yield LoopStatus(LoopName.ROUTES, routes.desired, routes.pending, routes.failures, routes.last_error)
+        yield LoopStatus(LoopName.ROUTES, routes.count_remote(), routes.pending, routes.failures, routes.last_error)
 
     def errors(self) -> Iterable[str]:
         """Return why routes are missing."""
@@ -113,5 +113,5 @@ class RouteSubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Register the gauges of desired and pending routes."""
         routes = self.reconciler
-        metrics.gauge("routes", "routes to other nodes' pods", lambda: routes.desired)
+        metrics.gauge("routes", "routes to other nodes' pods", routes.count_remote)
         metrics.gauge("routes_pending", "routes to other nodes' pods not written yet", lambda: routes.pending)

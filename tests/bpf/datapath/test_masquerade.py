@@ -114,6 +114,19 @@ def test_a_flow_leaves_with_the_nodes_address_and_its_answers_reach_the_pod(
 
 
 @pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
+@pytest.mark.parametrize("make", [tcp, udp], ids=["tcp", "udp"])
+def test_a_reply_to_a_deleted_pod_is_dropped_and_not_left_to_the_default_route(here, pod, world, address, make):
+    reply = make(world, Pod(address, HOST), 443, out(here, make(pod, world, 40000, 443)).sport)
+    assert here.run("from_uplink", reply, "uplink").retval == TC_ACT_REDIRECT
+    for key, _ in here.endpoints.items():
+        here.endpoints.delete(key)
+    here.ipcache.delete(prefix_key(pod.address))
+    here.renew(pod.address)
+    assert here.run("from_uplink", reply, "uplink").retval == TC_ACT_SHOT
+    assert here.events()[-1].reason == DropReason.NO_ENDPOINT
+
+
+@pytest.mark.parametrize(("pod", "world", "address"), FAMILIES, ids=IDS)
 def test_a_ping_keeps_its_answers_apart_by_identifier(here: Node, pod: Pod, world: Pod, address: str) -> None:
     packet = out(here, echo(pod, world))
     identifier = packet[ICMP].id if ICMP in packet else packet[ICMPv6EchoRequest].id

@@ -184,3 +184,20 @@ def test_a_closed_udp_port_is_reported_to_a_flows_first_packet(site):
                 opened.send(b"?")
                 with pytest.raises(ConnectionRefusedError):
                     opened.recv(1)
+
+
+def test_a_reply_to_a_deleted_pod_does_not_suppress_the_nodes_icmp_errors(site):
+    """Forwarding the reply would cause an ICMP redirect, which shares their rate limit."""
+    pod, node2 = site.add_backend("node2", "gone", "gone"), site.cluster.host("node2")
+    with site.node.open_socket(socket.SOCK_DGRAM, to=node2.ipv4) as server:
+        server.settimeout(5)
+        server.bind((site.node.ipv4, 0))
+        with pod.open_socket(socket.SOCK_DGRAM, to=site.node.ipv4) as client:
+            client.sendto(b"?", server.getsockname())
+        _, sender = server.recvfrom(1)
+        site.remove(pod)
+        server.sendto(b"!", sender)
+        server.connect((node2.ipv4, 9))
+        server.send(b"?")
+        with pytest.raises(ConnectionRefusedError):
+            server.recv(1)

@@ -22,6 +22,7 @@ NODES = {
     "far": Node("far", "198.51.100.3", "fd01::3", pod_cidrs=("10.0.3.0/24", "fd10:3::/64")),
 }
 DIRECT = {"10.0.2.0/24": Route("192.0.2.2", source="192.0.2.1"), "fd10:2::/64": Route("fd00::2", source="fd00::1")}
+OWN = {"10.0.1.0/24": Route("169.254.1.1", NET, onlink=True)}
 
 
 def native(fallback, **settings):
@@ -40,19 +41,25 @@ def by_text(routes):
 
 
 def test_far_blocks_are_left_to_the_host_and_the_own_block_ends_here():
-    assert by_text(routes_with("routes").desired) == DIRECT | {"10.0.1.0/24": Route("169.254.1.1", NET, onlink=True)}
+    assert by_text(routes_with("routes").desired) == DIRECT | OWN
 
 
 def test_only_far_blocks_are_routed_into_the_tunnel():
-    assert by_text(routes_with("tunnel").desired) == DIRECT | {
+    assert by_text(routes_with("tunnel").desired) == DIRECT | OWN | {
         "10.0.3.0/24": Route("169.254.1.1", VXLAN, "10.0.1.1", onlink=True),
         "fd10:3::/64": Route("fe80::1", VXLAN, "fd10:1::1", onlink=True),
     }
 
 
 def test_without_a_fallback_every_node_is_a_gateway():
-    gateways = {route.gateway for route in routes_with("none").desired.values()}
-    assert gateways == {"192.0.2.2", "fd00::2", "198.51.100.3", "fd01::3"}
+    assert by_text(routes_with("none").desired) == DIRECT | OWN | {
+        "10.0.3.0/24": Route("198.51.100.3", source="192.0.2.1"),
+        "fd10:3::/64": Route("fd01::3", source="fd00::1"),
+    }
+
+
+def test_the_own_block_is_not_counted_as_a_route_to_other_nodes():
+    assert routes_with("none").count_remote() == 4
 
 
 @pytest.mark.parametrize("fallback", ["routes", "tunnel"])
