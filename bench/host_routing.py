@@ -8,7 +8,9 @@ Figures, by name:
 - ``world.*``: a pod to the external host, masqueraded. ``plain_world.*``: the same under nftables.
 - ``native.*``: a pod to a pod on the other node, with native routing. ``plain_native.*``: the same
   with routes alone, on the nodes that have the masquerading rule.
-- ``*.rr.*``, ``*.crr.*``, ``*.stream.*``: request and response; with a connection each; throughput.
+- ``*.rr.*``: requests and responses on one connection.
+- ``*.crr.*``: requests and responses, each on a new connection.
+- ``*.stream.*``: throughput of one connection.
 - ``*.ratio``: Cilia's rate divided by plain Linux's.
 """
 

@@ -1,4 +1,4 @@
-"""Starts an idle cluster from any source tree, with the command and the defaults that users get."""
+"""Starts an idle cluster with ``cilia cluster up``, from a checkout of any release."""
 
 import os
 import subprocess

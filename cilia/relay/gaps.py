@@ -1,4 +1,4 @@
-"""Compares and describes the periods in which a flow history may lack flows. No I/O."""
+"""Finds, merges and reports gaps in the flow history: periods with missing flows. No I/O."""
 
 from collections.abc import Collection, Iterable
 from typing import Final

@@ -55,8 +55,9 @@ class ForeignState(Failure):
 
     def __init__(self, directory: str, owner: str, own: str) -> None:
         super().__init__(
-            f"{directory} has the state of {owner}, but this agent is {own}: start the agent under the stored names, "
-            f"or with another state_directory. To rename a node, run 'cilia-agent-teardown' as {owner} first"
+            f"{directory} has the state of {owner}, but this agent is {own}. Start the agent with the previous node "
+            "and cluster names, or with another state_directory. To rename a node, first run 'cilia-agent-teardown' "
+            "with the previous names"
         )
         self.directory = directory
         self.owner = owner

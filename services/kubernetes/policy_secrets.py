@@ -99,7 +99,7 @@ class PolicySecrets:
         try:
             listed = await self._bus.request(subject, ListSecrets(self._policies), SecretsListed)
         except (Refused, Unavailable) as error:
-            log.warning("failed to list the secrets that policies name, will retry: %s", error)
+            log.warning("failed to list the secrets used by policies, will retry: %s", error)
             self._policies = self._beacon.policies if self._beacon else 0  # etcd may have been replaced
             return False
         managed = [each for each in listed.secrets if each.is_missing or is_imported(each.author)]

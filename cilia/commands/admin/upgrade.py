@@ -16,7 +16,7 @@ def add_parser(nouns: Nouns) -> None:
     parser.add_argument(
         "--control-plane",
         metavar="NODE,...",
-        help="new nodes of Cilia's control plane; "
+        help="complete list of the nodes that run Cilia's control plane after the upgrade; "
         "keep a majority of the current nodes, so that etcd keeps its quorum (default: unchanged)",
     )
     add_options(parser)

@@ -184,5 +184,5 @@ def _label_options(container: Summary) -> dict[str, str]:
         advice = "use a network with the driver cilia, or network_mode: none"
         raise NotConnectable(container.name, f"it has Cilia's labels, but runs without policy on {where}; {advice}")
     if not (node := (container.labels or {}).get(NODE)):
-        raise NotConnectable(container.name, f"it has no network, because the label {NODE} is missing")
+        raise NotConnectable(container.name, f"it has network_mode: none, but no label {NODE} to name its node")
     return {"node": node}

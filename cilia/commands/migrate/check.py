@@ -135,7 +135,7 @@ def _print(report: MigrationReport, *, shows_all: bool) -> None:
             say()
     say(", ".join(f"{counts[support]} {support}" for support in Support))
     if counts[Support.UNCHANGED] and not shows_all:
-        note("-o wide also lists what works unchanged")
+        note("-o wide also lists the objects and settings that work as they do in Cilium")
 
 
 def _write_values(report: MigrationReport, path: Path) -> None:

@@ -91,4 +91,7 @@ def request_notes(judged: SideVerdict, packet: Packet) -> Iterator[str]:
             yield f"secrets are not read here, so the verdict assumes that these are valid: {secrets}"
         for header in clause.http.headers:
             if header.secret and header.mismatch not in (HeaderMismatch.FAIL, HeaderMismatch.LOG):
-                yield f"the server's header {header.name} depends on a secret, so a rule for its value may decide otherwise"
+                yield (
+                    f"the header {header.name} that the server receives depends on a secret, which is not read here; "
+                    "an ingress rule that checks this header may give a different verdict"
+                )

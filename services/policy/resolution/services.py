@@ -1,4 +1,4 @@
-"""Looks up the Services that ``toServices`` rules refer to, in the policy engine.
+"""Reads from the policy engine the Services that ``toServices`` rules refer to.
 
 They are needed to prepare a policy change, and to evaluate flows against policies.
 """
