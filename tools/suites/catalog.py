@@ -66,7 +66,7 @@ SUITES: Final = (
         "test",
         "unit, property, BPF, component and simulation tests; a smoke cluster per routing mode",
         "make test",
-        minutes=7,
+        minutes=12,
         in_ci=InCi.ALWAYS,
         tests=tuple(_PYTEST["testpaths"]),
     ),

@@ -8,7 +8,7 @@ from typing import Final
 
 from tools.suites.catalog import InCi, Suite
 
-CI_MINUTES: Final = 40
+CI_MINUTES: Final = 45
 """Planned duration of a CI run on two quiet cores."""
 
 

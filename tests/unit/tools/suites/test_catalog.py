@@ -8,7 +8,7 @@ from tools.suites.membership import problems
 from tools.suites.schedule import CI_MINUTES, rotation, scheduled
 from tools.tree import ROOT
 
-UNIT = Suite("unit", "", "pytest", 30, InCi.ALWAYS, tests=("tests/unit",))
+UNIT = Suite("unit", "", "pytest", CI_MINUTES - 10, InCi.ALWAYS, tests=("tests/unit",))
 
 
 def test_every_test_of_this_repository_is_in_exactly_one_suite():
