@@ -3,13 +3,14 @@
 import argparse
 import asyncio
 import os
+import shlex
 import time
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from cilia.commands.arguments import Nouns, sole_command
 from cilia.commands.kubernetes.backup import download_snapshot
-from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
+from cilia.commands.kubernetes.choice import cluster_named, cluster_options, is_kubernetes
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.output import note, note_if_slow
 from cilia.contracts.principals import Role
@@ -54,7 +55,8 @@ def back_up(arguments: argparse.Namespace) -> None:
         size = save(arguments, path)
     except OSError as error:
         raise NotWritten(path, error) from error
-    note(f"{path}: {size:,} bytes; restore it with 'cilia restore'")
+    options = cluster_options(arguments) if is_kubernetes(arguments) else []
+    note(f"{path}: {size:,} bytes; restore it with '{shlex.join(['cilia', *options, 'restore'])}'")
 
 
 def _save_through_kubectl(arguments: argparse.Namespace, path: Path) -> int:

@@ -74,6 +74,12 @@ def test_an_empty_download_leaves_no_file(cilia: Cilia, kubernetes: Kubernetes, 
     assert not list(tmp_path.glob("*cilia.db*"))
 
 
+def test_a_backup_suggests_the_restore_command_for_the_same_cluster(cilia, kubernetes, monkeypatch, tmp_path):
+    monkeypatch.setattr("cilia.commands.admin.backup.download_snapshot", lambda *_: 1)
+    run = cilia("--cluster", "k8s:east", "backup", "--file", str(tmp_path / "cilia.db"))
+    assert "restore it with 'cilia --cluster k8s:east restore'" in run.err
+
+
 def test_ui_names_a_listen_address_that_kubectl_cannot_reach(cilia: Cilia, kubernetes: Kubernetes) -> None:
     kubernetes.pods = [ready_pod("a", CILIA_WEB_LISTEN="192.0.2.1:80")]
     assert "web.listen is '192.0.2.1:80'" in cilia("--cluster", "k8s", "ui").err
