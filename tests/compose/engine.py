@@ -36,6 +36,7 @@ class Engine:
 
     def __init__(self, pid: int, room: Path) -> None:
         self.room = room
+        self._children = Path(f"/proc/{pid}/task/{pid}/children")
         self._environment = environment() | {"DOCKER_ROOT": f"{room}/docker", "CILIA_NAMES_UPSTREAMS": "none"}
         processes = f"--pid=/proc/{pid}/ns/pid_for_children"
         self._enter = (
@@ -75,8 +76,12 @@ class Engine:
         return subprocess.Popen(entered, stdout=subprocess.PIPE, text=True, env=self._environment)
 
     def is_up(self) -> bool:
-        """Tell whether the engine answers."""
-        return self.attempt("docker", "version").returncode == 0
+        """Return True if the engine responds.
+
+        The namespaces are entered only after unshare has forked. Otherwise the probe could become
+        their process 1, and its exit would kill the engine.
+        """
+        return bool(self._children.read_text()) and self.attempt("docker", "version").returncode == 0
 
 
 @contextmanager
