@@ -22,7 +22,7 @@ class Suite:
     """A command that tests one part of Cilia.
 
     The command fails with a non-zero exit code. If it cannot run on this machine, it exits with 0
-    and its last line is ``skipped: REASON``.
+    and prints a line ``skipped: REASON``.
 
     Attributes:
         command: Shell command, run in the repository's root with the virtual environment on PATH.

@@ -72,8 +72,8 @@ def run_suite(suite: Suite, root: Path, limit_seconds: float) -> Result:
         return Result(Verdict.FAILED, detail, seconds, _excerpt(lines))
     if not is_clean:
         return Result(Verdict.FAILED, "left processes, namespaces or files behind", seconds)
-    if lines and lines[-1].startswith(SKIPPED):
-        return Result(Verdict.CANNOT_RUN, lines[-1].removeprefix(SKIPPED), seconds)
+    if reasons := [line.removeprefix(SKIPPED) for line in lines if line.startswith(SKIPPED)]:
+        return Result(Verdict.CANNOT_RUN, reasons[-1], seconds)
     return Result(Verdict.PASSED, totals, seconds)
 
 

@@ -81,8 +81,9 @@ def test_later_suites_run_after_a_failure(run):
     assert (code, table[1:]) == (1, ["long passed", "suites: 1 passed, 1 failed"])
 
 
-def test_a_suite_that_cannot_run_says_why_and_fails_only_in_ci(run):
-    suite = long("echo skipped: no QEMU")
+@pytest.mark.parametrize("more", ["", "; echo", "; echo the rest of the reason"])
+def test_a_suite_that_cannot_run_says_why_and_fails_only_in_ci(run, more):
+    suite = long(f"echo skipped: no QEMU{more}")
     assert run("", suite) == (0, ["long cannot run here no QEMU", "suites: 0 passed, 0 failed, 1 skipped"])
     assert run("--ci", suite) == (1, ["long failed cannot run here: no QEMU", "suites: 0 passed, 1 failed"])
 
