@@ -95,6 +95,7 @@ def test_any_commands_lose_no_packet_and_end_at_the_common_target(
 
 
 @example(rotations=[-1, -1, 1], is_chain=True, seed=7)
+@example(rotations=[2, 0, 0, 1], is_chain=True, seed=0)
 @given(rotations=st.lists(st.integers(-1, 6), min_size=2, max_size=4), is_chain=st.booleans(), seed=st.integers())
 def test_connected_clusters_converge_without_loss_between_those_that_were_in_step(
     rotations: list[int], is_chain: bool, seed: int
@@ -103,4 +104,7 @@ def test_connected_clusters_converge_without_loss_between_those_that_were_in_ste
     for cluster in range(len(rotations)):
         mesh.command(cluster, Phase.STRICT)
     mesh.run(150)
-    assert mesh.finish() == {Step(Phase.STRICT, 5 * max(0, *rotations))}
+    (step,) = mesh.finish()
+    # A cluster that skips ahead during a rotation can pass the leader, which adds a rotation.
+    highest = max(0, *rotations)
+    assert step in [Step(Phase.STRICT, 5 * (highest + extra)) for extra in range(len(rotations) - 1)]
