@@ -80,8 +80,8 @@ class Layer7Rule(_Part, frozen=True):
     cookie: int = 0
     """Cookie of the policy that contains the rule (:func:`~.tables.policy_cookie`)."""
     peers: int = 0
-    """A 63-bit hash of its peer selectors, ``fqdns`` and port names. A node resets a proxied
-    connection only if the set of these hashes changes, so no other edit may alter it.
+    """A 63-bit hash of its peer selectors, ``fqdns`` and port names. A node needs another
+    listener if the set of these hashes changes, so no other edit may alter it.
     """
     http: tuple[HttpRule, ...] = ()
     """A request must match one of these. If there are none, the rule allows any content."""
@@ -93,6 +93,8 @@ class Layer7Rule(_Part, frozen=True):
     """If not empty, the rule applies only to external addresses that the pod received in DNS
     responses for these names.
     """
+    raw_paths: bool = False
+    """Paths are matched as the client sent them, because ``http_normalize_path`` is off."""
 
     @property
     def secrets(self) -> set[SecretRef]:

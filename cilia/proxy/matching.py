@@ -20,6 +20,7 @@ from cilia.proxy.precedence import (
     expects_tls,
     header_name,
     inspects,
+    normalises_paths,
     originations,
     protected_forms,
     refuses_clear_text,
@@ -27,7 +28,7 @@ from cilia.proxy.precedence import (
     untrusted_headers,
 )
 
-__all__ = ["Match", "Request", "match_request", "normalise_path"]
+__all__ = ["Match", "Request", "forwarded_path", "match_request", "normalise_path"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +46,7 @@ class Request:
     rules require TLS.
     """
     is_normalised: bool = False
-    """Envoy has already accepted and normalised the path."""
+    """Envoy has already accepted the path, and rules see it as it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +93,11 @@ def match_request(policy: Layer7, request: Request, secrets: Secrets | None = No
     return Match(reason=f"no rule allows {name}")
 
 
+def forwarded_path(policy: Layer7, path: str) -> str:
+    """Return the path that the rules see and the server receives."""
+    return normalise_path(path) if normalises_paths(policy) else path
+
+
 def _match_connection(policy: Layer7, first: Layer7Rule, request: Request, secrets: Secrets | None) -> Match:
     if first.terminating and secrets is not None:
         terminating_credentials(first.terminating, secrets)
@@ -101,8 +107,10 @@ def _match_connection(policy: Layer7, first: Layer7Rule, request: Request, secre
         return Match(first, terminating=first.terminating, originating=first.originating)
     if first.server_names and not first.terminating:
         return Match(reason="HTTP rules with serverNames need terminatingTLS", is_refused=True)
-    if not request.is_normalised and request.method != "CONNECT" and (problem := path_problem(request.path)):
-        return Match(reason=problem, is_refused=True)
+    if not request.is_normalised and request.method != "CONNECT":
+        if problem := path_problem(request.path, normalises=normalises_paths(policy)):
+            return Match(reason=problem, is_refused=True)
+        request = replace(request, path=forwarded_path(policy, request.path))
     return _match_http(policy, first.terminating, request, secrets)
 
 
@@ -145,7 +153,7 @@ def _headers(request: Request, removed: Sequence[str], *, scheme: str) -> dict[s
     joined.setdefault("x-forwarded-proto", scheme)
     return joined | {
         ":method": request.method,
-        ":path": request.path if request.is_normalised else normalise_path(request.path),
+        ":path": request.path,
         ":authority": request.host or joined.get("host", ""),
     }
 

@@ -1,4 +1,7 @@
-"""Normalises a request's path as Envoy does. Rules match this path, and the server receives it."""
+"""Normalises a request's path as Envoy does where rules match on paths.
+
+services/proxy/resources/paths.py has the same steps for Envoy.
+"""
 
 import re
 import string
@@ -13,7 +16,7 @@ _UNRESERVED: Final = string.ascii_letters + string.digits + "-._~"
 _UNESCAPED: Final = "!$%&'()*+,/:;=@[]"
 _ESCAPE: Final = re.compile(r"%([0-9a-fA-F]{2})")
 _ESCAPED_SLASH: Final = re.compile(r"%2f|%5c", re.IGNORECASE)
-_INVALID: Final = re.compile(r"[^!-~]|#|^[^?]*%00")
+_INVALID: Final = re.compile(r"[^!-~]|#")
 
 
 def normalise_path(target: str) -> str:
@@ -35,9 +38,13 @@ def normalise_path(target: str) -> str:
     return "/" + "/".join(filter(None, kept)) + "/" * ends_with_slash + mark + query
 
 
-def path_problem(target: str) -> str:
+def path_problem(target: str, *, normalises: bool = True) -> str:
     """Return why Envoy rejects or redirects a path before it evaluates rules; else empty."""
     if not target.startswith("/") or _INVALID.search(target):
+        return "the path is not valid"
+    if not normalises:
+        return ""
+    if "%00" in target.partition("?")[0]:
         return "the path is not valid"
     if _ESCAPED_SLASH.search(target.partition("?")[0]):
         return f"the path has an escaped slash, so the client is redirected to {normalise_path(target)}"

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule, TlsContext
+from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule, TlsContext, Unmatched
 from cilia.dns.patterns import matches
 
 MAX_CONDITIONAL_HEADERS: Final = 6
@@ -149,7 +149,36 @@ def expects_tls(rule: Layer7Rule) -> bool:
 
 def allows_tunnel(http: HttpRule) -> bool:
     """Return True if a rule applies to CONNECT, after which Envoy sees no more requests."""
-    return http.method == "CONNECT" and not http.path
+    return (http.method == "CONNECT" and not http.path) or http == HttpRule()
+
+
+def allows_every_request(policy: Layer7) -> bool:
+    """Return True if no request is denied or audited on a connection that a rule accepts."""
+    free = {(rule.terminating, rule.server_names) for rule in policy.rules if not rule.http or HttpRule() in rule.http}
+    return policy.unmatched is Unmatched.ALLOW or all(
+        (rule.terminating, rule.server_names) in free or (rule.terminating, ()) in free for rule in policy.rules
+    )
+
+
+def allows_other_protocols(policy: Layer7) -> bool:
+    """Return True if a client gains nothing by hiding its requests in an upgraded connection."""
+    headers = (header for rule in policy.rules for http in rule.http for header in http.headers)
+    return allows_every_request(policy) and not any(header.mismatch for header in headers)
+
+
+def normalises_paths(policy: Layer7) -> bool:
+    """Return True if Envoy normalises paths, because a path decides what happens to a request."""
+    by_path = [
+        http
+        for rule in policy.rules
+        for http in rule.http
+        if not rule.raw_paths and (http.path or ":path" in map(header_name, http.headers))
+    ]
+    return bool(by_path) and (
+        not allows_every_request(policy)
+        or any(header.mismatch for http in by_path for header in http.headers)
+        or len({rule.originating for rule in policy.rules} - {None}) > 1
+    )
 
 
 def header_name(header: HeaderMatch) -> str:

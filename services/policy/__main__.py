@@ -21,6 +21,7 @@ async def run(config: Config) -> None:
     barred = frozenset(map(ip_network, config.barred))
     options = Options(
         barred=barred,
+        http_normalize_path=config.http_normalize_path,
         probes_pass=config.probes_pass,
         cluster=config.cluster,
         shared_secret_namespaces=frozenset(config.shared_secret_namespaces),

@@ -22,6 +22,10 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Namespaces whose secrets the policies of all namespaces may use. The author of any policy can
     then read those secrets. It must be equal on all replicas.
     """
+    http_normalize_path: bool = True
+    """Normalise the paths of requests where HTTP rules match on paths. If it is off, a rule for
+    ``/public/.*`` also allows ``/public/../admin``. It must be equal on all replicas.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -11,6 +11,8 @@ from cilia.proxy.access_log import Action, route_name
 from cilia.proxy.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
 from cilia.proxy.files import Secrets
 from cilia.proxy.matching import Request, match_request
+from cilia.proxy.paths import HIDDEN_PARENT, normalise_path
+from cilia.proxy.precedence import allows_other_protocols, normalises_paths
 from services.proxy.resources.messages import digest
 from services.proxy.resources.stream_reports import Stream
 
@@ -34,6 +36,10 @@ class Permissions:
             missing = sorted(str(each) for each in rule.secrets if str(each) not in self.secrets)
             scope = digest(rule.server_names, rule.terminating, rule.originating, missing)
             found.update(digest(scope, each) for each in rule.http or (None,))
+        if self.policy.rules and not self._normalises:
+            found.add("raw paths")
+        if self.policy.rules and allows_other_protocols(self.policy):
+            found.add("other protocols")
         return frozenset(found if self.policy.unmatched is Unmatched.DENY else {*found, "unmatched"})
 
     @property
@@ -53,9 +59,22 @@ class Permissions:
             return False
         if stream.route in ("", route_name(Action.DENY)):
             return True  # it is not HTTP, or Envoy has not forwarded it
+        if stream.upgrade.lower() not in ("", "websocket") and not allows_other_protocols(self.policy):
+            return False
+        # The server may have got the path as the client sent it, and may read it in either way.
+        paths = {stream.path, normalise_path(stream.path)} if self._normalises else {stream.path}
+        return all(self._allows_request(stream, each) for each in paths)
+
+    @cached_property
+    def _normalises(self) -> bool:
+        return normalises_paths(self.policy)
+
+    def _allows_request(self, stream: Stream, path: str) -> bool:
+        if self._normalises and HIDDEN_PARENT in path.partition("?")[0]:
+            return False
         headers = stream.known_headers(self._header_values()) if stream.headers else {}
         is_tls = bool(stream.tls_version)
-        request = Request(stream.method, stream.path, stream.host, headers, stream.server_name, is_tls, True)
+        request = Request(stream.method, path, stream.host, headers, stream.server_name, is_tls, True)
         match = match_request(self.policy, request, self.secrets)
         return bool(match.rule) or not (match.is_refused or self.policy.unmatched is Unmatched.DENY)
 

@@ -34,6 +34,7 @@ _COUNTERPARTS: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     "cluster.id": ("services.identity.settings.cluster_id", number(0, 255)),
     "cni.binPath": ("agent.paths.cniPrograms", _PATH),
     "cni.confPath": ("agent.paths.cniConfiguration", _PATH),
+    "envoy.httpNormalizePath": ("envoy.httpNormalizePath", boolean),
     "debug.enabled": ("settings.log.level", lambda value: "debug" if boolean(value) else "info"),
     "devices": ("agent.settings.uplinks", lambda value: [*map(_DEVICE, words(value))]),
     "endpointHealthChecking.enabled": ("agent.settings.health.endpoint", boolean),

@@ -51,6 +51,7 @@ _HELM_KEYS: Final = {
     "mtu": "MTU",
     "policy-cidr-match-mode": "policyCIDRMatchMode",
     "routing-mode": "routingMode",
+    "http-normalize-path": "envoy.httpNormalizePath",
     "tofqdns-dns-reject-response-code": "dnsProxy.dnsRejectResponseCode",
     "tofqdns-idle-connection-grace-period": "dnsProxy.idleConnectionGracePeriod",
     "tofqdns-min-ttl": "dnsProxy.minTtl",

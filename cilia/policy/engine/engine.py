@@ -33,6 +33,7 @@ from cilia.policy.engine.names import NameLists
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.pod_addresses import PodAddresses
+from cilia.policy.engine.raw_paths import with_raw_paths
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.policy.engine.secret_scope import without_foreign_secrets
@@ -324,6 +325,8 @@ class Engine:
     def _put_policy(self, policy: Policy) -> None:
         self._prefixes = None
         policy = without_foreign_secrets(policy, self._options.shared_secret_namespaces)
+        if policy.has_layer7 and not self._options.http_normalize_path:
+            policy = with_raw_paths(policy)
         self._put_group(policy.key, policy.group)
         self.services.refer(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)

@@ -34,6 +34,7 @@ class Options:
         cluster: The local cluster's name, which selectors can use.
         peer_clusters: The clusters that a selector initially covers if it names no cluster.
         shared_secret_namespaces: Namespaces whose secrets every policy may use; None means all.
+        http_normalize_path: HTTP rules match normalised paths.
     """
 
     mode: Mode = Mode.DEFAULT
@@ -45,6 +46,7 @@ class Options:
     cluster: str = ""
     peer_clusters: Clusters = Clusters.LOCAL
     shared_secret_namespaces: frozenset[str] | None = None
+    http_normalize_path: bool = True
 
     @property
     def home(self) -> Home:

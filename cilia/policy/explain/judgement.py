@@ -195,12 +195,13 @@ class Judge:
             allowed = SideVerdict(True, VerdictReason.RULE, paths)
             if is_from_host or any(rule.dns for _, rule in plain):
                 return replace(allowed, bypassed=bypassed)
-            found = _judge_proxied(proxied, packet, allowed)
+            found = _judge_proxied(proxied, packet, allowed, is_open=True)
             rules = _distinct((*paths, *found.rules)) if found.allowed else ()
             return replace(found, rules=rules, lifted_by=_distinct(path for path, _ in plain))
         if is_from_host and default.allowed:
             return replace(default, bypassed=bypassed)
-        return replace(_judge_proxied(proxied, packet, default), denies_unmatched=not default.allowed)
+        is_open = default.allowed and not self.applying(subject).isolated_by[egress]  # not even in audit mode
+        return replace(_judge_proxied(proxied, packet, default, is_open=is_open), denies_unmatched=not default.allowed)
 
     def _default(self, applying: Applying, subject: Party, *, egress: bool, is_from_host: bool) -> SideVerdict:
         """Return the verdict if no rule matches."""
@@ -316,11 +317,11 @@ class Judge:
         return known
 
 
-def _judge_proxied(rules: ProxyRules, packet: Packet, default: SideVerdict) -> SideVerdict:
+def _judge_proxied(rules: ProxyRules, packet: Packet, default: SideVerdict, *, is_open: bool = False) -> SideVerdict:
     """Return the verdict on a proxied connection, or on its request."""
     if packet.request is None:
         return SideVerdict(True, VerdictReason.RULE, _distinct(path for path, _ in rules), proxied=rules)
-    found = judge_request(rules, packet.request)
+    found = judge_request(rules, packet.request, is_open=is_open)
     verdict = SideVerdict(False, VerdictReason.REFUSED) if found.is_refused else default
     if found.clauses:
         paths = _distinct(each.path for each in found.clauses)

@@ -30,10 +30,12 @@ def differ_from_request(clause: Clause, request: HttpRequest, *, tls: bool) -> I
     if not request.method or not rule.http:
         return
     if request.method == "CONNECT" and not allows_tunnel(http):
-        yield _other(MismatchKind.METHOD, "another method (CONNECT needs a rule for only that method)", "CONNECT")
+        yield _other(
+            MismatchKind.METHOD, "another method (CONNECT needs the empty rule, or one for only that method)", "CONNECT"
+        )
     elif not matches(http.method, request.method):
         yield _other(MismatchKind.METHOD, http.method, request.method)
-    if not matches(http.path, path := normalise_path(request.path)):
+    if not matches(http.path, path := request.path if rule.raw_paths else normalise_path(request.path)):
         hint = " (the query is a part of the path)" if matches(http.path, path.partition("?")[0]) else ""
         yield _other(MismatchKind.PATH, http.path, path + hint)
     if not matches(http.host, request.host):
@@ -63,7 +65,7 @@ def suggest_rule(rules: ProxyRules, packet: Packet) -> Layer7Rule | None:
     names = (request.server_name,) if request.server_name else ()
     if (names or request.is_tls) and not like.terminating:
         return Layer7Rule(server_names=names)
-    path, mark, _ = normalise_path(request.path).partition("?")
+    path, mark, _ = (request.path if like.raw_paths else normalise_path(request.path)).partition("?")
     expression = "" if request.method == "CONNECT" else escape(path) + (mark and ANY_QUERY)
     http = HttpRule(escape(request.method), expression, escape(request.host))
     return structs.replace(like, http=(http,), server_names=names)
@@ -89,7 +91,7 @@ def request_notes(judged: SideVerdict, packet: Packet) -> Iterator[str]:
     if any(clause.rule.http for clause in verdict.clauses):
         if not request.method and not judged.lifted_by:
             yield "HTTP rules limit the requests of this connection; use --method and --path to explain a request"
-        elif request.method and (normalised := normalise_path(request.path)) != request.path:
+        elif request.method and (normalised := verdict.forwarded.path) != request.path:
             yield f"the path is normalised to {normalised}"
     for clause in verdict.clauses[:1]:
         if secrets := ", ".join(sorted(map(str, clause.rule.secrets))):

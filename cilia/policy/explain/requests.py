@@ -6,16 +6,17 @@ to match, and the result states that assumption.
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from msgspec import structs
 
 from cilia.contracts.http_requests import HttpRequest, RequestSummary
-from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule
+from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule, Unmatched
 from cilia.policy.explain.clauses import Clause, ProxyRules, clauses_of, describe_value
 from cilia.policy.explain.summaries import match_summary
-from cilia.proxy.matching import Match, Request, match_request
+from cilia.proxy.matching import Match, Request, forwarded_path, match_request
 from cilia.proxy.precedence import action_key, can_allow, expects_tls, untrusted_headers
 
 _ANY: Final = HttpRule()
@@ -65,14 +66,21 @@ def _clauses(rules: ProxyRules) -> tuple[Clause, ...]:
 
 
 @lru_cache(maxsize=1024)
-def judge_request(rules: ProxyRules, request: HttpRequest | RequestSummary) -> RequestVerdict:
-    """Evaluate a request under all the rules of its connection."""
+def judge_request(rules: ProxyRules, request: HttpRequest | RequestSummary, *, is_open: bool = False) -> RequestVerdict:
+    """Evaluate a request under all the rules of its connection.
+
+    Args:
+        is_open: Requests that match no rule are allowed too.
+    """
     clauses, tls = _clauses(rules), uses_tls(rules, request)
-    policy = Layer7(tuple(rule for _, rule in rules))
+    policy = Layer7(tuple(rule for _, rule in rules), Unmatched.ALLOW if is_open else Unmatched.DENY)
     if isinstance(request, HttpRequest) and request.method:
         sent = as_sent(request, tls=tls)
-        found = {each: " and ".join(_secret_claims(each.http, request)) for each in clauses if allows(each.rule, sent)}
         match = match_request(policy, sent)
+        if match.is_inspected and request.path and request.method != "CONNECT":
+            request = structs.replace(request, path=forwarded_path(policy, request.path))
+            sent = replace(sent, path=request.path, is_normalised=True)
+        found = {each: " and ".join(_secret_claims(each.http, request)) for each in clauses if allows(each.rule, sent)}
     else:
         found, match = _match_partly(clauses, request, tls=tls)
     forwarded = _forward(request, match, untrusted_headers(policy), tls=tls)

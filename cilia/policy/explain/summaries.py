@@ -8,6 +8,7 @@ from cilia.contracts.layer7 import HttpRule
 from cilia.policy.explain.clauses import Clause
 from cilia.proxy.limits import compile_expression
 from cilia.proxy.path_patterns import ANY_QUERY, ANY_REST
+from cilia.proxy.paths import normalise_path
 from cilia.proxy.precedence import allows_tunnel
 
 _QUERY_MARK: Final = re.compile(r"\\\?|\[\?\]")
@@ -39,6 +40,10 @@ def match_summary(clause: Clause, request: RequestSummary) -> str | None:
 
 
 def _match_path(http: HttpRule, request: RequestSummary) -> str | None:
+    if http.path and request.path and (normalised := normalise_path(request.path)) != request.path:
+        if matches(http.path, normalised):
+            return f"the server treats {normalised} like {request.path}"
+        return "http_normalize_path is off" if matches(http.path, request.path) else None
     if not matches(http.path, request.path):
         return "the query matches" if _may_match_with_query(http.path, request.path) else None
     if request.path_pattern and not _covers(http.path, request.path_pattern):

@@ -12,6 +12,7 @@ from cilia.contracts.layer7 import HttpRule, Layer7Rule
 from cilia.policy.explain.summaries import matches
 from cilia.policy.observed.flows import ObservedFlow
 from cilia.proxy.path_patterns import ANY_REST, ANY_SEGMENT, escape, with_any_ids, with_any_query
+from cilia.proxy.paths import normalise_path
 
 
 def can_name(request: RequestSummary) -> bool:
@@ -66,9 +67,11 @@ def rules_for(requests: Collection[RequestSummary]) -> Iterator[Layer7Rule]:
     plain = [each for each in requests if not each.is_tls]
     patterns = {(each.path_pattern, each.method) for each in plain if each.path_pattern}
     exact = {
-        (escape(each.path), each.method)
+        (escape(normalise_path(each.path)), each.method)
         for each in plain
-        if not any(method == each.method and matches(pattern, each.path) for pattern, method in patterns)
+        if not any(
+            method == each.method and matches(pattern, normalise_path(each.path)) for pattern, method in patterns
+        )
     }
     http = (
         HttpRule(escape(method), "" if method == "CONNECT" else with_any_query(path))
@@ -92,6 +95,11 @@ def describe_limits(flows: Sequence[ObservedFlow]) -> Iterator[str]:
     yield "a busy pod's requests are sampled, so apply the policies in audit mode first"
     if any(each.path_pattern and not each.is_tls for each in requests):
         yield "similar URL paths were merged into patterns; review the patterns"
+    if path := next((each.path for each in requests if each.path and each.path != normalise_path(each.path)), ""):
+        yield (
+            f"rules for paths turn {path} into {normalise_path(path)}; "
+            "if the server needs it unchanged, remove the paths from that port's rules"
+        )
     if any(each.is_tls and each.method for each in requests):
         yield "decrypted requests are allowed only by their server name; add terminatingTLS to limit their paths"
     if mixed := [flow.request for flow in flows if flow.is_mixed]:

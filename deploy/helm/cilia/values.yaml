@@ -171,6 +171,9 @@ envoy:
   enabled: true
   # How long an old Envoy pod keeps serving its open connections during a rolling update.
   drainSeconds: 120
+  # Normalise the paths of requests where HTTP rules match on paths, like Cilium's
+  # `http-normalize-path`. With `false`, a rule for `/public/.*` also allows `/public/../admin`.
+  httpNormalizePath: true
   # Resource requests and limits of the Envoy pod. Raise them if you use HTTP or TLS rules.
   resources: {requests: {cpu: 10m, memory: 8Mi}}
 

@@ -36,6 +36,8 @@ async def record_layout(etcd: Etcd, keys: Keys, config: Config, now_seconds: flo
     """Write the record if this replica's layout is new, or is still being rolled out."""
     key = layout_key(keys)
     layout = f"{LAYOUT_VERSION} {config.probes_pass} {','.join(sorted(config.shared_secret_namespaces))}".encode()
+    if not config.http_normalize_path:
+        layout += b" raw-paths"
     found = {each.key: each.value for each in (await etcd.txn(Txn((), (get(key), get(keys.policy_cause))))).records}
     since, _, recorded = found.get(key, b"").partition(b" ")
     if recorded != layout or not since.isdigit():

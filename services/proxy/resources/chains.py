@@ -5,7 +5,7 @@ from typing import Final
 from cilia.contracts.layer7 import Layer7Rule, TlsContext, Unmatched
 from cilia.proxy.access_log import Action, http_log_fields, route_name, tls_log_fields
 from cilia.proxy.precedence import refuses_clear_text, untrusted_headers
-from services.proxy.resources import clusters, header_actions, protocols, reconnection, tls
+from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, reconnection, tls
 from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NEVER, Message, digest, extension
 from services.proxy.resources.stream_reports import with_reports
 from services.proxy.resources.translation import Translation
@@ -13,10 +13,12 @@ from services.proxy.resources.translation import Translation
 _CLIENT_NAME: Final = "%REQUESTED_SERVER_NAME%"
 _SENT_NAME: Final = "envoy.network.upstream_server_name"
 _VERIFIED_NAME: Final = "envoy.network.upstream_subject_alt_names"
-_NOT_WEBSOCKET: Final = r"(?i)[^w].*|.{0,8}|.{10,}"
+_IGNORED_UPGRADES: Final = r"(?i)[^wst].*|w(.{0,7}|.{9,})|s(.{0,6}|.{8,})|t(.?|[^c].|.{3,})"
+"""Offers other than ``websocket`` and protocols.OTHER_UPGRADES. RE2 has no negation."""
 
 _CONNECTION_MANAGER: Final[Message] = {
     "http_filters": [
+        paths.FILTER,
         *header_actions.FILTERS,
         reconnection.FORWARD_CLOSE,
         extension("filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False),
@@ -29,18 +31,17 @@ _CONNECTION_MANAGER: Final[Message] = {
         "accept_http_10": True,
         "default_host_for_http_10": "localhost",
         # Another protocol could carry requests past the rules. Ignoring the offer is valid HTTP.
-        "ignore_http_11_upgrade": [{"safe_regex": {"regex": _NOT_WEBSOCKET}}],
+        "ignore_http_11_upgrade": [{"safe_regex": {"regex": _IGNORED_UPGRADES}}],
     },
     "http2_protocol_options": protocols.HTTP2,
     "upgrade_configs": [{"upgrade_type": "websocket"}, {"upgrade_type": "CONNECT"}],
     "max_request_headers_kb": protocols.MAX_HEADER_KIB,
+    "request_headers_timeout": f"{protocols.HEADER_SECONDS}s",
     "stream_idle_timeout": NEVER,
     "server_header_transformation": "PASS_THROUGH",
     "generate_request_id": False,
     "proxy_100_continue": True,
-    "normalize_path": True,
-    "merge_slashes": True,
-    "path_with_escaped_slashes_action": "UNESCAPE_AND_REDIRECT",
+    "path_with_escaped_slashes_action": "KEEP_UNCHANGED",
 }
 
 
@@ -71,7 +72,7 @@ def http_chain(translation: Translation, terminating: TlsContext | None, *, chec
     log = http_log_fields(listener, translation.log, translation.directory, is_tls=bool(terminating))
     removal = extension(
         "http.early_header_mutation.header_mutation.v3.HeaderMutation",
-        mutations=[{"remove": each} for each in untrusted_headers(listener.policy)],
+        mutations=[*({"remove": each} for each in untrusted_headers(listener.policy)), moved_routes.SET_HEADER],
     )
     manager = extension(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
@@ -82,9 +83,9 @@ def http_chain(translation: Translation, terminating: TlsContext | None, *, chec
         **with_reports(log, translation.stream_pipe),
     )
     chain: Message = {"name": translation.name("http", terminating, checks_name), "filters": [manager]}
-    if translation.has_tls:
-        scope = _state(tls.CONNECTION_STATE, f"{digest(terminating)}/{_CLIENT_NAME}") | {"factory_key": "envoy.string"}
-        chain["filters"].insert(0, _state_filter([scope, *(_forward_name() if checks_name else ())]))
+    # Also without TLS rules, because a connection can get the routes of another listener.
+    scope = _state(tls.CONNECTION_STATE, f"{digest(terminating)}/{_CLIENT_NAME}") | {"factory_key": "envoy.string"}
+    chain["filters"].insert(0, _state_filter([scope, *(_forward_name() if checks_name else ())]))
     if terminating:
         chain["transport_socket"] = tls.terminate(translation, terminating, is_http=True)
     return chain

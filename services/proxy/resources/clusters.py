@@ -52,6 +52,7 @@ def _cluster(name: str, transport: Message | None) -> Message:
         "type": "ORIGINAL_DST",
         "lb_policy": "CLUSTER_PROVIDED",
         "connect_timeout": "130s",  # as long as Linux repeats a SYN
+        "per_connection_buffer_limit_bytes": protocols.BUFFER_BYTES,
         "cleanup_interval": "60s",
         "circuit_breakers": {"thresholds": [_NO_LIMITS]},
         "upstream_bind_config": {

@@ -48,6 +48,7 @@ def resources_for(
         "additional_addresses": others,
         "transparent": True,
         "enable_reuse_port": False,
+        "per_connection_buffer_limit_bytes": protocols.BUFFER_BYTES,
         "socket_options": protocols.KEEPALIVE,
         "listener_filters": filters,
         "listener_filters_timeout": NEVER,

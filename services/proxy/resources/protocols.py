@@ -5,9 +5,17 @@ from typing import Final
 
 from services.proxy.resources.messages import NEVER, Message, extension
 
-MAX_HEADER_KIB: Final = 1024
-MAX_HEADERS: Final = 10_000
-BUFFER_BYTES: Final = 1 << 20
+MAX_HEADER_KIB: Final = 128
+"""Maximum size in KiB of the headers of a request or a response. A Kerberos ticket can take 64."""
+MAX_HEADERS: Final = 1000
+HEADER_SECONDS: Final = 300
+"""Time from the first byte of a request to the end of its headers."""
+BUFFER_BYTES: Final = 32 << 10
+"""Envoy stops reading from one end when this much waits for the other. It is not TCP's window."""
+STREAM_WINDOW_BYTES: Final = 256 << 10
+"""Buffer of an HTTP/2 stream, and also the most that the stream carries in one round trip."""
+OTHER_UPGRADES: Final = ("spdy/3.1", "tcp")
+"""The streams of Kubernetes' and Docker's APIs. Their clients cannot fall back to HTTP."""
 
 
 def socket_option(level: int, name: int, value: int) -> Message:
@@ -32,4 +40,4 @@ HTTP1: Final[Message] = {
         )
     },
 }
-HTTP2: Final[Message] = {"initial_stream_window_size": BUFFER_BYTES, "max_concurrent_streams": 10_000}
+HTTP2: Final[Message] = {"initial_stream_window_size": STREAM_WINDOW_BYTES, "max_concurrent_streams": 1024}

@@ -10,9 +10,15 @@ from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7
 from cilia.proxy.access_log import Action, route_name
 from cilia.proxy.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
 from cilia.proxy.limits import rule_problem
-from cilia.proxy.paths import HIDDEN_PARENT
-from cilia.proxy.precedence import allows_tunnel, header_name, originations, request_order
-from services.proxy.resources import clusters, header_actions, tls
+from cilia.proxy.precedence import (
+    allows_other_protocols,
+    allows_tunnel,
+    header_name,
+    normalises_paths,
+    originations,
+    request_order,
+)
+from services.proxy.resources import clusters, header_actions, moved_routes, paths, protocols, tls
 from services.proxy.resources.messages import CLUSTER, NEVER, Message, digest
 from services.proxy.resources.stream_reports import route_metadata
 from services.proxy.resources.translation import Translation
@@ -37,26 +43,27 @@ def route_configuration(translation: Translation) -> Message:
         for scope, action in _actions(translation, rule):
             found = [route | action for route in _rule_routes(translation, http, scope=scope, cookie=rule.cookie)]
             logged += found[:-1]
-            allowed += found[-1:]
-    routes = [_hidden_parent_route(), *_unusable_terminations(translation), *logged, *allowed]
+            allowed += _every_request(scope, found[0]) if http == HttpRule() else found[-1:]
+    routes = [paths.ROUTE] if normalises_paths(policy) else []
+    routes += [*_unusable_terminations(translation), *logged, *allowed]
     if policy.unmatched != Unmatched.DENY:
         for scope, action in _actions(translation, Layer7Rule()):
             routes += _every_request(scope, {"name": route_name(Action(policy.unmatched))} | action)
     routes += _every_request({}, _DENIAL)
+    if allows_other_protocols(policy):
+        upgrades = {"upgrade_configs": [{"upgrade_type": each} for each in protocols.OTHER_UPGRADES]}
+        routes = [each | {"route": each["route"] | upgrades} if "route" in each else each for each in routes]
     filters = header_actions.filter_settings(translation)
     host = {"name": "all", "domains": ["*"], "routes": routes, "typed_per_filter_config": filters}
-    return {"name": translation.name("routes"), "virtual_hosts": [host]}
-
-
-def _hidden_parent_route() -> Message:
-    # The cheap condition comes first, so that other requests do not run the expression.
-    conditions = ({"string_match": {"contains": HIDDEN_PARENT}}, _regex(f"[^?]*{re.escape(HIDDEN_PARENT)}.*"))
-    headers = [{"name": ":path", **each} for each in conditions]
-    return {"match": _ANY_PATH | {"headers": headers}, "direct_response": {"status": 400}}
+    return {
+        "name": translation.name("routes"),
+        "virtual_hosts": [host],
+        "request_headers_to_remove": [moved_routes.HEADER],
+    }
 
 
 def _every_request(scope: Message, action: Message) -> list[Message]:
-    return [{"match": kind | scope} | action for kind in (_ANY_PATH, _TUNNEL)]
+    return [action | {"match": kind | scope} for kind in (_ANY_PATH, _TUNNEL)]
 
 
 def _connections(contexts: Sequence[TlsContext | None], server_names: Sequence[str]) -> Message:

@@ -29,6 +29,7 @@ _FORMAT: Final = (
     "%REQ(:AUTHORITY)%",
     "%REQ(:PATH)%",
     "%METADATA(ROUTE:cilia:headers)%",
+    "%REQ(UPGRADE)%",
 )
 
 End = tuple[IPv4Address | IPv6Address, int]
@@ -51,6 +52,8 @@ class Stream(NamedTuple):
     path: str
     headers: str
     """The headers that the route required; see :func:`route_metadata`."""
+    upgrade: str = ""
+    """The protocol that the client offered. Filter chains of earlier releases do not report it."""
 
     @property
     def listener(self) -> int:
@@ -79,7 +82,7 @@ class Stream(NamedTuple):
 def parse_stream(line: bytes) -> Stream | None:
     """Decode a line without its LF, or return None if it is not about a stream."""
     fields = line.decode(errors="replace").split("\r")
-    return Stream(*fields) if len(fields) == len(_FORMAT) else None
+    return Stream(*fields) if len(_FORMAT) - len(fields) in (0, 1) else None
 
 
 def pipe_name(slot: int) -> str:

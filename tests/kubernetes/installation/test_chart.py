@@ -91,6 +91,12 @@ def test_dns_values_reach_the_agent(apiserver: ApiServer, given: Json | None, ex
     assert ("DaemonSet/cilia-dns" in objects) != expected.start_process
 
 
+def test_only_the_policy_component_is_told_not_to_normalise_paths(apiserver: ApiServer) -> None:
+    objects = render(apiserver, values(envoy={"httpNormalizePath": False}))
+    told = [name for name, _, each in containers(objects) if "HTTP_NORMALIZE_PATH" in str(each.get("env"))]
+    assert told == ["policy/policy"]
+
+
 @pytest.mark.parametrize(("given", "is_on"), [({}, True), (None, True), ({"enabled": False}, False)])
 def test_the_agent_finds_envoy_only_with_its_daemonset(apiserver: ApiServer, given: Json | None, is_on: bool) -> None:
     objects = render(apiserver, values(envoy=given))

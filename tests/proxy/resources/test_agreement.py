@@ -90,7 +90,7 @@ def test_changed_headers_agree(rig, port, server):
 
 
 def test_normalised_paths_agree(rig, port, server):
-    rig.apply(port, allow())
+    rig.apply(port, allow(path="/.*"))
     draw = random.Random(1)
     paths = [path for code in range(33, 256) for path in (f"/a{chr(code)}", f"/?{chr(code)}", f"/a%{code - 33:02x}")]
     for path in paths + ["/" + "".join(draw.choices(PIECES, k=draw.randint(0, 10))) for _ in range(3000)]:

@@ -81,7 +81,7 @@ def test_large_expressions_work_beside_invalid_ones_also_after_a_restart(rig, po
     assert [status(rig, port, path) for path in (f"/v1/{'a' * 36}/x", "/" + "a" * 11000, "/a")] == [200, 200, 403]
 
 
-@pytest.mark.parametrize("protocol", ["h2c", "SPDY/3.1", "connect", "websocket", "h2c, websocket"])
+@pytest.mark.parametrize("protocol", ["h2c", "TLS/1.2", "connect", "websocket", "h2c, websocket"])
 def test_request_behind_an_upgrade_does_not_bypass_the_rules(rig, port, server, protocol):
     rig.apply(port, allow(path="/"))
     with rig.connect(port) as client:
@@ -91,9 +91,27 @@ def test_request_behind_an_upgrade_does_not_bypass_the_rules(rig, port, server, 
     assert [values(each, "upgrade") for each in server.requests] == [["websocket"] if "websocket" in protocol else []]
 
 
-def test_connect_needs_a_rule_that_names_it(rig, port, listening):
-    rig.apply(port, allow(), allow(method=".*"), allow(method="CONNECT", host="b.test:443"))
+@pytest.mark.parametrize("protocol", ["SPDY/3.1", "tcp"])
+def test_other_protocol_passes_only_where_every_request_is_allowed(rig, port, listening, protocol):
+    offer = request(headers=[("Connection", "Upgrade"), ("Upgrade", protocol)])
+    rig.apply(port, allow(path="/"))
+    with rig.connect(port) as client:
+        client.sendall(offer)
+        assert read_until(client).startswith(b"HTTP/1.1 403")
+    rig.apply(port, allow(path="/"), allow())
+    with rig.connect(port) as client:
+        client.sendall(offer)
+        with accept(listening) as server:
+            assert values(read_until(server), "upgrade") == [protocol]
+            server.sendall(f"HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\r\ntunnel".encode())
+            assert read_until(client, b"tunnel").endswith(b"\r\n\r\ntunnel")
+
+
+@pytest.mark.parametrize("rule", [allow(), allow(method="CONNECT", host="b.test:443")])
+def test_connect_needs_the_empty_rule_or_one_that_names_it(rig, port, listening, rule):
+    rig.apply(port, allow(method=".*"), allow(method="CONNECT", host="b.test:443"))
     assert status(rig, port, "a.test:443", method="CONNECT") == 403
+    rig.apply(port, rule)
     with rig.connect(port) as client:
         client.sendall(request("b.test:443", method="CONNECT"))
         with accept(listening) as server:

@@ -107,6 +107,15 @@ def test_only_streams_of_a_removed_path_end(node, streams):
     assert (get(idle, "/a"), node.status().problems) == (200, ())
 
 
+def test_first_path_rule_ends_the_streams_that_could_avoid_it(node, streams):
+    node.serve(rules(allow()))
+    opened = [streams.download(each) for each in ("/a/b//c", "/a/../b", "/a/..%2Fb", "/a/%2e%2e;/b")]
+    offer = [("Connection", "Upgrade"), ("Upgrade", "tcp")]
+    opened.append(streams.download("/a/", b"101 OK\r\nConnection: Upgrade\r\nUpgrade: tcp", headers=offer))
+    node.apply(rules(allow(path="/a/.*")))
+    assert flowing(*opened) == [True, False, False, False, False]
+
+
 @pytest.mark.parametrize("path", ["/a", "/b"])
 def test_http2_stream_ends_only_if_it_is_forbidden(node, streams, path):
     node.serve(rules(allow()))

@@ -200,3 +200,7 @@ def test_label_rules_are_converted_whole_or_reported() -> None:
 )
 def test_lockdown_is_converted(text: str) -> None:
     assert converted(text).values["endpointLockdownOnMapOverflow"] is True
+
+
+def test_path_normalisation_stays_off() -> None:
+    assert converted("extraConfig: {http-normalize-path: 'false'}").values["envoy"] == {"httpNormalizePath": False}

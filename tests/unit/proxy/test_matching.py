@@ -16,8 +16,8 @@ def test_path_is_normalised_and_its_query_is_not(path):
 
 
 @pytest.mark.parametrize("path", ["/a%2Fb", "/%00", "/a#b", "/ä", "a", "/%2e%2e;/b"])
-def test_ambiguous_path_is_refused_under_a_rule_for_everything(path):
-    assert match_request(policy_of(), Request(path=path)).is_refused
+def test_ambiguous_path_is_refused_under_a_rule_for_every_path(path):
+    assert match_request(policy_of(path=".*"), Request(path=path)).is_refused
 
 
 def test_expression_matches_the_whole_path_with_its_query():

@@ -64,6 +64,9 @@ spec:
           command: [cilia-{{ $name }}]
           {{- $bus := include "cilia.busSettings" $ | fromJson }}
           {{- $own := dict "telemetry.listen" (printf "$(NODE_ADDRESS):%d" (int $service.port)) }}
+          {{- if and (eq $name "policy") (eq (toString ($.Values.envoy).httpNormalizePath) "false") }}
+            {{- $_ := set $own "http_normalize_path" false }}
+          {{- end }}
           {{- $all := list $bus (ternary dict $elected (eq $name "hubble")) $own (dig $name dict $special) }}
           env: {{- include "cilia.environment" (concat $all (list $.Values.settings $service.settings)) | nindent 12 }}
           {{- include "cilia.probes" $service.port | nindent 10 }}

@@ -1,5 +1,6 @@
 """Explanations and test cases with HTTP requests and server names."""
 
+from functools import partial
 from random import Random
 
 import msgspec
@@ -10,7 +11,7 @@ from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.layer7 import Unmatched
 from cilia.policy.engine.events import ModeSet
-from cilia.policy.engine.options import Mode
+from cilia.policy.engine.options import Mode, Options
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.simulate.cases import run_cases
@@ -195,3 +196,15 @@ def test_the_command_line_takes_a_request(tmp_path):
     request = ("--method", "POST", "--path", "//orders", "--host", "db", "--header", "X-Tenant: a")
     done = run("explain", "-f", file, "shop/web", "shop/db", "80", *request, "--expect", "allowed")
     assert (done.returncode, "normalised to /orders" in done.stdout) == (0, True)
+
+
+@pytest.mark.parametrize("normalises", [True, False])
+def test_explain_follows_the_setting_http_normalize_path(monkeypatch, normalises):
+    monkeypatch.setattr("cilia.policy.simulate.cluster.Options", partial(Options, http_normalize_path=normalises))
+    cluster = cluster_with(into_db(port({"path": "/queues/%2F/q"}, {"path": "/a/b"})))
+    assert [ask(cluster, path=each).allowed for each in ("/a//b", "/queues/%2F/q")] == [normalises, not normalises]
+
+
+def test_escaped_slash_is_refused_only_by_a_side_with_path_rules():
+    for http, allowed in ({}, True), ({"path": "/.*"}, False):
+        assert ask(cluster_with(egress(port(http)), into_db(port({}))), path="/a%2Fb").allowed == allowed
