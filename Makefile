@@ -1,7 +1,7 @@
 # `make demo` and `make test` prepare whatever they need; `make help` lists the rest.
 PYTHON := .venv/bin/python
 SOURCES := cilia services packages laboratory bench tests tools
-BPF_SOURCES := $(wildcard bpf/*.c bpf/*/*.c bpf/*/*.h bpf/*/*/*.h)
+C_SOURCES := $(wildcard bpf/*.c bpf/*/*.c bpf/*/*.h bpf/*/*/*.h services/proxy/native/*.[ch])
 
 # A cluster is a dozen processes; without bytecode on disk each would compile all of its modules again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -91,7 +91,7 @@ kernels-arm64: ## run the kernel tests in emulated arm64 guests (takes hours)
 
 format: setup ## format Python, C and the web page
 	@.venv/bin/ruff format $(SOURCES)
-	@clang-format -i $(BPF_SOURCES)
+	@clang-format -i $(C_SOURCES)
 	@$(PYTHON) tools/build.py --npm format
 
 figures: ## print code metrics, such as size and duplication (BASE=REV compares with a revision)
@@ -106,7 +106,7 @@ check: setup ## check style, types, layers, generated files, compatibility and v
 	$(PYTHON) -m tools.bpf_access
 	$(PYTHON) -m tools.bpf_layers
 	$(PYTHON) -m tools.bpf_stack
-	clang-format --dry-run -Werror $(BPF_SOURCES)
+	clang-format --dry-run -Werror $(C_SOURCES)
 	$(PYTHON) -m tools.abi --check
 	$(PYTHON) -m tools.complexity --check
 	$(PYTHON) -m tools.figures --check

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Selects the listener of each connection in Envoy's network namespace (maps/http_proxy.h). */
+/* The programs of Envoy's network namespace (maps/http_proxy.h). They hold each SYN until its
+ * server has answered a probe, and then select its listener. */
 #include <linux/bpf.h>
 #include <linux/in.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/envoy/probe.h"
+#include "lib/envoy/segment.h"
 #include "maps/http_proxy.h"
 
 #define AF_INET 2
@@ -75,4 +78,25 @@ int select_listener(struct bpf_sk_lookup *ctx)
 	error = bpf_sk_assign(ctx, socket, 0);
 	bpf_sk_release(socket);
 	return error ? SK_DROP : SK_PASS;
+}
+
+/* Runs on the ingress of the namespace's link. */
+SEC("tc")
+int probe_servers(struct __sk_buff *ctx)
+{
+	struct segment segment = {};
+	__u8 protocol = read_addresses(ctx, ETH_HLEN, &segment);
+
+	if (protocol == IPPROTO_ICMP || protocol == IPPROTO_ICMP6)
+		return read_unreachable(ctx, &segment) ? finish_probe(ctx, &segment, RST)
+						       : TC_ACT_OK;
+	if (protocol != IPPROTO_TCP ||
+	    bpf_skb_load_bytes(ctx, ETH_HLEN + ip_bytes(ctx), &segment.tcp, FIXED_TCP_BYTES))
+		return TC_ACT_OK;
+	if ((segment.tcp.flags & (SYN | RST | ACK)) == SYN)
+		return send_probe(ctx, &segment);
+	if (!is_probe_port(segment.tcp.destination_port))
+		return TC_ACT_OK;
+	reverse(&segment);
+	return finish_probe(ctx, &segment, segment.tcp.flags);
 }

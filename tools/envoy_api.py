@@ -17,6 +17,7 @@ _MODULES: Final = (
     "config.listener.v3.listener",
     "config.route.v3.route",
     "extensions.access_loggers.file.v3.file",
+    "extensions.access_loggers.filters.cel.v3.cel",
     "extensions.common.matching.v3.extension_matcher",
     "extensions.filters.common.matcher.action.v3.skip_action",
     "extensions.filters.http.header_mutation.v3.header_mutation",

@@ -56,6 +56,7 @@ class WheelHook(package_contents.ContentsHook):
             build.build_plugin,
             build.build_page,
             build.build_envoy_api,
+            build.build_envoy_library,
         ):
             step()
         build_data["pure_python"] = False

@@ -12,6 +12,8 @@
 #pragma once
 
 #include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
 #include "maps/address.h"
@@ -20,6 +22,18 @@ enum proxy_link {
 	PROXY_TO_POD_MARK = 1,
 	PROXY_TO_POD_MAC = 0xc6,
 };
+
+/* Probes of servers (lib/envoy/probe.h). A probe of a local pod has no socket, so its entry in
+ * cilia_handshakes directs the reply to Envoy. The data plane shows that it knows such entries:
+ * the source MAC address of each SYN for Envoy starts with PROXY_TO_POD_MAC. */
+#define PROXY_PROBE_LISTENER   0
+#define PROXY_PROBE_FIRST_PORT 30001 /* between Envoy's ports and those of clients */
+#define PROXY_PROBE_PORTS      2766
+
+static __always_inline bool is_probe_port(__be16 port)
+{
+	return (__u16)(bpf_ntohs(port) - PROXY_PROBE_FIRST_PORT) < PROXY_PROBE_PORTS;
+}
 
 /* HTTP and TLS rules are entries of cilia_policy with the protocol PROXY_RULE_PROTOCOL. No packet
  * has that protocol, so the programs of a release without such rules ignore the entries. The
@@ -75,7 +89,8 @@ struct handshake_key {
 
 /* The listener ID of each recent SYN that was sent to Envoy.
  *
- * Writer: the forward stage. Reader: the sk_lookup program in Envoy's namespace. Lifetime: pinned.
+ * Writer: the forward stage, and the probes. Reader: the programs in Envoy's namespace. Lifetime:
+ * pinned.
  */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);

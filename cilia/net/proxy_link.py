@@ -24,7 +24,7 @@ from cilia.netlink.rtnetlink import Request, RtNetlink
 from cilia.netlink.tc import bind_ingress_to_block
 
 FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-_INNER_DEVICE: Final = "eth0"
+INNER_DEVICE: Final = "eth0"
 _GATEWAYS: Final = {4: "169.254.0.{}", 6: "fe80::{}"}
 """Next hops that only select a destination MAC address. They appear in no packet."""
 _LOCAL_TABLE: Final = 53
@@ -93,7 +93,7 @@ class ProxyVeth:
             OSError: The kernel refused a step.
         """
         with inside(self._netns):
-            inner = _index(_INNER_DEVICE)
+            inner = _index(INNER_DEVICE)
         is_new = not (inner and _index(self._device) and self._block in (None, settings.ingress_block))
         if is_new:
             self._create(settings)
@@ -101,7 +101,7 @@ class ProxyVeth:
         self._apply([bind_ingress_to_block(host, self._block), requests.set_mtu(host, settings.mtu_bytes)])
         self._apply([requests.set_up(host)])
         with inside(self._netns):
-            self._apply(self._inner_requests(_index(_INNER_DEVICE), settings))
+            self._apply(self._inner_requests(_index(INNER_DEVICE), settings))
         if is_new:
             self._apply([requests.sync_link_state(host)])
         return host
@@ -120,7 +120,7 @@ class ProxyVeth:
     def delete(self) -> None:
         """Delete the link, if it exists."""
         with inside(self._netns):
-            self._apply([requests.delete_link(_INNER_DEVICE)], harmless=errno.ENODEV)
+            self._apply([requests.delete_link(INNER_DEVICE)], harmless=errno.ENODEV)
 
     def _create(self, settings: LinkSettings) -> None:
         self.delete()
@@ -131,7 +131,7 @@ class ProxyVeth:
             pair = requests.new_veth(
                 self._device,
                 defaults.GATEWAY_MAC.hex(":"),
-                peer=_INNER_DEVICE,
+                peer=INNER_DEVICE,
                 peer_mac=self._mac.hex(":"),
                 peer_netns=netns,
                 mtu_bytes=settings.mtu_bytes,
@@ -139,7 +139,7 @@ class ProxyVeth:
             self._apply([pair])
         self._apply([requests.without_link_local(_index(self._device))], harmless=errno.EAFNOSUPPORT)
         with inside(self._netns):
-            self._apply([requests.without_link_local(_index(_INNER_DEVICE))], harmless=errno.EAFNOSUPPORT)
+            self._apply([requests.without_link_local(_index(INNER_DEVICE))], harmless=errno.EAFNOSUPPORT)
 
     def _inner_requests(self, ifindex: int, settings: LinkSettings) -> list[Request]:
         steps = [requests.without_arp(ifindex), requests.set_mtu(ifindex, settings.mtu_bytes)]
@@ -152,7 +152,7 @@ class ProxyVeth:
                 steps.append(requests.add_default_route(ifindex, gateway, table))
                 if mark:
                     steps.append(requests.route_by_mark(FAMILIES[version], mark, table))
-            steps += requests.deliver_locally(FAMILIES[version], _INNER_DEVICE, _LOCAL_TABLE)
+            steps += requests.deliver_locally(FAMILIES[version], INNER_DEVICE, _LOCAL_TABLE)
         return steps
 
     def _apply(self, steps: Sequence[Request], harmless: int = errno.EEXIST) -> None:

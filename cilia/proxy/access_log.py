@@ -38,6 +38,10 @@ MAX_HEADER_VALUE: Final = 128
 MAX_HEADERS: Final = 8
 """Maximum number of header names in the setting ``proxy.flow_headers``."""
 MAX_LINE: Final = 4096
+FAILURE_HEADER: Final = "x-cilia-proxy-failure"
+"""Marks a response of Envoy that the client never gets. Its value starts with a colon, which the
+log appends to the route.
+"""
 SEPARATOR: Final = b"\r"
 
 _HEADER_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
@@ -131,7 +135,7 @@ def http_log_fields(listener: Listener, settings: LogSettings, directory: Path, 
     if not settings.enabled:
         return {}
     check_header_names(settings.headers)
-    request = f"%ROUTE_NAME% %PROTOCOL% %RESPONSE_CODE% %REQ(:METHOD):{MAX_METHOD}%"
+    request = f"%ROUTE_NAME%%RESP({FAILURE_HEADER}):1% %PROTOCOL% %RESPONSE_CODE% %REQ(:METHOD):{MAX_METHOD}%"
     log = _file_log(
         directory,
         _head_format(listener, "https" if is_tls else "http", request),
@@ -206,7 +210,7 @@ def parse_head(head: bytes) -> Head:
         Action(action),
         _number(cookie, 32),
         _text(protocol),
-        _number(status or "0", 16),
+        0 if route.endswith(b":") else _number(status or "0", 16),
         _text(method),
     )
 

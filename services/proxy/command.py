@@ -13,6 +13,7 @@ import msgspec
 from cilia.errors import Failure
 from cilia.proxy.access_log import FLUSH_MILLISECONDS
 from cilia.proxy.files import ProxySettings
+from services.proxy.library import library_digest
 from services.proxy.resources import bootstrap
 from services.proxy.resources.stream_reports import marker_listener, pipe_name
 
@@ -58,9 +59,9 @@ def envoy_command(settings: ProxySettings, slot: int) -> list[str]:
 
 
 def fingerprint(settings: ProxySettings) -> str:
-    """Identify the command line, the program and the container. Raises Failure or OSError."""
+    """Identify the command line, program, library and container. Raises Failure or OSError."""
     command = envoy_command(settings, 0)
     file = os.stat(command[0])
     container = os.environ.get("ENVOY_CONTAINER", "")  # set by cilia-proxy-on-demand
-    facts = command, file.st_ino, file.st_size, file.st_mtime_ns
+    facts = command, file.st_ino, file.st_size, file.st_mtime_ns, library_digest()
     return hashlib.blake2b(msgspec.json.encode(facts), digest_size=12).hexdigest() + container

@@ -20,6 +20,7 @@ from cilia.proxy.files import ProxySettings, ProxyState
 from cilia.proxy.processes import MAX_ENVOYS
 from services.proxy.command import envoy_command, fingerprint
 from services.proxy.instance import Instance
+from services.proxy.library import lacks_library
 from services.proxy.namespace import Namespace
 from services.proxy.process import EnvoyProcess
 
@@ -119,6 +120,8 @@ class Fleet:
         if self.serving and new.configuration.closed - self.serving.configuration.closed:
             if self.serving.is_settled:
                 new.fail(f"rejected rules that the previous Envoy accepts ({new.configuration.problems[0]})")
+        elif lacks_library(new.record.pid):
+            new.fail("did not load Cilia's library, which needs a build that is linked dynamically with glibc")
         elif new.listens():
             new.record.turn = 1 + max(each.record.turn for each in self.instances)
             self.serving, self._start_problem, self._retry_seconds = new, "", 0.0

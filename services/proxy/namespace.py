@@ -24,7 +24,8 @@ _INNER_MAC: Final = bytes.fromhex("02c111a00080")
 _TO_POD_MAC: Final = bytes([ProxyLink.TO_POD_MAC]) + defaults.GATEWAY_MAC[1:]
 _SYSCTLS: Final = {
     # Envoy connects from the client's address, so it must avoid the client's ephemeral ports.
-    "ip_local_port_range": "1024\t29999",
+    # Linux prefers the parity of the first port, so a pod with a wider range takes even ports.
+    "ip_local_port_range": "1025\t30000",
     "tcp_tw_reuse": "1",
     "conf/all/rp_filter": "0",
     "conf/eth0/rp_filter": "0",

@@ -19,6 +19,7 @@ from cilia.files.disk import replace_file
 from cilia.proxy.processes import EnvoyRecord, read_birth, read_record, record_path
 from services.proxy import launcher
 from services.proxy.access_pipe import ENVOY_DIRECTORY
+from services.proxy.library import open_library
 from services.proxy.resources.stream_reports import pipe_name
 
 _INHERITED: Final = ("PATH", "LOCAL_CLUSTER_OF_CILIA")
@@ -49,14 +50,17 @@ class EnvoyProcess:
     def start(cls, directory: Path, slot: int, *, command: Sequence[str], fingerprint: str, workers: int) -> Self:
         """Start a process in the thread's network namespace. Raises OSError."""
         pipe = _make_stream_pipe(directory, slot)
-        child = subprocess.Popen(
-            [sys.executable, "-I", "-S", launcher.__file__, *command],
-            stdin=subprocess.PIPE,
-            bufsize=0,
-            cwd=pipe.parent,
-            env={name: os.environ[name] for name in _INHERITED if name in os.environ},
-            start_new_session=True,
-        )
+        environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        with open_library() as library:
+            child = subprocess.Popen(
+                [sys.executable, "-I", "-S", launcher.__file__, *command],
+                stdin=subprocess.PIPE,
+                bufsize=0,
+                cwd=pipe.parent,
+                env=environment | {"LD_PRELOAD": f"/proc/self/fd/{library}"},
+                pass_fds=(library,),
+                start_new_session=True,
+            )
         assert child.stdin
         record = EnvoyRecord(pid=child.pid, birth=read_birth(child.pid) or "", fingerprint=fingerprint, workers=workers)
         process = cls(directory, slot, record, os.pidfd_open(child.pid))

@@ -1,4 +1,4 @@
-"""Steers proxied connections to Envoy's listening sockets, with the BPF program bpf/proxy.c.
+"""Steers proxied connections to Envoy's listening sockets, with the BPF programs of bpf/proxy.c.
 
 Only the BPF link is pinned. At each start, ``cilia-proxy`` loads a new copy of the program and
 fills its map with the sockets. It then replaces the link's program atomically.
@@ -6,7 +6,7 @@ fills its map with the sockets. It then replaces the link's program atomically.
 
 import socket
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -17,11 +17,17 @@ from cilia.datapath.links import AttachType, Link
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.objects import OBJECTS, LoadOptions, load
 from cilia.datapath.raw_map import RawMap
+from cilia.net.netns import inside
+from cilia.net.proxy_link import INNER_DEVICE
+from cilia.netlink.tc import Side, TrafficControl
+from cilia.proxy.files import Listener
 from cilia.proxy.processes import LOOKUP_PIN
 from services.proxy.process import EnvoyProcess, listens_on
 
 _KEY: Final = struct.Struct("=II")  # struct listener_key
+_NUMBER: Final = struct.Struct("=I")
 _MAP: Final = "listeners"
+PRIVATE_MAPS: Final = frozenset({_MAP, "directions", "probes", "accepting"})
 
 
 class Steering:
@@ -33,10 +39,13 @@ class Steering:
         options = LoadOptions(
             pin_directory=pins,
             max_entries={maps.HANDSHAKES.name: self._handshakes.max_entries},
-            private_maps=frozenset({_MAP, maps.HTTP_PROXY.name}),
+            private_maps=PRIVATE_MAPS | {maps.HTTP_PROXY.name},
         )
         self._object = load(OBJECTS / "proxy.o", options)
         self._sockets = RawMap(self._object.map_fd(_MAP), _MAP)
+        self._directions = RawMap(self._object.map_fd("directions"), "directions")
+        self._probed: set[tuple[int, bool]] = set()
+        self._probing_ifindex = 0
         self._ports: dict[tuple[int, int], int] = {}
         """(listener ID, family) -> port of the socket in the map."""
 
@@ -46,6 +55,7 @@ class Steering:
 
     def attach(self, netns: int) -> None:
         """Make this the namespace's program. A pinned link must not be of another namespace."""
+        self._attach_probes(netns)
         program = self._object.program("select_listener")
         with suppress(DatapathError), Link.open_pinned(self._pin) as link:
             link.update(program)
@@ -53,6 +63,27 @@ class Steering:
         self._pin.unlink(missing_ok=True)
         with Link.attach(program, AttachType.SK_LOOKUP, netns) as link:
             link.pin(self._pin)
+
+    def _attach_probes(self, netns: int) -> None:
+        with inside(f"/proc/self/fd/{netns}"):
+            ifindex = {name: index for index, name in socket.if_nameindex()}.get(INNER_DEVICE)
+            if ifindex and ifindex != self._probing_ifindex:
+                with TrafficControl() as control:
+                    control.ensure_clsact(ifindex)
+                    control.replace_filter(
+                        ifindex, Side.INGRESS, self._object.program("probe_servers").fileno(), "probes"
+                    )
+                self._probing_ifindex = ifindex
+
+    def probe_for(self, listeners: Iterable[Listener]) -> None:
+        """Set the listeners that accept a connection only if its server would."""
+        wanted = {(each.id, not each.egress) for each in listeners}
+        for gone in self._probed - wanted:
+            self._directions.delete_bytes(_NUMBER.pack(gone[0]))
+            self._probed.remove(gone)
+        for number, is_ingress in wanted - self._probed:
+            self._directions.update_bytes(_NUMBER.pack(number), _NUMBER.pack(is_ingress))
+            self._probed.add((number, is_ingress))
 
     def forget_closed(self) -> None:
         """Notice the entries that the kernel removed because Envoy closed their sockets."""
@@ -81,4 +112,5 @@ class Steering:
     def close(self) -> None:
         """Close the descriptors. An attached program keeps working."""
         self._sockets.close()
+        self._directions.close()
         self._object.close()

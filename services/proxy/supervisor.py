@@ -156,6 +156,8 @@ class Supervisor:
                 self._enforced = None
             if not (serving and serving.is_settled and self._steering):
                 return False
+            served = {number for number, _ in serving.configuration.sockets}
+            self._steering.probe_for(each for each in state.listeners if each.id in served)
             is_listening = self._steering.steer(serving.process, serving.configuration.sockets)
             if not self._is_attached:
                 self._steering.attach(self._fleet.namespace.descriptor)

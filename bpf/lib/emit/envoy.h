@@ -47,12 +47,22 @@ __noinline int send_to_envoy(struct __sk_buff *ctx, const struct packet *packet,
 		struct handshake_key key = {packet->source, packet->destination,
 					    packet->source_port, packet->destination_port};
 
+		ethernet->h_source[0] = PROXY_TO_POD_MAC;
 		if (bpf_map_update_elem(&cilia_handshakes, &key, &listener, BPF_ANY))
 			return -DROP_CT_CREATE;
 	}
 	ctx->mark = 0; /* Envoy's namespace routes by marks */
 	return packet->hook == HOOK_TO_POD ? bpf_redirect(envoy->ifindex, 0)
 					   : bpf_redirect_peer(envoy->ifindex, 0);
+}
+
+static __always_inline bool is_reply_to_probe(const struct packet *packet)
+{
+	struct handshake_key key = {packet->destination, packet->source, packet->destination_port,
+				    packet->source_port};
+	const __u32 *listener = bpf_map_lookup_elem(&cilia_handshakes, &key);
+
+	return listener && *listener == PROXY_PROBE_LISTENER;
 }
 
 /* Return true if a pod's segment belongs to a connection that Envoy opened to it under an ingress
@@ -67,6 +77,8 @@ __noinline bool is_reply_to_envoy(struct __sk_buff *ctx, const struct packet *pa
 
 	if (!packet || !envoy || !is_local_at(&packet->source, ctx->ifindex))
 		return false;
+	if (is_probe_port(packet->destination_port))
+		return is_reply_to_probe(packet);
 	if (packet->family == 6) {
 		*(struct address *)tuple.ipv6.saddr = packet->source;
 		*(struct address *)tuple.ipv6.daddr = packet->destination;

@@ -23,7 +23,7 @@ _CONNECTION_MANAGER: Final[Message] = {
         reconnection.FORWARD_CLOSE,
         extension("filters.http.router.v3.Router", suppress_envoy_headers=True, dynamic_stats=False),
     ],
-    "local_reply_config": {"mappers": [reconnection.CLOSE_ON_FAILURE]},
+    "delayed_close_timeout": NEVER,  # it would cut off a slow reader; see native/linger.c
     "common_http_protocol_options": protocols.HTTP,
     "http_protocol_options": protocols.HTTP1
     | {
@@ -79,6 +79,7 @@ def http_chain(translation: Translation, terminating: TlsContext | None, *, chec
         rds={"route_config_name": translation.name("routes"), "config_source": FROM_SUPERVISOR},
         stat_prefix=str(listener.id),
         early_header_mutation_extensions=[removal],
+        local_reply_config={"mappers": reconnection.failure_responses(is_tls=bool(terminating))},
         **_CONNECTION_MANAGER,
         **with_reports(log, translation.stream_pipe),
     )

@@ -12,8 +12,6 @@ CLOSED: Final = "closed"
 VERDICT_FORMAT: Final = "%CLUSTER_METADATA(cilia:verdict)%"
 _IP_BIND_ADDRESS_NO_PORT: Final = 24
 """Defers the choice of a port to connect(2), which can reuse a port for another server."""
-_POOL_IDLE: Final = "1s"
-"""Below the usual keep-alive timeouts, because a request fails if it crosses the server's FIN."""
 _OPTIONS: Final = "upstreams.http.v3.HttpProtocolOptions"
 _NO_LIMITS: Final = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), (1 << 32) - 1)
 
@@ -21,10 +19,10 @@ _NO_LIMITS: Final = dict.fromkeys(("max_connections", "max_pending_requests", "m
 def http_cluster(name: str, transport: Message | None = None) -> Message:
     """Return a cluster that speaks the client's version of HTTP.
 
-    Each client address has its own connection pool. A pool for each client connection would flood
-    the server, because Envoy leaves a pool's connections open when the client closes.
+    Each client connection has its own connection to the server, and the preloaded library ends the
+    two together.
     """
-    limits = {"idle_timeout": _POOL_IDLE, "max_response_headers_kb": protocols.MAX_HEADER_KIB}
+    limits = {"max_response_headers_kb": protocols.MAX_HEADER_KIB}
     options = typed(
         _OPTIONS,
         common_http_protocol_options=protocols.HTTP | limits,
@@ -35,7 +33,10 @@ def http_cluster(name: str, transport: Message | None = None) -> Message:
     )
     if transport:  # Host is the server's name, unless the filter chain has set one.
         options["upstream_http_protocol_options"] = {"auto_sni": True, "auto_san_validation": True}
-    return _cluster(name, transport) | {
+    # Both values mean the default. They tell the library that the socket carries HTTP, and how.
+    paired = protocols.socket_option(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 0 if transport else 1)
+    return _cluster(name, transport, paired) | {
+        "connection_pool_per_downstream_connection": True,
         "typed_extension_protocol_options": {f"envoy.extensions.{_OPTIONS}": options},
     }
 
@@ -45,7 +46,7 @@ def tcp_cluster(name: str, verdict: str, transport: Message | None = None) -> Me
     return _cluster(name, transport) | {"metadata": {"filter_metadata": {"cilia": {"verdict": verdict}}}}
 
 
-def _cluster(name: str, transport: Message | None) -> Message:
+def _cluster(name: str, transport: Message | None, *options: Message) -> Message:
     late_port = protocols.socket_option(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
     return {
         "name": name,
@@ -57,7 +58,7 @@ def _cluster(name: str, transport: Message | None) -> Message:
         "circuit_breakers": {"thresholds": [_NO_LIMITS]},
         "upstream_bind_config": {
             "source_address": {"address": "0.0.0.0", "port_value": 0},  # original_src replaces it
-            "socket_options": [late_port, *protocols.KEEPALIVE],
+            "socket_options": [late_port, *protocols.KEEPALIVE, *options],
         },
         **({"transport_socket": transport} if transport else {}),
     }

@@ -54,6 +54,18 @@ def test_the_server_sees_the_client_directly_and_behind_a_service(policies, clie
                 seen.clear()
 
 
+@pytest.mark.parametrize("directions", [["ingress"], ["egress"], ["ingress", "egress"]], ids="+".join)
+def test_a_closed_port_refuses_connections(cluster, policies, clients, server, expose, directions):
+    policies.apply("".join(policy(direction, PUBLIC, peers=ANYBODY) for direction in directions))
+    world = cluster.external_host()
+    targets = [(each, PORT) for each in server.addresses + world.addresses] + [(each, 80) for each in expose("dsr")]
+    attempts = [(pod, *target) for pod in clients for target in targets]
+    attempts += [(world, each, 31080) for node in ("node1", "node2") for each in cluster.host(node).addresses]
+    for attempt in attempts:
+        with pytest.raises(ConnectionRefusedError), connect(*attempt):
+            pass
+
+
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
 def test_a_stream_from_a_service_lasts_as_long_as_its_permission(policies, client, server, expose, direction):
     addresses = expose()

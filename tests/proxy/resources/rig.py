@@ -15,6 +15,7 @@ from cilia.proxy.access_log import parse_line
 from cilia.proxy.files import ACCESS_LOG, Listener, ProxySettings
 from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
+from services.proxy.library import LIBRARY
 from services.proxy.resources import bootstrap, resources_for, shared_resources
 from tests.proxy.resources.xds import TYPES, Xds
 
@@ -103,7 +104,7 @@ class Rig(ExitStack):
         options = "--concurrency 2 --disable-hot-restart --drain-time-s 1 --file-flush-interval-msec 50 -l warn"
         files = ("-c", self.directory / "envoy.json", "--log-path", self.directory / "envoy.log")
         self._serve()
-        self.envoy = self.spawn(self.proxy, envoy_path(), *files, *options.split())
+        self.envoy = self.spawn(self.proxy, "env", f"LD_PRELOAD={LIBRARY}", envoy_path(), *files, *options.split())
         block_until(lambda: self.run(self.proxy, "ss", "-Hltn") or self.xds.rejections or self.envoy.poll())
         self._wait()
 

@@ -28,6 +28,7 @@ from cilia.proxy.files import CONTROL_SOCKET, PROXY_DEVICE, STATE_FILE, Listener
 from cilia.proxy.processes import MAX_ENVOYS, kill_envoys, read_record
 from laboratory.programs.envoy import envoy_path
 from laboratory.wait import block_until
+from services.proxy.steering import PRIVATE_MAPS
 
 FIRST, SECOND = ProxyRule.LISTENER + 2, ProxyRule.LISTENER + 4
 CLIENT, SERVER = {4: "10.0.1.2", 6: "fd00:1::2"}, {4: "10.0.2.2", 6: "fd00:2::2"}
@@ -104,7 +105,7 @@ class Node:
         stack.callback(kill_envoys, directory)
 
     def pin_maps(self):
-        load(OBJECTS / "proxy.o", LoadOptions(pin_directory=self.pins, private_maps=frozenset({"listeners"}))).close()
+        load(OBJECTS / "proxy.o", LoadOptions(pin_directory=self.pins, private_maps=PRIVATE_MAPS)).close()
 
     def start(self, *prefix, program=("-m", "services.proxy")):
         self.run(*prefix, sys.executable, *program, "--directory", self.directory)
@@ -159,7 +160,7 @@ class Node:
         records = filter(None, (read_record(self.directory, slot) for slot in range(MAX_ENVOYS)))
         return [each.pid for each in sorted(records, key=lambda each: each.turn) if each.turn]
 
-    def connect(self, number=FIRST, version=4, port=80):
+    def connect(self, number=FIRST, version=4, port=80, seconds=30):
         """Return a connection that is never reopened."""
         source = next(self._ports)
         ends = (IPv6Address(("::ffff:" if version == 4 else "") + each[version]).packed for each in (CLIENT, SERVER))
@@ -170,7 +171,7 @@ class Node:
         connection.auto_open = False
         with inside(self._client):
             connection.sock = socket.socket(FAMILIES[version])
-        connection.sock.settimeout(30)
+        connection.sock.settimeout(seconds)
         connection.sock.bind((CLIENT[version], source))
         connection.sock.connect((SERVER[version], port))
         return connection

@@ -129,6 +129,7 @@ def test_the_command_prints_what_it_compiled_and_nothing_when_all_is_new(
     monkeypatch.setattr(build, "build_extension", lambda *, force: [])
     monkeypatch.setattr(build, "build_plugin", lambda *, force: [])
     monkeypatch.setattr(build, "build_envoy_api", lambda *, force: [])
+    monkeypatch.setattr(build, "build_envoy_library", lambda *, force: [])
     monkeypatch.setattr(build, "build_page", lambda *, force: [])
     monkeypatch.setattr(sys, "argv", ["build.py"])
     assert (build.main(), capsys.readouterr().out) == (0, "")

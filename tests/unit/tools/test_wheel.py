@@ -19,6 +19,7 @@ def packages_of_wheel(directory: Path, **environment: str) -> set[str]:
         capture_output=True,
     )
     (wheel,) = directory.glob("*.whl")
+    assert "services/proxy/native/libcilia-envoy.so" in ZipFile(wheel).namelist()
     assert "services/proxy/xds/envoy.binpb" in ZipFile(wheel).namelist()
     assert "services/hubble/web/static/index.html" in ZipFile(wheel).namelist()
     names = {name.partition("/")[0] for name in ZipFile(wheel).namelist()}

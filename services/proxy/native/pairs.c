@@ -1,0 +1,274 @@
+/* Pairs each client's socket with its sockets to the server, and passes the end of one on to the
+ * other (library.h).
+ *
+ * An end must not overtake the data that Envoy still buffers. It is therefore passed on only when
+ * the pair has settled: Envoy's event loop has nothing left to do for it, and the last write was
+ * complete. */
+#include <netinet/in.h>
+#include <poll.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/ioctl.h>
+#include <sys/queue.h>
+#include <sys/socket.h>
+
+#include "library.h"
+
+#define MAX_SOCKETS (1 << 20) /* only the entries in use take memory */
+/* Envoy writes data one turn of its loop after it has read them. A busy loop is never idle. */
+#define SETTLING_TURNS 8
+
+enum role { OTHER, CLIENT, SERVER };
+
+struct end {
+	enum role role;
+	bool has_read, has_written;
+	bool is_reading; /* false while Envoy holds data that it cannot process yet */
+	bool is_blocked; /* the last write was incomplete */
+	bool is_clear;   /* a server's socket without TLS */
+	struct end *client;
+	/* A client has several servers while an HTTP/2 connection is full or drains. */
+	LIST_HEAD(, end) servers;
+	LIST_ENTRY(end) link; /* in `servers`, or for a client in `unsettled` */
+
+	/* The remaining members are those of a client. */
+	uint8_t turns_left; /* not 0 if and only if it is in `unsettled` */
+	bool is_http1, is_clear_http2;
+	bool has_lost_server;
+	bool has_fin;    /* the client has closed its sending side */
+	bool is_ending;  /* Envoy may read the end of the stream, and will then close */
+	bool is_dropped; /* Envoy's output is discarded */
+	struct frames frames;
+};
+
+static struct end ends[MAX_SOCKETS];
+static __thread LIST_HEAD(, end) unsettled;
+/* The client on whose behalf Envoy has read last, in this turn of the loop. */
+static __thread struct end *current;
+
+static struct end *find(int fd)
+{
+	return fd >= 0 && fd < MAX_SOCKETS && ends[fd].client ? &ends[fd] : NULL;
+}
+
+static int fd_of(const struct end *end)
+{
+	return end - ends;
+}
+
+static void note_activity(struct end *client)
+{
+	if (!client->has_fin && !client->has_lost_server)
+		return;
+	if (!client->turns_left)
+		LIST_INSERT_HEAD(&unsettled, client, link);
+	client->turns_left = SETTLING_TURNS;
+}
+
+/* Wake Envoy, and let it read the end of the stream. No packet is sent. */
+static void let_envoy_close(struct end *end)
+{
+	end->is_ending = true;
+	shutdown(fd_of(end), SHUT_RD);
+}
+
+static bool has_unread_data(const struct end *end)
+{
+	int bytes = 0;
+
+	return !ioctl(fd_of(end), FIONREAD, &bytes) && bytes;
+}
+
+static void settle(struct end *client)
+{
+	bool has_sent_all = client->has_fin && client->is_reading;
+	struct end *server;
+
+	if (client->is_ending)
+		return;
+	if (!LIST_EMPTY(&client->servers)) {
+		LIST_FOREACH (server, &client->servers, link) {
+			if (!has_sent_all || !server->has_written)
+				continue;
+			if (!client->is_http1)
+				let_envoy_close(client);
+			else if (!server->is_blocked)
+				shutdown(fd_of(server), SHUT_WR);
+		}
+	} else if (client->is_blocked) {
+		/* A connection that never had an HTTP server is Envoy's own business. */
+		if (has_sent_all && !client->has_lost_server)
+			let_envoy_close(client);
+	} else if (client->has_fin || (client->is_http1 && !has_unread_data(client))) {
+		let_envoy_close(client);
+	} else if (client->is_clear_http2) { /* its streams may still wait for flow control */
+		send_goaway(fd_of(client), &client->frames);
+	}
+}
+
+void on_wait(bool is_idle)
+{
+	current = NULL;
+	for (struct end *client = LIST_FIRST(&unsettled), *next; client; client = next) {
+		next = LIST_NEXT(client, link);
+		if (is_idle || !--client->turns_left) {
+			client->turns_left = 0;
+			LIST_REMOVE(client, link);
+			settle(client);
+		}
+	}
+}
+
+void on_accept(int fd)
+{
+	if (fd < MAX_SOCKETS)
+		ends[fd] = (struct end){.role = CLIENT, .client = &ends[fd]};
+}
+
+void on_http_socket(int fd, bool is_clear)
+{
+	if (fd >= 0 && fd < MAX_SOCKETS && ends[fd].role == OTHER)
+		ends[fd] = (struct end){.role = SERVER, .is_clear = is_clear};
+}
+
+static bool is_same_host(const void *first, const void *second)
+{
+	const struct sockaddr_in6 *first6 = first, *second6 = second;
+	const struct sockaddr_in *first4 = first, *second4 = second;
+
+	if (first4->sin_family != second4->sin_family)
+		return false;
+	return first4->sin_family == AF_INET
+		   ? first4->sin_addr.s_addr == second4->sin_addr.s_addr
+		   : IN6_ARE_ADDR_EQUAL(&first6->sin6_addr, &second6->sin6_addr);
+}
+
+/* Leave an HTTP/1 client with one server connection; returns true if `next` has got the old one.
+ *
+ * If several clients are the first to reach a server, Envoy moves each of them to another pool for
+ * its second request. That must not interrupt an authentication such as NTLM. */
+static bool hand_over(struct end *old, struct end *next)
+{
+	if (old->is_ending)
+		return false;
+	bool is_kept = old->is_clear && next->is_clear &&
+		       !poll(&(struct pollfd){.fd = fd_of(old), .events = POLLIN}, 1, 0) &&
+		       exchange_sockets(fd_of(old), fd_of(next));
+
+	let_envoy_close(old);
+	return is_kept;
+}
+
+/* Return true if the socket is connected already.
+ *
+ * Envoy connects while it handles the read of a request, or the end of the previous connection to
+ * the server. It has no retries, which would connect from a timer. */
+bool on_connect(int fd, const void *server)
+{
+	struct sockaddr_in6 wanted = {};
+	struct end *old;
+
+	if (fd < 0 || fd >= MAX_SOCKETS || ends[fd].role != SERVER || ends[fd].client || !current)
+		return false;
+	getsockname(fd_of(current), &wanted, &(socklen_t){sizeof(wanted)});
+	if (!is_same_host(&wanted, server))
+		return false;
+	old = LIST_FIRST(&current->servers);
+	ends[fd].client = current;
+	LIST_INSERT_HEAD(&current->servers, &ends[fd], link);
+	return old && current->is_http1 && hand_over(old, &ends[fd]);
+}
+
+/* Return the events to wait for. With EPOLLRDHUP, a FIN would make Envoy drop a pending request. */
+uint32_t on_watch(int fd, uint32_t events)
+{
+	struct end *end = find(fd);
+
+	if (!end || end->role != CLIENT || !end->has_read)
+		return events;
+	end->is_reading = events & EPOLLIN;
+	note_activity(end);
+	return end->is_ending ? events : events & ~EPOLLRDHUP;
+}
+
+/* Return true if the result is a FIN that Envoy must not see yet. */
+bool on_read(int fd, const struct iovec *first, ssize_t result)
+{
+	struct end *end = find(fd);
+	bool is_hidden = false;
+
+	if (!end)
+		return false;
+	current = end->client;
+	if (end->role == CLIENT && result > 0 && !end->has_read) {
+		size_t bytes = first->iov_len < (size_t)result ? first->iov_len : (size_t)result;
+
+		end->has_read = end->is_reading = true;
+		end->is_clear_http2 = is_http2_preface(first->iov_base, bytes);
+	} else if (end->role == CLIENT && !result && !end->is_ending) {
+		/* After a FIN, a read does not report a reset, but poll does. */
+		end->has_fin = true;
+		is_hidden = end->has_read && !poll(&(struct pollfd){.fd = fd}, 1, 0);
+	}
+	note_activity(current);
+	return is_hidden;
+}
+
+/* Return how many bytes of the output may be written at once. 0 means that it is discarded. */
+size_t before_write(int fd, struct output output)
+{
+	struct end *end = find(fd);
+
+	if (!end || end->role != CLIENT || (!end->has_lost_server && LIST_EMPTY(&end->servers)))
+		return WHOLE;
+	if (end->is_clear_http2)
+		return refuse_failed_stream(fd, &end->frames, output);
+	end->is_dropped |= end->has_lost_server && !end->is_blocked && is_http1_failure(output);
+	return end->is_dropped ? 0 : WHOLE;
+}
+
+void on_write(int fd, struct output output, ssize_t result)
+{
+	struct end *end = find(fd);
+
+	if (!end)
+		return;
+	end->is_blocked = result < (ssize_t)output_bytes(output);
+	if (result > 0) {
+		if (end->role == SERVER && !end->has_written)
+			end->client->is_http1 = starts_http1(output);
+		if (end->is_clear_http2)
+			count_frames(&end->frames, output, result);
+		end->has_written = true;
+	}
+	note_activity(end->client);
+}
+
+/* Return true if the peer is a client that may still send, and may not have read its response. */
+bool on_close(int fd)
+{
+	struct end *end, *server;
+	bool may_send;
+
+	if (fd < 0 || fd >= MAX_SOCKETS || ends[fd].role == OTHER)
+		return false;
+	end = &ends[fd];
+	if (end->role == CLIENT) {
+		LIST_FOREACH (server, &end->servers, link) {
+			server->client = NULL;
+			let_envoy_close(server);
+		}
+		if (end->turns_left)
+			LIST_REMOVE(end, link);
+		if (current == end)
+			current = NULL;
+	} else if (end->client) {
+		LIST_REMOVE(end, link);
+		current = end->client;
+		current->has_lost_server = true;
+		note_activity(current);
+	}
+	may_send = end->role == CLIENT && end->has_written && !end->has_fin;
+	memset(end, 0, sizeof(*end));
+	return may_send;
+}
