@@ -33,7 +33,9 @@ MAX_ASKED: Final = 16
 """Number of nodes that are asked for their copies. The nodes are at most one step apart."""
 ANSWER_SECONDS: Final = 0.8
 JOIN_SECONDS: Final = 30.0
-"""Time after a replica's start in which a new node must wait until an existing node responds."""
+"""Time after a replica's start in which a new node must wait until an existing node responds. A
+cluster that has never encrypted must be able to replace all its nodes.
+"""
 MAX_PAUSE_SECONDS: Final = 10.0
 
 
@@ -97,8 +99,16 @@ class Recovery:
             await self.compare(request.name, request.encryption)
         elif not await self.consult(besides=request.name):
             is_new = not request.incarnation and request.name not in self._cache.nodes
-            if is_new and self._clock() < self._started + JOIN_SECONDS:
-                raise Unavailable("the cluster's encryption state", "no agent of an existing node has confirmed it yet")
+            if is_new and (self._clock() < self._started + JOIN_SECONDS or await self._was_switched_off()):
+                reason = (
+                    "no agent of an existing node has confirmed it yet; start one, or delete the nodes that are gone"
+                )
+                raise Unavailable("the cluster's encryption state", reason)
+
+    async def _was_switched_off(self) -> bool:
+        """Return True if the plan is off by an order that a lost, newer one may have replaced."""
+        plan, _ = await self._store.read()
+        return not self._settings.phase and plan.target.phase is Phase.OFF and bool(plan.orders)
 
     async def consult(self, *, besides: str = "") -> bool:
         """Compare the plan with some nodes' copies, once. Return False if no node responds."""

@@ -77,6 +77,17 @@ async def test_a_new_node_waits_a_limited_time_for_an_existing_node() -> None:
         await rig.ipam.register(JOINING)
 
 
+@in_fake_time
+async def test_a_new_node_keeps_waiting_if_the_cluster_has_used_encryption() -> None:
+    async with running() as rig:
+        await rig.ipam.register(RegisterNode(NodeName("down"), "192.0.2.1", encryption=Plan()))
+        await settle()
+        await rig.change(Phase.OFF)
+        await asyncio.sleep(2 * JOIN_SECONDS)
+        with pytest.raises(Unavailable, match="delete the nodes that are gone"):
+            await rig.ipam.register(JOINING)
+
+
 @pytest.mark.parametrize(("order", "step"), [(Phase.OFF, Step()), (Phase.STRICT, STRICT)])
 @in_fake_time
 async def test_an_order_after_a_restore_holds_for_a_node_that_returns_later(order: Phase, step: Step) -> None:
