@@ -235,6 +235,15 @@ async def test_a_policy_whose_name_is_taken_applies_under_a_second_name(stage: S
         assert {name: row.file for name, row in (await held(stage)).items()} == {"web": "a.yaml", "db": ""}
 
 
+async def test_a_cidr_group_whose_name_is_taken_is_stored_under_a_second_name(stage: Stage, tmp_path: Path) -> None:
+    group = "apiVersion: cilium.io/v2\nkind: CiliumCIDRGroup\nmetadata: {name: bad}\nspec: {externalCIDRs: []}\n"
+    (tmp_path / "a.yaml").write_text(group)
+    (tmp_path / "b.yaml").write_text(group)
+    async with policy_service(stage):
+        assert "the name bad is taken" in (await sync_once(stage, tmp_path))[1]
+        assert {row.file for row in (await held(stage)).values()} == {"a.yaml", "b.yaml"}
+
+
 async def test_a_change_that_exceeds_a_transaction_is_stored_in_parts(stage: Stage, tmp_path: Path) -> None:
     def write(prefix: str) -> set[str]:
         names = {f"{prefix}{number}" for number in range(130)}

@@ -264,7 +264,7 @@ class PrefixGroup:
     labels: tuple[tuple[str, str], ...]
     """The labels of the group's prefixes, under the source :data:`CIDR_GROUP`."""
     is_unreadable: bool = False
-    """Its stored object cannot be read. Only deny rules select its prefixes."""
+    """It cannot be read, is reduced, or has a second name. Only deny rules select its prefixes."""
 
 
 GROUP_NAME: Final = "io.cilium.policy.cidrgroupname/"

@@ -13,7 +13,7 @@ from cilia.policy.language import cilium, kubernetes
 from cilia.policy.language.addresses import read_prefix_group
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.enforcement import ENFORCEMENT, Enforcement, is_audited, read_enforcement
-from cilia.policy.language.left_out import LEFT_OUT
+from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME
 from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_json, write_object
 from cilia.policy.language.texts import read_documents
 
@@ -226,5 +226,9 @@ def _specs(body: Mapping, kind: str, namespace: str) -> tuple[Spec, ...]:
 
 def _prefix_group(body: Mapping, name: str) -> PrefixGroup:
     metadata = body.require("metadata").mapping()
-    is_reduced = LEFT_OUT in metadata.inner("annotations")
-    return read_prefix_group(body.require("spec"), name, metadata.get("labels"), is_reduced=is_reduced)
+    annotations = metadata.inner("annotations")
+    original = annotations.read(ORIGINAL_NAME, Field.text, "")
+    spec, labels = body.require("spec"), metadata.get("labels")
+    group = read_prefix_group(spec, original or name, labels, is_reduced=LEFT_OUT in annotations)
+    # Another source has the name, and its allow rules must not gain these prefixes.
+    return PrefixGroup(group.prefixes, group.labels, is_unreadable=True) if original else group

@@ -5,7 +5,7 @@ from typing import Final
 
 from cilia.policy.language.documents import Value
 from cilia.policy.language.left_out import ORIGINAL_NAME
-from cilia.policy.language.parse import CCNP, CNP, NP
+from cilia.policy.language.parse import CCNP, CIDR_GROUP, CNP, NP
 from cilia.policy.reduction.values import fields_of
 
 _KEPT_CHARACTERS: Final = 230
@@ -13,12 +13,12 @@ _KEPT_CHARACTERS: Final = 230
 
 
 def second_key(key: str, place: str) -> str:
-    """Return the second key of a policy; empty for the kinds whose names have a meaning.
+    """Return the second key of a policy or CIDR group; empty for other kinds.
 
     Args:
         place: Tells this definition from the others that have the same key.
     """
-    if key.partition("/")[0] not in (CNP, CCNP, NP):
+    if key.partition("/")[0] not in (CNP, CCNP, NP, CIDR_GROUP):
         return ""
     scope, _, name = key.rpartition("/")
     digest = blake2b(f"{key} {place}".encode(errors="replace"), digest_size=4).hexdigest()

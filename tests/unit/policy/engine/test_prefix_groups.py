@@ -12,6 +12,7 @@ from cilia.policy.engine.events import IdentityPut, IdentityRemoved, PolicyPut, 
 from cilia.policy.engine.reserved import labels_of_prefix
 from cilia.policy.engine.rules import parse_prefix
 from cilia.policy.language.parse import parse_policies
+from cilia.policy.reduction.second_names import rename, second_key
 from tests.unit.policy.language.mistakes import assert_refused, peer
 
 WEB = Identity(256)
@@ -151,3 +152,14 @@ def test_another_groups_value_of_a_label_hides_no_prefix_from_a_selector(overlap
     selecting = rule(f"cidrGroupSelector: {{matchExpressions: [{{key: tier, {condition}}}]}}")
     for events in ((*groups, selecting), (selecting, *reversed(groups))):
         assert reached(engine_with(*events)) == {"192.0.2.0/24", "192.0.2.128/25"}
+
+
+def test_a_group_whose_name_is_taken_counts_only_for_deny_rules():
+    source = {"apiVersion": "cilium.io/v2", "kind": "CiliumCIDRGroup", "metadata": {"name": "office"}}
+    source["spec"] = {"externalCIDRs": ["198.51.100.0/24"]}
+    second = put(json.dumps(rename(source, second_key("CiliumCIDRGroup//office", "file"))))
+    groups = group("office", "2001:db8::/32"), second
+    assert reached(engine_with(*groups, rule("cidrGroupRef: office"))) == {"2001:db8::/32"}
+    denial = put(peer("toCIDRSet: [{cidrGroupRef: office}]").replace("egress", "egressDeny"))
+    denied = {key.identity for key, entry in engine_with(*groups, denial).map_state(WEB).items() if entry.deny}
+    assert denied == {NUMBERS["2001:db8::/32"], NUMBERS["198.51.100.0/24"]}
