@@ -73,6 +73,7 @@ _OWN_SUITES: Final = tuple(
         "balancing",
         "bgp",
         "cni",
+        "differential",
         "encryption",
         "footprint",
         "http",
@@ -253,6 +254,14 @@ SUITES: Final = _with_paths(
         minutes=10,
         tests=("tests/proxy", "tests/cluster/http"),
         packages=("http", "systemd"),
+    ),
+    Suite(
+        "differential",
+        "real applications get the same results with no rule and under DNS, HTTP and TLS rules",
+        "pytest tests/cluster/differential",
+        minutes=7,
+        tests=("tests/cluster/differential",),
+        packages=("http", "differential"),
     ),
     Suite(
         "manual",

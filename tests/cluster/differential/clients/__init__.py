@@ -1,0 +1,1 @@
+"""Client programs that run in the pods."""

@@ -1,0 +1,176 @@
+"""How connections begin and end, and the state that belongs to a connection."""
+
+import socket
+import struct
+import time
+from base64 import b64encode
+from contextlib import ExitStack
+from http.client import HTTPResponse, IncompleteRead
+
+import pytest
+
+from laboratory.wait import block_until
+from tests.cluster.differential import TIMEOUT_SECONDS
+from tests.cluster.differential.nginx import DOWNLOAD
+from tests.cluster.differential.pairs import Port
+from tests.cluster.differential.programs import curl
+
+pytestmark = pytest.mark.cluster
+IPV4_ONLY = (Port.NGINX_IPV4_ONLY, Port.NGINX_TLS_IPV4_ONLY)
+COMPLETE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+UNFINISHED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n"
+
+
+def test_a_port_without_a_server_refuses_the_connection(site):
+    def is_refused(address, port):
+        try:
+            socket.create_connection((address, int(port)), TIMEOUT_SECONDS).close()
+        except ConnectionRefusedError:
+            return True
+        return False
+
+    def workload(pair):
+        socket.getaddrinfo(pair.host, None)  # toFQDNs needs the lookup
+        return [is_refused(pair.server.ipv4, Port.GRPC), *(is_refused(pair.server.ipv6, port) for port in IPV4_ONLY)]
+
+    site.compare(workload, [True] * 3)
+
+
+def test_curl_falls_back_to_ipv4_if_the_server_has_no_ipv6_socket(site):
+    def post(pair, port):
+        """On a busy machine, curl's timer would otherwise start IPv4 before IPv6 has failed."""
+        return curl(pair, "--happy-eyeballs-timeout-ms", 600_000, "-d", "order", pair.url(port, "/echo"))
+
+    with site.through_envoy():
+        site.compare(lambda pair: [post(pair, port) for port in IPV4_ONLY], [b"order"] * 2)
+
+
+def test_no_request_on_a_new_connection_fails_during_40_reloads(site):
+    def workload(pair):
+        statuses = set()
+        for _ in range(40):
+            is_done = site.web_servers[pair].reload()
+            deadline = time.monotonic() + TIMEOUT_SECONDS
+            while not is_done() or not statuses:
+                assert time.monotonic() < deadline, "the old worker does not exit"
+                with pair.http(Port.NGINX) as connection:
+                    statuses.add(connection.post())
+        return statuses
+
+    with site.through_envoy():
+        site.compare(workload, {200})
+
+
+def test_a_new_connection_never_gets_a_server_connection_that_is_about_to_close(site):
+    """The race of a reload, made certain: the server closes just as a second request arrives."""
+
+    def post(pair):
+        with pair.http(Port.APPLICATION) as connection:
+            return connection.status("/watch", "POST", body=COMPLETE)
+
+    with site.through_envoy():
+        site.compare(lambda pair: [post(pair) for _ in range(10)], [200] * 10)
+
+
+def test_a_download_and_a_slow_request_finish_during_a_reload(site):
+    def workload(pair):
+        application, nginx = site.applications[pair], site.web_servers[pair]
+        with pair.http(Port.NGINX) as download, pair.http(Port.NGINX) as slow:
+            download.request("GET", "/download")
+            slow.request("POST", "/held?reload", b"order")
+            with download.getresponse() as response:
+                assert application.wait_for("/held?reload")
+                is_done = nginx.reload()
+                block_until(nginx.is_draining)
+                application.add("/release?reload")
+                found = response.read() == DOWNLOAD, slow.getresponse().read()
+        block_until(is_done, seconds=TIMEOUT_SECONDS)
+        return found
+
+    with site.through_envoy():
+        site.compare(workload, (True, b"order"))
+
+
+def test_a_half_close_does_not_cancel_the_request(site):
+    def workload(pair):
+        with pair.connect(Port.APPLICATION) as tcp, HTTPResponse(tcp) as response:
+            tcp.sendall(b"POST /held?half HTTP/1.1\r\nHost: web\r\nContent-Length: 5\r\n\r\norder")
+            tcp.shutdown(socket.SHUT_WR)
+            time.sleep(2)  # a proxy that cancels the request has done so by then
+            site.applications[pair].add("/release?half")
+            response.begin()
+            return response.status, response.read(), tcp.recv(1)
+
+    with site.through_envoy():
+        site.compare(workload, (200, b"order", b""))
+
+
+def test_the_client_sees_that_the_server_closed_an_idle_connection(site):
+    def workload(pair):
+        with pair.http(Port.APPLICATION) as connection:
+            return connection.status("/verbatim", "POST", body=COMPLETE), connection.sock.recv(1)
+
+    with site.through_envoy():
+        site.compare(workload, (200, b""))
+
+
+@pytest.mark.parametrize("response", [COMPLETE, UNFINISHED], ids=["idle", "streaming"])
+def test_the_server_sees_that_the_client_closed_its_connection(site, response):
+    target = f"/watch?{len(response)}"
+
+    def workload(pair):
+        with pair.http(Port.APPLICATION) as connection:
+            connection.request("POST", target, response)
+            with connection.getresponse() as received:
+                body = received.read(2)
+        return body, site.applications[pair].wait_for(f"closed {target}")
+
+    with site.through_envoy():
+        site.compare(workload, (b"ok", True))
+
+
+@pytest.mark.parametrize("response", [b"", UNFINISHED], ids=["before", "during"])
+def test_a_server_that_dies_in_a_request_breaks_the_connection_and_gets_no_retry(site, response):
+    """Clients retry an idempotent request after a broken connection, but not after status 503."""
+    target = f"/verbatim?dies-{len(response)}"
+
+    def workload(pair):
+        with pair.http(Port.APPLICATION) as connection:
+            assert connection.post() == 200
+            try:
+                outcome = connection.status(target, "POST", body=response)
+            except (ConnectionError, IncompleteRead):
+                outcome = "broken"
+        return outcome, site.applications[pair].events[target]
+
+    with site.through_envoy():
+        site.compare(workload, ("broken", 1))
+
+
+def test_curl_logs_in_with_ntlm_and_the_next_client_is_anonymous(site):
+    def workload(pair):
+        url = pair.url(Port.APPLICATION, "/user")
+        return curl(pair, "--ntlm", "-u", "ann:secret", url, url), curl(pair, "-w", "%{http_code}", url)
+
+    with site.through_envoy():
+        site.compare(workload, (b"annann", b"401"))
+
+
+def test_interleaved_ntlm_logins_from_one_address_keep_their_users(site):
+    users = [b"user%d" % number for number in range(6)]
+
+    def send(connection, kind=0, user=b""):
+        message = b"NTLMSSP\0" + struct.pack("<I24xHHI", kind, len(user), len(user), 44) + user
+        connection.status("/user", headers={"Authorization": b"NTLM " + b64encode(message)} if kind else {})
+        return connection.body
+
+    def workload(pair):
+        with ExitStack() as stack:
+            connections = {user: stack.enter_context(pair.http(Port.APPLICATION)) for user in users}
+            for kind in (1, 3):
+                for user, connection in connections.items():
+                    send(connection, kind, user)
+            return [send(connection) for connection in connections.values()]
+
+    with site.through_envoy():
+        site.compare(workload, users)
