@@ -98,6 +98,9 @@ class _Handler(BaseHTTPRequestHandler):
     def on_echo(self):
         self._respond(self._body())
 
+    def on_port(self):
+        self._respond(b"%d" % self.client_address[1])
+
     def on_order(self):
         """Name nginx's connection. Wait for the whole batch, so that the client fills its pool."""
         self._body()

@@ -4,7 +4,9 @@ import socket
 import struct
 import time
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from http.client import HTTPResponse, IncompleteRead
 
 import pytest
@@ -14,6 +16,7 @@ from tests.cluster.differential import TIMEOUT_SECONDS
 from tests.cluster.differential.nginx import DOWNLOAD
 from tests.cluster.differential.pairs import Port
 from tests.cluster.differential.programs import curl
+from tests.cluster.differential.test_names import resolve
 
 pytestmark = pytest.mark.cluster
 IPV4_ONLY = (Port.NGINX_IPV4_ONLY, Port.NGINX_TLS_IPV4_ONLY)
@@ -30,7 +33,7 @@ def test_a_port_without_a_server_refuses_the_connection(site):
         return False
 
     def workload(pair):
-        socket.getaddrinfo(pair.host, None)  # toFQDNs needs the lookup
+        resolve(pair.host)  # toFQDNs needs the lookup
         return [is_refused(pair.server.ipv4, Port.GRPC), *(is_refused(pair.server.ipv6, port) for port in IPV4_ONLY)]
 
     site.compare(workload, [True] * 3)
@@ -105,6 +108,21 @@ def test_a_half_close_does_not_cancel_the_request(site):
         site.compare(workload, (200, b"order", b""))
 
 
+def test_a_half_close_does_not_cut_off_large_pipelined_messages(site):
+    body = DOWNLOAD[:2_000_000]
+    request = b"POST /echo HTTP/1.1\r\nHost: web\r\nContent-Length: %d\r\n\r\n%s"
+
+    def workload(pair):
+        with pair.connect(Port.APPLICATION) as tcp, tcp.makefile("rb") as responses:
+            tcp.sendall(b"".join(request % (len(each), each) for each in (b"first", body, b"last")))
+            tcp.shutdown(socket.SHUT_WR)
+            received = responses.read()
+            return b"first" in received, body in received, received[-4:]
+
+    with site.through_envoy():
+        site.compare(workload, (True, True, b"last"))
+
+
 def test_the_client_sees_that_the_server_closed_an_idle_connection(site):
     def workload(pair):
         with pair.http(Port.APPLICATION) as connection:
@@ -145,6 +163,35 @@ def test_a_server_that_dies_in_a_request_breaks_the_connection_and_gets_no_retry
 
     with site.through_envoy():
         site.compare(workload, ("broken", 1))
+
+
+def test_concurrent_clients_each_keep_one_server_connection_and_see_its_end(site):
+    def visit(pair, address):
+        with pair.http(Port.APPLICATION, address) as connection:
+            ports = {(connection.status("/port"), connection.body) for _ in range(3)}
+            return len(ports), connection.status("/verbatim", "POST", body=COMPLETE), connection.sock.recv(1)
+
+    def workload(pair):
+        with ThreadPoolExecutor(16) as threads:
+            return set(threads.map(partial(visit, pair), resolve(pair.host) * 32))
+
+    with site.through_envoy():
+        site.compare(workload, {(1, 200, b"")})
+
+
+def test_an_http_1_0_client_can_keep_its_connection(site):
+    def get(tcp):
+        tcp.sendall(b"GET /echo HTTP/1.0\r\nHost: web\r\nConnection: keep-alive\r\n\r\n")
+        with HTTPResponse(tcp) as response:
+            response.begin()
+            return response.status, response.will_close
+
+    def workload(pair):
+        with pair.connect(Port.NGINX) as tcp:
+            return get(tcp), get(tcp)
+
+    with site.through_envoy():
+        site.compare(workload, ((200, False), (200, False)))
 
 
 def test_curl_logs_in_with_ntlm_and_the_next_client_is_anonymous(site):

@@ -10,7 +10,7 @@ from tests.cluster.differential.streams import exchange, websocket
 
 pytestmark = pytest.mark.cluster
 ADDITIONS = {
-    "peer": {"apps": ["other"], "names": ["edge.other.test"]},
+    "peer_or_name": {"apps": ["other"], "names": ["edge.other.test"]},
     "server_name": {"server_names": ["other.test"]},
     "port": {"ports": [8888]},
     "http_rule": {"http": [{"method": "GET"}]},
