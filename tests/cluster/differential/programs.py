@@ -46,8 +46,14 @@ class Client(Program):
 
     def ask(self, *words):
         print(*words, file=self.stdin, flush=True)
-        assert select.select([self.stdout], [], [], _PROGRAM_SECONDS)[0], f"{self.args} does not answer"
+        assert wait_until_readable(self.stdout), f"{self.args} does not answer"
         return self.stdout.readline().strip()
+
+
+def wait_until_readable(file):
+    poll = select.poll()
+    poll.register(file, select.POLLIN)
+    return bool(poll.poll(_PROGRAM_SECONDS * 1000))
 
 
 def wait_until_closed(process, ports, *, closes_its_end=True):

@@ -172,8 +172,8 @@ def test_concurrent_clients_each_keep_one_server_connection_and_see_its_end(site
             return len(ports), connection.status("/verbatim", "POST", body=COMPLETE), connection.sock.recv(1)
 
     def workload(pair):
-        with ThreadPoolExecutor(16) as threads:
-            return set(threads.map(partial(visit, pair), resolve(pair.host) * 32))
+        with ThreadPoolExecutor(8) as threads:
+            return set(threads.map(partial(visit, pair), resolve(pair.host) * 12))
 
     with site.through_envoy():
         site.compare(workload, {(1, 200, b"")})

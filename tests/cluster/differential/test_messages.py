@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.differential.nginx import DOWNLOAD
 from tests.cluster.differential.pairs import Port
-from tests.cluster.differential.programs import curl
+from tests.cluster.differential.programs import curl, wait_until_readable
 
 pytestmark = pytest.mark.cluster
 TARGETS = {
@@ -156,11 +156,16 @@ def test_curl_uploads_and_downloads_with_each_protocol(site, tmp_path):
 def test_a_refused_upload_gets_the_status_of_the_server(site):
     """curl waits for 100 Continue. Python sends the whole body before it reads the response."""
 
+    def body(connection):
+        yield DOWNLOAD[:1000]
+        assert wait_until_readable(connection.sock)  # as on a slow link, the response comes first
+        yield DOWNLOAD[1000:]
+
     def workload(pair):
         options = "--expect100-timeout", 600, "-o", "/dev/null", "-w", "%{http_code} after %{size_upload} bytes"
         waiting = curl(pair, *options, "-T", site.directory / "download", pair.url(Port.NGINX, "/small"))
         with pair.http(Port.NGINX) as connection:
-            return waiting, connection.status("/small", "PUT", body=DOWNLOAD)
+            return waiting, connection.status("/small", "PUT", {"Content-Length": len(DOWNLOAD)}, body(connection))
 
     with site.through_envoy():
         site.compare(workload, (b"413 after 0 bytes", 413))

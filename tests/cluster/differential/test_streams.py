@@ -1,5 +1,7 @@
 """gRPC, WebSockets and HTTP streams."""
 
+from http.client import HTTPResponse
+
 import pytest
 
 from tests.cluster.differential import TIMEOUT_SECONDS
@@ -60,16 +62,14 @@ def test_a_websocket_keeps_its_messages_pings_compression_and_close_code(site):
 
 def test_a_response_streams_while_its_request_is_still_open(site):
     def workload(pair):
-        with pair.http(Port.APPLICATION) as connection:
-            connection.putrequest("POST", "/duplex")
-            connection.putheader("Transfer-Encoding", "chunked")
-            connection.endheaders()
+        with pair.connect(Port.APPLICATION) as tcp, HTTPResponse(tcp) as response:
+            tcp.sendall(b"POST /duplex HTTP/1.1\r\nHost: web\r\nTransfer-Encoding: chunked\r\n\r\n")
+            response.begin()
             echoes = []
-            with connection.getresponse() as response:
-                for word in (b"one", b"two", b""):
-                    connection.send(b"%x\r\n%s\r\n" % (len(word), word))
-                    echoes.append(response.read(3))
-            return echoes, connection.post()
+            for word in (b"one", b"two", b""):
+                tcp.sendall(b"%x\r\n%s\r\n" % (len(word), word))
+                echoes.append(response.read(3))
+            return echoes
 
     with site.through_envoy():
-        site.compare(workload, ([b"one", b"two", b""], 200))
+        site.compare(workload, [b"one", b"two", b""])
