@@ -33,7 +33,6 @@ struct {
 
 struct probe {
 	struct segment syn; /* the client's */
-	__u32 listener;
 	__be32 sequence;
 	__u32 is_ingress;
 	__u64 sent_ns;
@@ -61,6 +60,15 @@ struct {
 } accepting SEC(".maps");
 
 __u32 probes_sent;
+
+/* Return an odd port. Each direction has its own, because an egress probe can be the SYN for which
+ * an ingress probe is sent. */
+static __always_inline __be16 next_probe_port(bool is_ingress)
+{
+	__u32 number = __sync_fetch_and_add(&probes_sent, 1) % (PROXY_PROBE_PORTS / 4);
+
+	return bpf_htons(PROXY_PROBE_FIRST_PORT + 4 * number + 2 * is_ingress);
+}
 
 static __always_inline struct handshake_key without_client_port(const struct segment *syn)
 {
@@ -103,10 +111,11 @@ static __noinline int send_probe(struct __sk_buff *ctx, struct segment *syn)
 	__u32 marker = PROXY_PROBE_LISTENER, number;
 	struct ethhdr ethernet;
 	struct probe probe = {};
+	__be16 port;
 
 	if (!listener || bpf_skb_load_bytes(ctx, 0, &ethernet, sizeof(ethernet)))
 		return TC_ACT_OK;
-	number = probe.listener = *listener;
+	number = *listener;
 	if (!bpf_map_lookup_elem(&directions, &number))
 		number &= ~PROXY_RULE_AUDITED;
 	is_ingress = bpf_map_lookup_elem(&directions, &number);
@@ -119,9 +128,11 @@ static __noinline int send_probe(struct __sk_buff *ctx, struct segment *syn)
 	probe.syn.tcp.checksum = 0;
 	probe.sequence = bpf_get_prandom_u32();
 	probe.sent_ns = bpf_ktime_get_ns();
-	number = __sync_fetch_and_add(&probes_sent, 1) % (PROXY_PROBE_PORTS / 2);
+	port = next_probe_port(probe.is_ingress);
+	if (port == syn->tcp.source_port)
+		port = next_probe_port(probe.is_ingress);
 	syn->tcp = (typeof(syn->tcp)){
-	    .source_port = bpf_htons(PROXY_PROBE_FIRST_PORT + 2 * number),
+	    .source_port = port,
 	    .destination_port = probe.syn.tcp.destination_port,
 	    .sequence = probe.sequence,
 	    .length = 6 << 4,
@@ -129,8 +140,7 @@ static __noinline int send_probe(struct __sk_buff *ctx, struct segment *syn)
 	    .window = 0xffff,
 	    .options = {2, 4, 1220 >> 8, 1220 & 0xff}, /* firewalls drop a SYN without an MSS */
 	};
-	if (syn->tcp.source_port == probe.syn.tcp.source_port ||
-	    bpf_map_update_elem(&probes, syn, &probe, BPF_ANY) ||
+	if (bpf_map_update_elem(&probes, syn, &probe, BPF_ANY) ||
 	    (probe.is_ingress && bpf_map_update_elem(&cilia_handshakes, syn, &marker, BPF_ANY)))
 		return TC_ACT_OK;
 	return write_to_server(ctx, &ethernet, syn, probe.is_ingress)
@@ -146,6 +156,7 @@ static __noinline int finish_probe(struct __sk_buff *ctx, struct segment *sent, 
 {
 	const struct probe *found = bpf_map_lookup_elem(&probes, sent);
 	struct ethhdr ethernet;
+	const __u32 *listener;
 	struct probe probe;
 
 	if (!found || bpf_skb_load_bytes(ctx, 0, &ethernet, sizeof(ethernet)))
@@ -158,8 +169,6 @@ static __noinline int finish_probe(struct __sk_buff *ctx, struct segment *sent, 
 		bpf_map_delete_elem(&cilia_handshakes, sent);
 	if (flags & RST) /* without a listener, the kernel refuses the SYN */
 		bpf_map_delete_elem(&cilia_handshakes, &probe.syn);
-	else /* the entry may have been evicted meanwhile */
-		bpf_map_update_elem(&cilia_handshakes, &probe.syn, &probe.listener, BPF_NOEXIST);
 	if (flags & SYN) {
 		if (!probe.is_ingress)
 			note_accepted(&probe);
@@ -174,6 +183,10 @@ static __noinline int finish_probe(struct __sk_buff *ctx, struct segment *sent, 
 			bpf_clone_redirect(ctx, ctx->ifindex, 0);
 		bpf_skb_store_bytes(ctx, 0, &ethernet, sizeof(ethernet), 0);
 	}
+	listener = bpf_map_lookup_elem(&cilia_handshakes, &probe.syn);
+	if (!(flags & RST) && (!listener || *listener == PROXY_PROBE_LISTENER))
+		return TC_ACT_SHOT; /* the entry was evicted, and the client's next SYN restores it
+				     */
 	return write_segment(ctx, &probe.syn) ? TC_ACT_OK : TC_ACT_SHOT;
 }
 
