@@ -34,15 +34,6 @@ bool exchange_sockets(int first, int second)
 	return true;
 }
 
-static ssize_t finish_read(int fd, const struct iovec *first, ssize_t result)
-{
-	int error = errno;
-	bool is_hidden = on_read(fd, first, result);
-
-	errno = is_hidden ? EAGAIN : error;
-	return is_hidden ? -1 : result;
-}
-
 EXPORTED int accept4(int listener, __SOCKADDR_ARG address, socklen_t *bytes, int flags)
 {
 	struct sockaddr *peer = address.__sockaddr__;
@@ -73,12 +64,12 @@ EXPORTED ssize_t recv(int fd, void *buffer, size_t bytes, int flags)
 {
 	ssize_t result = syscall(SYS_recvfrom, fd, buffer, bytes, flags, NULL, NULL);
 
-	return flags & MSG_PEEK ? result : finish_read(fd, &(struct iovec){buffer, bytes}, result);
+	return flags & MSG_PEEK ? result : on_read(fd, &(struct iovec){buffer, bytes}, result);
 }
 
 EXPORTED ssize_t readv(int fd, const struct iovec *parts, int count)
 {
-	return finish_read(fd, parts, syscall(SYS_readv, fd, parts, count));
+	return on_read(fd, parts, syscall(SYS_readv, fd, parts, count));
 }
 
 /* Write at most `limit` bytes, which makes Envoy call again for the rest. */
@@ -128,7 +119,9 @@ EXPORTED int epoll_ctl(int epoll, int operation, int fd, struct epoll_event *eve
 
 EXPORTED int epoll_wait(int epoll, struct epoll_event *events, int count, int timeout)
 {
+	int added = on_wait(timeout != 0, events, count / 2), ready;
+
 	event_loop = epoll;
-	on_wait(timeout != 0);
-	return epoll_pwait(epoll, events, count, timeout, NULL);
+	ready = epoll_pwait(epoll, events + added, count - added, added ? 0 : timeout, NULL);
+	return ready < 0 && added ? added : ready + added;
 }

@@ -9,6 +9,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/epoll.h>
 #include <sys/types.h>
 #include <sys/uio.h>
 
@@ -34,11 +35,11 @@ void on_accept(int fd);
 void on_http_socket(int fd, bool is_clear);
 bool on_connect(int fd, const void *server);
 uint32_t on_watch(int fd, uint32_t events);
-bool on_read(int fd, const struct iovec *first, ssize_t result);
+ssize_t on_read(int fd, const struct iovec *first, ssize_t result);
 size_t before_write(int fd, struct output output);
 void on_write(int fd, struct output output, ssize_t result);
 bool on_close(int fd);
-void on_wait(bool is_idle);
+int on_wait(bool is_idle, struct epoll_event *events, int count);
 
 /* calls.c */
 bool exchange_sockets(int first, int second);

@@ -4,6 +4,7 @@
  * An end must not overtake the data that Envoy still buffers. It is therefore passed on only when
  * the pair has settled: Envoy's event loop has nothing left to do for it, and the last write was
  * complete. */
+#include <errno.h>
 #include <netinet/in.h>
 #include <poll.h>
 #include <string.h>
@@ -65,11 +66,12 @@ static void note_activity(struct end *client)
 	client->turns_left = SETTLING_TURNS;
 }
 
-/* Wake Envoy, and let it read the end of the stream. No packet is sent. */
-static void let_envoy_close(struct end *end)
+/* Wake Envoy, and let it read the end of the stream. This does not suit a client, because the
+ * kernel would answer its further data with a reset. */
+static void end_server(struct end *server)
 {
-	end->is_ending = true;
-	shutdown(fd_of(end), SHUT_RD);
+	server->is_ending = true;
+	shutdown(fd_of(server), SHUT_RD);
 }
 
 static bool has_unread_data(const struct end *end)
@@ -79,44 +81,49 @@ static bool has_unread_data(const struct end *end)
 	return !ioctl(fd_of(end), FIONREAD, &bytes) && bytes;
 }
 
-static void settle(struct end *client)
+/* Pass on the ends of a pair that has settled; returns true if the client's connection is over. */
+static bool settle(struct end *client)
 {
 	bool has_sent_all = client->has_fin && client->is_reading;
 	struct end *server;
 
-	if (client->is_ending)
-		return;
-	if (!LIST_EMPTY(&client->servers)) {
-		LIST_FOREACH (server, &client->servers, link) {
-			if (!has_sent_all || !server->has_written)
-				continue;
-			if (!client->is_http1)
-				let_envoy_close(client);
-			else if (!server->is_blocked)
-				shutdown(fd_of(server), SHUT_WR);
-		}
-	} else if (client->is_blocked) {
-		/* A connection that never had an HTTP server is Envoy's own business. */
-		if (has_sent_all && !client->has_lost_server)
-			let_envoy_close(client);
-	} else if (client->has_fin || (client->is_http1 && !has_unread_data(client))) {
-		let_envoy_close(client);
-	} else if (client->is_clear_http2) { /* its streams may still wait for flow control */
-		send_goaway(fd_of(client), &client->frames);
+	LIST_FOREACH (server, &client->servers, link) {
+		if (!has_sent_all || !server->has_written)
+			continue;
+		if (!client->is_http1)
+			return true;
+		if (!server->is_blocked)
+			shutdown(fd_of(server), SHUT_WR);
 	}
+	if (!LIST_EMPTY(&client->servers))
+		return false;
+	if (client->is_blocked) /* without HTTP, Envoy passes on a half close itself */
+		return has_sent_all && !client->has_lost_server;
+	if (client->is_clear_http2 &&
+	    !client->has_fin) /* streams may still wait for flow control */
+		send_goaway(fd_of(client), &client->frames);
+	return client->has_fin || (client->is_http1 && !has_unread_data(client));
 }
 
-void on_wait(bool is_idle)
+/* Add up to `count` events that make Envoy read the end of a client; returns their number. */
+int on_wait(bool is_idle, struct epoll_event *events, int count)
 {
+	struct end *client = LIST_FIRST(&unsettled), *next;
+	int added = 0;
+
 	current = NULL;
-	for (struct end *client = LIST_FIRST(&unsettled), *next; client; client = next) {
+	for (; client && added < count; client = next) {
 		next = LIST_NEXT(client, link);
-		if (is_idle || !--client->turns_left) {
-			client->turns_left = 0;
-			LIST_REMOVE(client, link);
-			settle(client);
+		if (!is_idle && --client->turns_left)
+			continue;
+		client->turns_left = 0;
+		LIST_REMOVE(client, link);
+		if (!client->is_ending && settle(client)) {
+			client->is_ending = true;
+			events[added++] = (struct epoll_event){EPOLLIN, {.fd = fd_of(client)}};
 		}
 	}
+	return added;
 }
 
 void on_accept(int fd)
@@ -155,7 +162,7 @@ static bool hand_over(struct end *old, struct end *next)
 		       !poll(&(struct pollfd){.fd = fd_of(old), .events = POLLIN}, 1, 0) &&
 		       exchange_sockets(fd_of(old), fd_of(next));
 
-	let_envoy_close(old);
+	end_server(old);
 	return is_kept;
 }
 
@@ -191,27 +198,31 @@ uint32_t on_watch(int fd, uint32_t events)
 	return end->is_ending ? events : events & ~EPOLLRDHUP;
 }
 
-/* Return true if the result is a FIN that Envoy must not see yet. */
-bool on_read(int fd, const struct iovec *first, ssize_t result)
+/* Return the result that Envoy gets. It sees a client's end only when the pair has settled. */
+ssize_t on_read(int fd, const struct iovec *first, ssize_t result)
 {
 	struct end *end = find(fd);
-	bool is_hidden = false;
 
 	if (!end)
-		return false;
+		return result;
 	current = end->client;
+	if (end->role == CLIENT && end->is_ending)
+		return 0;
 	if (end->role == CLIENT && result > 0 && !end->has_read) {
 		size_t bytes = first->iov_len < (size_t)result ? first->iov_len : (size_t)result;
 
 		end->has_read = end->is_reading = true;
 		end->is_clear_http2 = is_http2_preface(first->iov_base, bytes);
-	} else if (end->role == CLIENT && !result && !end->is_ending) {
-		/* After a FIN, a read does not report a reset, but poll does. */
+	} else if (end->role == CLIENT && !result) {
 		end->has_fin = true;
-		is_hidden = end->has_read && !poll(&(struct pollfd){.fd = fd}, 1, 0);
+		/* After a FIN, a read does not report a reset, but poll does. */
+		if (end->has_read && !poll(&(struct pollfd){.fd = fd}, 1, 0)) {
+			errno = EAGAIN;
+			result = -1;
+		}
 	}
 	note_activity(current);
-	return is_hidden;
+	return result;
 }
 
 /* Return how many bytes of the output may be written at once. 0 means that it is discarded. */
@@ -256,7 +267,7 @@ bool on_close(int fd)
 	if (end->role == CLIENT) {
 		LIST_FOREACH (server, &end->servers, link) {
 			server->client = NULL;
-			let_envoy_close(server);
+			end_server(server);
 		}
 		if (end->turns_left)
 			LIST_REMOVE(end, link);

@@ -172,6 +172,16 @@ def test_client_that_is_still_uploading_gets_its_denial(rig, port):
 
 
 @pytest.mark.parametrize("header", [b"Connection: close\r\n", b""])
+def test_client_that_goes_on_uploading_gets_the_early_response_of_its_server(pair, header):
+    client, server = pair(request(method="PUT", headers=[("Content-Length", 20_000_000)]))
+    read_until(server)
+    server.sendall(b"HTTP/1.1 413 Too Large\r\n%sContent-Length: 0\r\n\r\n" % header)
+    time.sleep(0.2)
+    client.sendall(bytes(20_000_000))
+    assert read_all(client).startswith(b"HTTP/1.1 413")
+
+
+@pytest.mark.parametrize("header", [b"Connection: close\r\n", b""])
 def test_paused_reader_gets_the_whole_body_of_a_server_that_has_closed(rig, port, listening, stack, header):
     def serve(server, size):
         with server:
