@@ -9,7 +9,9 @@
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/mark.h"
+#include "lib/dns/adopt.h"
 #include "lib/dns/proxy.h"
+#include "lib/dns/review.h"
 #include "lib/emit/l3_device.h"
 #include "lib/fast/path.h"
 #include "lib/parse/offload.h"
@@ -49,6 +51,25 @@ int inspect_dns(struct __sk_buff *ctx)
 	struct dns_context *dns = dns_context(DNS_FOR_PROXY);
 
 	return dns ? inspect_request(ctx, dns) : DNS_OUTCOME_MALFORMED;
+}
+
+/* Keep the DNS names of a flow that the agent has found (maps/dns_use.h). This is attached nowhere.
+ */
+SEC("tc")
+int keep_dns_names(struct __sk_buff *ctx)
+{
+	struct dns_context *dns = dns_context(DNS_FOR_AGENT);
+
+	return dns && begin_review(ctx, dns) ? keep_names(dns) : 0;
+}
+
+/* Return 1 if a pod's policy adopts an observed DNS name. This is attached nowhere. */
+SEC("tc")
+int adopts_dns_name(struct __sk_buff *ctx)
+{
+	struct dns_context *dns = dns_context(DNS_FOR_AGENT);
+
+	return dns && begin_review(ctx, dns) && is_adopted(dns);
 }
 
 /* Packets that a pod sends: TC ingress of the host end of its veth pair. */

@@ -2,12 +2,13 @@
 /* DNS caches: the names that each pod has looked up, their addresses, and its open queries.
  *
  * A pod has two caches. Answers that a DNS rule covers go to the trusted cache, which policy reads.
- * Other answers go to a smaller cache, which is used only to show names in flow events.
+ * Other answers go to the observed cache, which names the destinations of flow events. Policy reads
+ * an observed name only while a DNS rule covers the server that answered (lib/dns/adopt.h).
  *
- * The caches are set-associative. A hash selects one of the pod's sets, and a new record replaces
- * another record of that set. That bounds a pod's memory without garbage collection, and no pod can
- * evict the records of another. A set is allocated on first use. A pod is identified by the ifindex
- * of its veth's host end, which the kernel does not reuse.
+ * A cache has a fixed number of sets, each allocated on first use. A hash selects a record's home
+ * set, and a record that does not fit there goes to a following set (lib/dns/probe.h). That bounds
+ * a pod's memory without garbage collection, and no pod can evict the records of another. A pod is
+ * identified by the ifindex of its veth's host end, which the kernel does not reuse.
  *
  * Writers: the programs. The agent deletes the sets of deleted pods. Lifetime: pinned; outlives the
  * agent. Times are CLOCK_MONOTONIC. */
@@ -26,7 +27,8 @@ enum dns_ways {
 	DNS_WAYS_QUERY = 56,
 };
 
-/* Sets per pod. The size of the trusted cache is configurable; see lib/base/config.h. */
+/* Sets per pod. The size of a cache is configurable (lib/base/config.h). The maps have space for
+ * one full cache per pod, and for the OBSERVED sets of its second cache. */
 enum dns_sets {
 	DNS_SETS_OBSERVED_NAMES = 8,
 	DNS_SETS_OBSERVED_ADDRESSES = 16,
@@ -35,7 +37,7 @@ enum dns_sets {
 
 struct dns_set_key {
 	__u32 ifindex;
-	__u16 set;       /* 0 in cilia_dns_caches */
+	__u16 set;       /* 0 in cilia_dns_caches; enum dns_kind in cilia_dns_overflow */
 	__u8 is_trusted; /* 0 in cilia_dns_queries */
 	__u8 pad;
 };
@@ -54,7 +56,7 @@ struct dns_text {
 };
 
 struct dns_name {
-	__u64 used_ns; /* latest answer or new flow; a writer claims the record by swapping it */
+	__u64 used_ns; /* latest answer or use; a writer claims the record by swapping it */
 	/* Bits 0 to 7 are the record's position, 8 to 23 its set, and the others random. 0: the
 	 * record is unused, or being written. */
 	__u64 id;
@@ -69,9 +71,28 @@ struct dns_address {
 	__u64 learnt_ns; /* latest answer; a writer claims the record by swapping it */
 	__u64 name;      /* `id` of the question's name; 0: unused, or being written */
 	struct address address;
-	__u32 expires;         /* second from which it allows no new flow: TTL plus grace */
+	__u32 expires;         /* end of the grace period after the TTL or a flow */
 	__u32 ttl : 31;        /* TTL of the latest answer, in seconds */
 	__u32 is_rotating : 1; /* its name has had many addresses, so it is evicted first */
+};
+
+enum dns_kind {
+	DNS_KIND_NAMES = 0,
+	DNS_KIND_ADDRESSES = 1,
+};
+
+enum dns_search {
+	DNS_SEARCH_SETS = 128,   /* a record is fewer than this many sets after its home */
+	DNS_SEARCH_NAMES = 1792, /* names of one address that policy considers */
+};
+
+/* State of the names or the addresses of a cache, from when one of their sets is full. */
+struct dns_overflow {
+	__u64 max_rank; /* records up to this rank may be evicted, during second `ranked` */
+	__u32 ranked;
+	__u32 evicted; /* second in which a record that was still valid was last evicted */
+	/* Upper bound of the records' distances from their home, by home modulo the length. */
+	__u32 reach[DNS_SEARCH_SETS];
 };
 
 struct dns_name_set {
@@ -119,3 +140,11 @@ struct {
 	__type(key, struct dns_set_key);
 	__type(value, struct dns_query_set);
 } cilia_dns_queries SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 8192);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct dns_set_key);
+	__type(value, struct dns_overflow);
+} cilia_dns_overflow SEC(".maps");

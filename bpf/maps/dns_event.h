@@ -23,6 +23,7 @@ enum dns_outcome {
 	DNS_OUTCOME_NO_PROXY = 8,       /* a TCP segment found no proxy; has no event */
 	DNS_OUTCOME_LOST_EVENT = 9,     /* only a counter: the ring buffer was full */
 	DNS_OUTCOME_LIMITED_EVENT = 10, /* only a counter: the event budget was spent */
+	DNS_OUTCOME_EVICTED = 11,       /* only a counter: a trusted cache lost a valid record */
 	DNS_OUTCOME_KINDS = 16,
 };
 

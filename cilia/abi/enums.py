@@ -69,6 +69,13 @@ class DeviceRole(IntEnum):
     BRIDGE = 3
 
 
+class DnsKind(IntEnum):
+    """``enum dns_kind``."""
+
+    NAMES = 0
+    ADDRESSES = 1
+
+
 class DnsLimit(IntEnum):
     """``enum dns_limit``."""
 
@@ -91,7 +98,15 @@ class DnsOutcome(IntEnum):
     NO_PROXY = 8
     LOST_EVENT = 9
     LIMITED_EVENT = 10
+    EVICTED = 11
     KINDS = 16
+
+
+class DnsSearch(IntEnum):
+    """``enum dns_search``."""
+
+    SETS = 128
+    NAMES = 1792
 
 
 class DnsSets(IntEnum):

@@ -24,10 +24,15 @@ DNS_CACHES: Final = MapLayout("cilia_dns_caches", MapKind.HASH, structs.DNS_SET_
 DNS_EVENTS: Final = RingLayout("cilia_dns_events", 1048576)
 DNS_METRICS: Final = MapLayout("cilia_dns_metrics", MapKind.PERCPU_ARRAY, codec.U32, codec.U64, 16)
 DNS_NAMES: Final = MapLayout("cilia_dns_names", MapKind.HASH, structs.DNS_SET_KEY, codec.raw(3920), 16384, 0x1)
+DNS_OVERFLOW: Final = MapLayout(
+    "cilia_dns_overflow", MapKind.HASH, structs.DNS_SET_KEY, structs.DNS_OVERFLOW, 8192, 0x1
+)
 DNS_PATTERNS: Final = MapLayout("cilia_dns_patterns", MapKind.HASH, structs.AUTOMATON_KEY, codec.U32, 32768, 0x1)
 DNS_PROXY: Final = MapLayout("cilia_dns_proxy", MapKind.ARRAY, codec.U32, structs.DNS_PROXY, 1)
 DNS_QUERIES: Final = MapLayout("cilia_dns_queries", MapKind.HASH, structs.DNS_SET_KEY, codec.raw(448), 16384, 0x1)
 DNS_STATES: Final = MapLayout("cilia_dns_states", MapKind.HASH, structs.AUTOMATON_KEY, codec.raw(924), 32768, 0x1)
+DNS_SWEPT: Final = MapLayout("cilia_dns_swept", MapKind.ARRAY, codec.U32, codec.U32, 1)
+DNS_USES: Final = MapLayout("cilia_dns_uses", MapKind.HASH, structs.DNS_SET_KEY, codec.raw(672), 16384, 0x1)
 ENCRYPTED: Final = MapLayout("cilia_encrypted", MapKind.LPM_TRIE, structs.IPCACHE_KEY, codec.U32, 65536, 0x1)
 ENDPOINTS: Final = MapLayout("cilia_endpoints", MapKind.HASH, structs.ENDPOINT_KEY, structs.ENDPOINT, 4096, 0x1)
 ENTRY_NODES: Final = MapLayout("cilia_entry_nodes", MapKind.HASH, codec.U32, structs.ENTRY_NODE, 512, 0x1)

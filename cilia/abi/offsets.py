@@ -166,6 +166,15 @@ class DnsNameOffset(IntEnum):
     TEXT = 24
 
 
+class DnsOverflowOffset(IntEnum):
+    """Members of ``struct dns_overflow``."""
+
+    MAX_RANK = 0
+    RANKED = 8
+    EVICTED = 12
+    REACH = 16
+
+
 class DnsProxyOffset(IntEnum):
     """Members of ``struct dns_proxy``."""
 
@@ -186,6 +195,25 @@ class DnsRequestOffset(IntEnum):
     IS_CONTINUED = 65
 
 
+class DnsReviewOffset(IntEnum):
+    """Members of ``struct dns_review``."""
+
+    POD = 16
+    PEER = 32
+    NAME = 48
+
+
+class DnsServerOffset(IntEnum):
+    """Members of ``struct dns_server``."""
+
+    ADDRESS = 0
+    IDENTITY = 16
+    ANSWERED = 20
+    OWNER = 24
+    PORT = 26
+    PROTOCOL = 28
+
+
 class DnsSetKeyOffset(IntEnum):
     """Members of ``struct dns_set_key``."""
 
@@ -199,6 +227,15 @@ class DnsStateOffset(IntEnum):
 
     NEXT = 0
     PATTERN = 80
+
+
+class DnsUseOffset(IntEnum):
+    """Members of ``struct dns_use``."""
+
+    NAME = 0
+    SINCE = 8
+    UNTIL = 12
+    SERVER = 16
 
 
 class EndpointOffset(IntEnum):

@@ -1084,6 +1084,308 @@ class DnsName(NamedTuple):
 DNS_NAME: Final = Codec("struct dns_name", 280, DnsName.pack, DnsName.unpack)
 
 
+DNS_OVERFLOW_FORMAT = Struct(
+    "=QIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIIII"
+)
+
+
+class DnsOverflow(NamedTuple):
+    """``struct dns_overflow``, 528 bytes."""
+
+    max_rank: int  # __u64
+    ranked: int  # __u32
+    evicted: int  # __u32
+    reach: tuple[int, ...]  # __u32[128]
+
+    def pack(self) -> bytes:
+        return DNS_OVERFLOW_FORMAT.pack(
+            self.max_rank,
+            self.ranked,
+            self.evicted,
+            self.reach[0],
+            self.reach[1],
+            self.reach[2],
+            self.reach[3],
+            self.reach[4],
+            self.reach[5],
+            self.reach[6],
+            self.reach[7],
+            self.reach[8],
+            self.reach[9],
+            self.reach[10],
+            self.reach[11],
+            self.reach[12],
+            self.reach[13],
+            self.reach[14],
+            self.reach[15],
+            self.reach[16],
+            self.reach[17],
+            self.reach[18],
+            self.reach[19],
+            self.reach[20],
+            self.reach[21],
+            self.reach[22],
+            self.reach[23],
+            self.reach[24],
+            self.reach[25],
+            self.reach[26],
+            self.reach[27],
+            self.reach[28],
+            self.reach[29],
+            self.reach[30],
+            self.reach[31],
+            self.reach[32],
+            self.reach[33],
+            self.reach[34],
+            self.reach[35],
+            self.reach[36],
+            self.reach[37],
+            self.reach[38],
+            self.reach[39],
+            self.reach[40],
+            self.reach[41],
+            self.reach[42],
+            self.reach[43],
+            self.reach[44],
+            self.reach[45],
+            self.reach[46],
+            self.reach[47],
+            self.reach[48],
+            self.reach[49],
+            self.reach[50],
+            self.reach[51],
+            self.reach[52],
+            self.reach[53],
+            self.reach[54],
+            self.reach[55],
+            self.reach[56],
+            self.reach[57],
+            self.reach[58],
+            self.reach[59],
+            self.reach[60],
+            self.reach[61],
+            self.reach[62],
+            self.reach[63],
+            self.reach[64],
+            self.reach[65],
+            self.reach[66],
+            self.reach[67],
+            self.reach[68],
+            self.reach[69],
+            self.reach[70],
+            self.reach[71],
+            self.reach[72],
+            self.reach[73],
+            self.reach[74],
+            self.reach[75],
+            self.reach[76],
+            self.reach[77],
+            self.reach[78],
+            self.reach[79],
+            self.reach[80],
+            self.reach[81],
+            self.reach[82],
+            self.reach[83],
+            self.reach[84],
+            self.reach[85],
+            self.reach[86],
+            self.reach[87],
+            self.reach[88],
+            self.reach[89],
+            self.reach[90],
+            self.reach[91],
+            self.reach[92],
+            self.reach[93],
+            self.reach[94],
+            self.reach[95],
+            self.reach[96],
+            self.reach[97],
+            self.reach[98],
+            self.reach[99],
+            self.reach[100],
+            self.reach[101],
+            self.reach[102],
+            self.reach[103],
+            self.reach[104],
+            self.reach[105],
+            self.reach[106],
+            self.reach[107],
+            self.reach[108],
+            self.reach[109],
+            self.reach[110],
+            self.reach[111],
+            self.reach[112],
+            self.reach[113],
+            self.reach[114],
+            self.reach[115],
+            self.reach[116],
+            self.reach[117],
+            self.reach[118],
+            self.reach[119],
+            self.reach[120],
+            self.reach[121],
+            self.reach[122],
+            self.reach[123],
+            self.reach[124],
+            self.reach[125],
+            self.reach[126],
+            self.reach[127],
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [
+                v[0],
+                v[1],
+                v[2],
+                (
+                    v[3],
+                    v[4],
+                    v[5],
+                    v[6],
+                    v[7],
+                    v[8],
+                    v[9],
+                    v[10],
+                    v[11],
+                    v[12],
+                    v[13],
+                    v[14],
+                    v[15],
+                    v[16],
+                    v[17],
+                    v[18],
+                    v[19],
+                    v[20],
+                    v[21],
+                    v[22],
+                    v[23],
+                    v[24],
+                    v[25],
+                    v[26],
+                    v[27],
+                    v[28],
+                    v[29],
+                    v[30],
+                    v[31],
+                    v[32],
+                    v[33],
+                    v[34],
+                    v[35],
+                    v[36],
+                    v[37],
+                    v[38],
+                    v[39],
+                    v[40],
+                    v[41],
+                    v[42],
+                    v[43],
+                    v[44],
+                    v[45],
+                    v[46],
+                    v[47],
+                    v[48],
+                    v[49],
+                    v[50],
+                    v[51],
+                    v[52],
+                    v[53],
+                    v[54],
+                    v[55],
+                    v[56],
+                    v[57],
+                    v[58],
+                    v[59],
+                    v[60],
+                    v[61],
+                    v[62],
+                    v[63],
+                    v[64],
+                    v[65],
+                    v[66],
+                    v[67],
+                    v[68],
+                    v[69],
+                    v[70],
+                    v[71],
+                    v[72],
+                    v[73],
+                    v[74],
+                    v[75],
+                    v[76],
+                    v[77],
+                    v[78],
+                    v[79],
+                    v[80],
+                    v[81],
+                    v[82],
+                    v[83],
+                    v[84],
+                    v[85],
+                    v[86],
+                    v[87],
+                    v[88],
+                    v[89],
+                    v[90],
+                    v[91],
+                    v[92],
+                    v[93],
+                    v[94],
+                    v[95],
+                    v[96],
+                    v[97],
+                    v[98],
+                    v[99],
+                    v[100],
+                    v[101],
+                    v[102],
+                    v[103],
+                    v[104],
+                    v[105],
+                    v[106],
+                    v[107],
+                    v[108],
+                    v[109],
+                    v[110],
+                    v[111],
+                    v[112],
+                    v[113],
+                    v[114],
+                    v[115],
+                    v[116],
+                    v[117],
+                    v[118],
+                    v[119],
+                    v[120],
+                    v[121],
+                    v[122],
+                    v[123],
+                    v[124],
+                    v[125],
+                    v[126],
+                    v[127],
+                    v[128],
+                    v[129],
+                    v[130],
+                ),
+            ],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_OVERFLOW_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_OVERFLOW_FORMAT.iter_unpack(data))
+
+
+DNS_OVERFLOW: Final = Codec("struct dns_overflow", 528, DnsOverflow.pack, DnsOverflow.unpack)
+
+
 DNS_PROXY_FORMAT = Struct("=I6s2x")
 
 
@@ -1155,6 +1457,71 @@ class DnsRequest(NamedTuple):
 
 
 DNS_REQUEST: Final = Codec("struct dns_request", 72, DnsRequest.pack, DnsRequest.unpack)
+
+
+DNS_REVIEW_FORMAT = Struct("=16x16s16sQ")
+
+
+class DnsReview(NamedTuple):
+    """``struct dns_review``, 56 bytes."""
+
+    pod: bytes  # struct address
+    peer: bytes  # struct address
+    name: int  # __u64
+
+    def pack(self) -> bytes:
+        return DNS_REVIEW_FORMAT.pack(exact(self.pod, 16), exact(self.peer, 16), self.name)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_REVIEW_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_REVIEW_FORMAT.iter_unpack(data))
+
+
+DNS_REVIEW: Final = Codec("struct dns_review", 56, DnsReview.pack, DnsReview.unpack)
+
+
+DNS_SERVER_FORMAT = Struct("=16sIIHHB3x")
+
+
+class DnsServer(NamedTuple):
+    """``struct dns_server``, 32 bytes."""
+
+    address: bytes  # struct address
+    identity: int  # __u32
+    answered: int  # __u32
+    owner: int  # __u16
+    port: int  # __be16
+    protocol: int  # __u8
+
+    def pack(self) -> bytes:
+        return DNS_SERVER_FORMAT.pack(
+            exact(self.address, 16), self.identity, self.answered, self.owner, htons(self.port), self.protocol
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohs(v[4]), v[5]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_SERVER_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_SERVER_FORMAT.iter_unpack(data))
+
+
+DNS_SERVER: Final = Codec("struct dns_server", 32, DnsServer.pack, DnsServer.unpack)
 
 
 DNS_SET_KEY_FORMAT = Struct("=IHB1x")
@@ -1303,6 +1670,49 @@ class DnsState(NamedTuple):
 
 
 DNS_STATE: Final = Codec("struct dns_state", 84, DnsState.pack, DnsState.unpack)
+
+
+DNS_USE_FORMAT = Struct("=QII16sIIHHB3x")
+
+
+class DnsUse(NamedTuple):
+    """``struct dns_use``, 48 bytes."""
+
+    name: int  # __u64
+    since: int  # __u32
+    until: int  # __u32
+    server: DnsServer  # struct dns_server
+
+    def pack(self) -> bytes:
+        return DNS_USE_FORMAT.pack(
+            self.name,
+            self.since,
+            self.until,
+            exact(self.server.address, 16),
+            self.server.identity,
+            self.server.answered,
+            self.server.owner,
+            htons(self.server.port),
+            self.server.protocol,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls, [v[0], v[1], v[2], tuple.__new__(DnsServer, [v[3], v[4], v[5], v[6], ntohs(v[7]), v[8]])]
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_USE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_USE_FORMAT.iter_unpack(data))
+
+
+DNS_USE: Final = Codec("struct dns_use", 48, DnsUse.pack, DnsUse.unpack)
 
 
 ENDPOINT_FORMAT = Struct("=IIHH6sB1x")

@@ -30,12 +30,22 @@ class FqdnRecord(Message, frozen=True):
     ttl_seconds: int
     learnt_ns: int
     expires_ns: int
-    """End of the TTL and the grace period."""
+    """End of the grace period after the TTL, or after the name's last connection."""
     is_expired: bool
     counts_for_policy: bool
-    """``toFQDNs`` rules use this record, because a DNS rule covered the lookup and the record has
+    """``toFQDNs`` rules use this record, because a DNS rule covers the lookup and the record has
     not expired.
     """
+    is_in_use: bool = False
+    """The pod has connections to an address of the name, so the record does not expire yet."""
+
+
+class FqdnEviction(Message, frozen=True):
+    """The latest loss of a valid record from a pod's full cache. ``setting`` names the quota."""
+
+    pod: str
+    setting: str
+    time_ns: int
 
 
 class FqdnPage(Message, frozen=True):
@@ -43,3 +53,5 @@ class FqdnPage(Message, frozen=True):
 
     records: tuple[FqdnRecord, ...] = ()
     next: tuple[int, int] | None = None
+    evictions: tuple[FqdnEviction, ...] = ()
+    """Of the pods that the request selects. Only the last page has them."""

@@ -4,16 +4,21 @@ A pod is identified by the ifindex of its veth. Its records are stored in sets (
 """
 
 import struct
+import time
 from collections.abc import Callable, Collection, Iterator
 from typing import Final, NamedTuple
 
 from cilia.abi import maps
-from cilia.abi.structs import DNS_ADDRESS, DNS_NAME, DnsAddress, DnsName, DnsSetKey
+from cilia.abi.enums import DnsKind, DnsSearch
+from cilia.abi.structs import DNS_ADDRESS, DNS_NAME, DNS_USE, DnsAddress, DnsName, DnsReview, DnsSetKey, DnsUse
 from cilia.datapath.objects import LoadedObject
 
 _WORDS: Final = struct.Struct("=QQ")
 _PRIME: Final = 0x9E3779B97F4A7C15
 _MASK: Final = (1 << 64) - 1
+_COARSE_LAG_SECONDS: Final = 0.1
+"""Upper bound of the time by which the programs' coarse clock is behind."""
+_SETTINGS: Final = {DnsKind.NAMES: "dns.pod_names", DnsKind.ADDRESSES: "dns.pod_addresses"}
 
 
 class LearntAddress(NamedTuple):
@@ -24,14 +29,27 @@ class LearntAddress(NamedTuple):
     """16 bytes. An IPv4 address is stored as an IPv4-mapped IPv6 address."""
     learnt_ns: int
     expires_ns: int
-    """End of the TTL plus the grace period. An expired record stays until it is evicted."""
+    """End of the grace period after the TTL or the name's last flow. An expired record stays until
+    it is evicted.
+    """
     ttl_seconds: int
     is_trusted: bool
     """A DNS rule covered the lookup, so ``toFQDNs`` applies to the address."""
+    is_in_use: bool = False
+    """The pod has flows to an address of the name, so ``expires_ns`` will move."""
+    name_id: int = 0
+
+
+class Eviction(NamedTuple):
+    """The loss of a valid record from a full cache. ``setting`` names the quota."""
+
+    setting: str
+    time_ns: int
+    is_trusted: bool
 
 
 def address_set(address: bytes, sets: int) -> int:
-    """Return the set of an address, as address_set_of() in bpf/lib/dns/sets.h does."""
+    """Return the home set of an address, as address_set_of() in bpf/lib/dns/sets.h does."""
     value = 0
     for word in _WORDS.unpack(address):
         value = (value ^ word) * _PRIME & _MASK
@@ -46,10 +64,16 @@ class DnsCaches:
         self._caches = objects.map(maps.DNS_CACHES)
         self._names = objects.map(maps.DNS_NAMES)
         self._addresses = objects.map(maps.DNS_ADDRESSES)
-        self._maps = (self._addresses, self._names, objects.map(maps.DNS_QUERIES), self._caches)
+        self._uses = objects.map(maps.DNS_USES)
+        self._overflow = objects.map(maps.DNS_OVERFLOW)
+        self._swept = objects.map(maps.DNS_SWEPT)
+        self._program = objects.program
+        queries = objects.map(maps.DNS_QUERIES)
+        self._maps = (self._addresses, self._names, self._uses, self._overflow, queries, self._caches)
 
     def close(self) -> None:
         """Close the maps."""
+        self._swept.close()
         for each in self._maps:
             each.close()
 
@@ -60,12 +84,43 @@ class DnsCaches:
     def reader(self, ifindex: int) -> Callable[[bytes], list[LearntAddress]]:
         """Return :meth:`names_of` for many addresses. It sees only the caches that exist now."""
         keys = DnsSetKey(ifindex, 0, 1), DnsSetKey(ifindex, 0, 0)
-        sizes = [(key.is_trusted, cache.address_sets) for key in keys if (cache := self._caches.lookup(key))]
-        return lambda address: [
-            record
-            for is_trusted, sets in sizes
-            for record in self._read_set(DnsSetKey(ifindex, address_set(address, sets), is_trusted), address)
+        caches = [
+            (key, cache.address_sets, self._overflow.lookup(key._replace(set=DnsKind.ADDRESSES)))
+            for key in keys
+            if (cache := self._caches.lookup(key))
         ]
+
+        def read(address: bytes) -> list[LearntAddress]:
+            found: list[LearntAddress] = []
+            for key, sets, overflow in caches:
+                home = address_set(address, sets)
+                reach = overflow.reach[home % DnsSearch.SETS] if overflow else 0
+                for distance in range(min(reach + 1, sets)):
+                    found += self._read_set(key._replace(set=(home + distance) % sets), address)
+            return found
+
+        return read
+
+    def is_adopted(self, pod: bytes, record: LearntAddress) -> bool:
+        """Return True if the policy of the pod with this address trusts an observed record."""
+        review = DnsReview(pod, record.address, record.name_id)
+        return bool(self._program("adopts_dns_name").test_run(review.pack()).retval)
+
+    def keep(self, pod: bytes, peer: bytes) -> None:
+        """Keep the names of ``peer`` from expiring, because the pod has a flow to that address."""
+        self._program("keep_dns_names").test_run(DnsReview(pod, peer, 0).pack())
+
+    def release_unused(self, started: float) -> None:
+        """Let other names expire, after :meth:`keep` for all flows that existed at ``started``."""
+        self._swept.update(0, max(0, int(started - _COARSE_LAG_SECONDS)))
+
+    def evictions(self, ifindex: int) -> Iterator[Eviction]:
+        """Yield the latest eviction from each of a pod's quotas."""
+        for kind, setting in _SETTINGS.items():
+            for is_trusted in (True, False):
+                overflow = self._overflow.lookup(DnsSetKey(ifindex, kind, is_trusted))
+                if overflow and overflow.evicted:
+                    yield Eviction(setting, overflow.evicted * 10**9, is_trusted)
 
     def records(self, ifindex: int) -> Iterator[LearntAddress]:
         """Yield all records of a pod, also expired ones."""
@@ -93,16 +148,27 @@ class DnsCaches:
 
     def _read_set(self, key: DnsSetKey, address: bytes = b"") -> Iterator[LearntAddress]:
         records = self._addresses.lookup(key) or b""
+        if address not in records:
+            return
         for start in range(0, len(records), DNS_ADDRESS.size):
             packed = records[start : start + DNS_ADDRESS.size]
             if address not in packed:
                 continue
             record = DnsAddress.unpack(packed)
             if record.name and address in record.address and (name := self._text(key, record.name)) is not None:
-                expires_ns = record.expires * 10**9
-                yield LearntAddress(
-                    name, record.address, record.learnt_ns, expires_ns, record.ttl, bool(key.is_trusted)
-                )
+                expires, is_in_use = self._expiry(key, record)
+                times = record.learnt_ns, expires * 10**9, record.ttl
+                yield LearntAddress(name, record.address, *times, bool(key.is_trusted), is_in_use, record.name)
+
+    def _expiry(self, key: DnsSetKey, record: DnsAddress) -> tuple[int, bool]:
+        """Return the second in which a record expires, and is_kept() of bpf/lib/dns/use.h."""
+        uses = self._uses.lookup(key._replace(set=record.name >> 8 & 0xFFFF))
+        start = (record.name & 0xFF) * DNS_USE.size
+        use = DnsUse.unpack(uses[start : start + DNS_USE.size]) if uses else None
+        if not use or use.name != record.name or use.since > record.expires:
+            return record.expires, False
+        is_in_use = use.until > (self._swept.lookup(0) or 0)
+        return max(record.expires, use.until, int(time.monotonic()) + 1 if is_in_use else 0), is_in_use
 
     def _text(self, key: DnsSetKey, name_id: int) -> str | None:
         records = self._names.lookup(key._replace(set=name_id >> 8 & 0xFFFF))

@@ -6,7 +6,7 @@ use are not filtered.
 """
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from struct import iter_unpack
 from typing import Final, NamedTuple
 
@@ -66,6 +66,14 @@ class FlowTriage:
         self._found.update(ffi.unpack(shares, state.share_count))
         self._peers.update(iter_unpack(f"{ADDRESS_BYTES}s", ffi.buffer(peers, state.peer_count * ADDRESS_BYTES)))
         return _front(table, batch, left)
+
+
+def world_flows(batch: Batch, key_bytes: int) -> Iterable[tuple[bytes, bytes]]:
+    """Return the addresses of pod and peer for each allowed flow from a local pod to the world."""
+    count = len(batch[0]) // key_bytes
+    pairs = ffi.new("char[]", 2 * count * ADDRESS_BYTES)
+    found = lib.cilia_world_flows(key_bytes, *map(ffi.from_buffer, batch), count, pairs)
+    return iter_unpack(f"{ADDRESS_BYTES}s" * 2, ffi.buffer(pairs, 2 * found * ADDRESS_BYTES))
 
 
 def doubtful_mappings(nat: RawMap, batch: Batch, *, ct4: RawMap, ct6: RawMap) -> tuple[Batch, int]:

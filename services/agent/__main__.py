@@ -197,7 +197,7 @@ async def open_subsystems(
     subsystems += [_close_with(stack, HttpFlowSubsystem(config, kernel, flows)), rejoining]
     subsystems.append(_close_with(stack, CheckSubsystem(config, node, balancer.directory, events.log)))
     subsystems += [
-        _close_with(stack, DnsSubsystem(kernel, store.endpoints.devices)),
+        _close_with(stack, DnsSubsystem(kernel, store.endpoints, conntrack.gc)),
         _dns_process(config, kernel, policy),
         _proxy(config, kernel, bus, core, store),
     ]

@@ -358,25 +358,25 @@ class DnsConfig(Struct, frozen=True, kw_only=True):
     denial: DnsDenial = DnsDenial.NXDOMAIN
     """Response to a query that policy denies."""
     grace_seconds: int = 60
-    """How long a pod may still open connections to a resolved address after its TTL has expired, up
-    to 604,800.
+    """How long a pod may still open connections to a resolved address after its TTL has expired and
+    the last connection to its name has ended, up to 604,800.
     """
     pod_names: int = 896
-    """Maximum number of DNS names that are cached for one pod with DNS rules, 14 to 229,376.
-    Evictions can begin when the cache is about half full. A change applies only to new pods.
+    """Maximum number of DNS names that are cached for one pod, 14 to 229,376. A change applies only
+    to new pods.
     """
     pod_addresses: int = 3072
-    """Maximum number of resolved addresses that are cached for one pod with DNS rules, 24 to
-    786,432. Evictions can begin when the cache is about half full. A change applies only to new
-    pods.
+    """Maximum number of resolved addresses that are cached for one pod, 24 to 786,432. A change
+    applies only to new pods.
     """
     pods: int = 256
     """Number of pods that can reach ``dns.pod_names`` and ``dns.pod_addresses`` at the same time, 1
-    to 4,096. It sizes the BPF maps, whose memory is allocated on demand.
+    to 4,096. A pod counts twice if it does so both with and without a DNS rule. It sizes the BPF
+    maps, whose memory is allocated on demand.
     """
     visibility: bool = True
     """Show DNS lookups on UDP port 53 and the names of destinations in flows, even for pods without
-    a DNS rule.
+    a DNS rule. A later DNS rule can adopt these lookups.
     """
     start_process: bool = True
     """Start ``cilia-dns`` as a detached process when the node needs it. The systemd unit, the Helm

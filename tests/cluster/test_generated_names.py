@@ -60,9 +60,9 @@ async def test_a_generated_policy_allows_the_recorded_names_only(cluster: LocalC
         assert await connect(replica, world.ipv4) == "dropped"
         assert {name: await look_up(replica, resolver, name) for name in answers} == answers
         assert await connect(replica, world.ipv4) == "connected"
-        assert await connect(web, world.ipv4) == "dropped", "its lookup came before the DNS rule"
+        assert await connect(web, world.ipv4) == "connected", "the policy adopts its earlier lookup"
     assert learnt(policies, replica.name) == [(world.ipv4, True)]
     assert ask(policies, "policy", "explain", replica.name, world.ipv4, "443")["allowed"]
-    assert "without a DNS rule" in ask(policies, "policy", "explain", web.name, world.ipv4, "443")["egress"]["notes"][0]
+    assert ask(policies, "policy", "explain", web.name, world.ipv4, "443")["allowed"]
     assert not ask(policies, "policy", "explain", web.name, resolver, "--query", OTHER)["allowed"]
     assert API in policies.cilia("policy", "get", "--endpoint", web.name).stdout

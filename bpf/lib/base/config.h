@@ -96,7 +96,7 @@ const volatile __u32 ticks_per_second = 250;
 const volatile __u32 trace_ticks = 0;
 
 /* DNS (lib/pipeline/dns.h). `observes_dns`: UDP port 53 is inspected even without a DNS rule.
- * `dns_name_sets` and `dns_address_sets` are the size of each newly created trusted cache
+ * `dns_name_sets` and `dns_address_sets` are the size of each newly created cache
  * (maps/dns_cache.h). */
 const volatile bool observes_dns = false;
 const volatile __u8 dns_denial_rcode = 3;

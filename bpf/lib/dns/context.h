@@ -18,13 +18,13 @@
 #include "maps/dns_event.h"
 #include "maps/dns_pattern.h"
 #include "maps/dns_proxy.h"
+#include "maps/dns_use.h"
 #include "maps/policy.h"
 
-#define LOOP_CONTINUE  0
-#define LOOP_BREAK     1
-#define HASH_PRIME     0x9e3779b97f4a7c15
-#define DNS_MAX_LABEL  63
-#define MAX_CANDIDATES (DNS_WAYS_ADDRESS + 1)
+#define LOOP_CONTINUE 0
+#define LOOP_BREAK    1
+#define HASH_PRIME    0x9e3779b97f4a7c15
+#define DNS_MAX_LABEL 63
 
 /* A name that is being read from a message. */
 struct name_reader {
@@ -88,12 +88,37 @@ struct name_rules {
 	__u32 parts;          /* parts of the running automaton that have been started */
 };
 
-/* State of a search in one cache set, for an existing record or else for a record to replace. */
+/* State of a search in a cache, for an existing record or else for a record to replace. */
 struct set_search {
 	__u64 rank;  /* rank of the best record so far; the lowest wins, and RANK_SAME is a hit */
 	__u64 claim; /* its first word, for the compare-and-swap */
-	__u32 way;
+	__u16 way;
+	__u16 distance; /* from the home set */
 	__u32 is_done;
+};
+
+/* State of a walk through the sets that follow a home set. */
+struct set_probe {
+	__u32 kind; /* enum dns_kind */
+	__u32 sets;
+	__u32 home;
+	__u32 distance; /* of the current set */
+	__u32 pass;     /* enum probe_pass */
+	__u32 young;    /* young records that the pass has met */
+	__u32 failures;
+	__u32 steps; /* further sets that were read for the whole answer */
+};
+
+/* The names under which a pod has learnt an address. */
+struct name_candidates {
+	/* An address counts if it expires after this second. The index is `is_trusted`. */
+	__u32 valid_at[2];
+	__u32 extend_to; /* addresses that are found expire no earlier than this */
+	__u32 count;
+	__u32 observed; /* how many of them are observed names */
+	__u32 pad;
+	__u64 id[DNS_SEARCH_NAMES];      /* may have OBSERVED_NAME; 0: rejected */
+	__u32 expires[DNS_SEARCH_NAMES]; /* of the address under that name */
 };
 
 struct dns_context {
@@ -110,9 +135,9 @@ struct dns_context {
 	__u32 latency_us;
 	__u16 endpoint;
 	__u16 name_addresses;
-	__u32 candidates;
-	__u64 candidate[MAX_CANDIDATES]; /* IDs of the names that may allow a flow */
+	struct dns_server server __attribute__((aligned(8)));
 	struct set_search search;
+	struct set_probe probe;
 	struct name_rules rules;
 	struct policy_query query __attribute__((aligned(8)));
 	struct policy_result plain; /* the verdict on the flow without its DNS rules */
@@ -121,12 +146,14 @@ struct dns_context {
 	/* Only for inspect_dns, which has no pipeline. */
 	struct dns_request request;
 	struct event_info info;
+	struct name_candidates candidates;
 };
 
-/* Packets may interrupt inspect_dns on its CPU, so that program has its own context. */
+/* Packets may interrupt a program that a process runs, so each process has its own context. */
 enum dns_user {
 	DNS_FOR_PACKETS,
 	DNS_FOR_PROXY,
+	DNS_FOR_AGENT,
 	DNS_USERS,
 };
 
@@ -135,7 +162,7 @@ struct {
 	__uint(max_entries, DNS_USERS);
 	__type(key, __u32);
 	__type(value, struct dns_context);
-} cilia_dns_scratch SEC(".maps");
+} cilia_dns_context SEC(".maps");
 
 /* Argument of the callbacks. */
 struct dns_loop {
@@ -145,7 +172,7 @@ struct dns_loop {
 
 static __always_inline struct dns_context *dns_context(__u32 user)
 {
-	return bpf_map_lookup_elem(&cilia_dns_scratch, &user);
+	return bpf_map_lookup_elem(&cilia_dns_context, &user);
 }
 
 /* Return `index`, which must be below `size`, in a form whose bound the verifier can prove. */

@@ -24,7 +24,7 @@
  * is too long, or is a GSO packet. Paged data is made linear first, because its sender could
  * otherwise change it after the check. */
 __noinline int load_datagram(struct __sk_buff *ctx, const struct packet *packet,
-			     struct dns_context *dns)
+			     struct dns_context *dns, __u32 is_fragment)
 {
 	struct udphdr udp = {};
 	__u32 bytes;
@@ -37,7 +37,7 @@ __noinline int load_datagram(struct __sk_buff *ctx, const struct packet *packet,
 	    bpf_skb_load_bytes(ctx, packet->offset, &udp, sizeof(udp)))
 		return 0;
 	dns->message.is_partial =
-	    packet->fragment || ctx->gso_size || bytes > sizeof(udp) + DNS_LIMIT_BYTES;
+	    is_fragment || ctx->gso_size || bytes > sizeof(udp) + DNS_LIMIT_BYTES;
 	if (!dns->message.is_partial && bpf_ntohs(udp.len) != bytes)
 		return 0;
 	bytes = bytes > sizeof(udp) + DNS_LIMIT_BYTES ? DNS_LIMIT_BYTES : bytes - sizeof(udp);

@@ -18,6 +18,7 @@
 #include "lib/dns/parse.h"
 #include "lib/dns/queries.h"
 #include "lib/dns/rules.h"
+#include "lib/dns/server.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
 #include "lib/trace/budget.h"
@@ -106,6 +107,8 @@ static __always_inline enum dns_outcome inspect_answer(struct dns_context *dns,
 		return outcome;
 	if (packet->protocol == IPPROTO_UDP && !close_query(dns, packet))
 		return DNS_OUTCOME_UNSOLICITED;
+	if (!dns->pod.is_trusted)
+		describe_server(dns, &packet->source);
 	return outcome == DNS_OUTCOME_ANSWER && !learn_addresses(dns) ? DNS_OUTCOME_NO_ROOM
 								      : outcome;
 }

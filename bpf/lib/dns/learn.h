@@ -12,7 +12,10 @@
 #include "lib/base/copy.h"
 #include "lib/dns/context.h"
 #include "lib/dns/parse.h"
+#include "lib/dns/probe.h"
+#include "lib/dns/server.h"
 #include "lib/dns/sets.h"
+#include "lib/dns/use.h"
 #include "maps/dns_cache.h"
 
 /* Once a name has had this many addresses, its further addresses are evicted first. A name whose
@@ -32,6 +35,35 @@ static __always_inline bool is_same_text(const struct dns_text *one, const struc
 	return !difference;
 }
 
+static __always_inline enum record_class class_of_name(const struct dns_context *dns,
+						       const struct dns_name *name)
+{
+	if (!name->id)
+		return RANK_YOUNG;
+	if (is_kept(dns, name->id, ~0U))
+		return name->has_flows ? RANK_NEEDED : RANK_USED;
+	if (name->expires > seconds_of(dns))
+		return name->has_flows ? RANK_USED : RANK_LIVE;
+	return name->has_flows ? RANK_SPARE : RANK_EXPIRED;
+}
+
+static __always_inline enum record_class class_of_address(const struct dns_context *dns,
+							  const struct dns_address *record)
+{
+	const struct dns_name *name;
+
+	if (!record->name)
+		return RANK_YOUNG;
+	name = name_by_id(dns, record->name);
+	if (!name)
+		return RANK_EXPIRED;
+	if (record->expires <= seconds_of(dns) && !is_kept(dns, record->name, record->expires))
+		return RANK_EXPIRED;
+	if (record->is_rotating)
+		return record->expires > seconds_of(dns) ? RANK_ROTATING : RANK_SPARE;
+	return class_of_name(dns, name);
+}
+
 static long rank_name(__u32 way, struct dns_loop *loop)
 {
 	const struct dns_name *name = (struct dns_name *)loop->set + bounded(way, DNS_WAYS_NAME);
@@ -39,37 +71,37 @@ static long rank_name(__u32 way, struct dns_loop *loop)
 	struct dns_context *dns = loop->dns;
 
 	memory_barrier();
-	if (name->id && name->length == dns->name_length && is_same_text(&name->text, &dns->name))
+	if (!used_ns)
+		return offer_unused(dns, way);
+	if (name->id && name->length == dns->name_length && is_same_text(&name->text, &dns->name) &&
+	    (dns->pod.is_trusted || is_same_server(dns, name->id)))
 		return offer_same(dns, way, used_ns);
-	if (name->expires > seconds_of(dns))
-		return offer_other(dns, way, used_ns, RANK_LIVE);
-	return offer_other(dns, way, used_ns, name->has_flows ? RANK_SPARE : RANK_EXPIRED);
+	if (dns->probe.pass == PASS_FIND)
+		return LOOP_CONTINUE;
+	return offer_other(dns, way, used_ns, class_of_name(dns, name));
 }
 
-static long store_name(__u32 attempt, struct dns_loop *outer)
+static long store_name(__u32 step, struct dns_loop *loop)
 {
-	struct dns_context *dns = outer->dns;
-	__u32 set = set_of(dns->message.question, dns->sizes.name_sets);
-	struct dns_name *name = find_or_create(&cilia_dns_names, set_key(dns, set), &EMPTY_SET);
-	struct dns_loop loop;
+	struct dns_context *dns = loop->dns;
+	struct dns_name *name =
+	    probe_set(dns, &cilia_dns_names, DNS_WAYS_NAME, sizeof(*name), rank_name);
 
-	(void)attempt;
+	(void)step;
 	if (!name)
-		return LOOP_CONTINUE;
-	loop = (struct dns_loop){dns, name};
-	rank_records(&loop, DNS_WAYS_NAME, rank_name);
-	name += bounded(dns->search.way, DNS_WAYS_NAME);
-	if (!claim_record(dns, &name->used_ns, dns->now_ns))
-		return LOOP_CONTINUE;
+		return probe_again(dns);
 	if (dns->search.rank != RANK_SAME) {
 		name->id = 0;
 		memory_barrier();
 		copy_words(&name->text, &dns->name, sizeof(name->text));
 		name->length = dns->name_length;
 		name->expires = name->addresses = name->has_flows = 0;
+		dns->name_id = (mix_hash(dns->now_ns, bpf_get_prandom_u32()) | 1) << 24 |
+			       probed_set(dns, dns->search.distance) << 8 | dns->search.way;
+		if (!dns->pod.is_trusted)
+			store_server(dns);
 		memory_barrier();
-		name->id = (mix_hash(dns->now_ns, bpf_get_prandom_u32()) | 1) << 24 | set << 8 |
-			   dns->search.way;
+		name->id = dns->name_id;
 	}
 	if (name->expires < dns->expires)
 		name->expires = dns->expires;
@@ -86,32 +118,25 @@ static long rank_address(__u32 way, struct dns_loop *loop)
 	struct dns_context *dns = loop->dns;
 
 	memory_barrier();
+	if (!learnt_ns)
+		return offer_unused(dns, way);
 	if (record->name == dns->name_id && is_same_address(&record->address, &dns->address))
 		return offer_same(dns, way, learnt_ns);
-	if (learnt_ns == dns->now_ns) /* an address of the same answer */
+	/* The addresses of one answer have the same time, and do not evict each other. */
+	if (dns->probe.pass == PASS_FIND || learnt_ns == dns->now_ns)
 		return LOOP_CONTINUE;
-	if (record->expires <= seconds_of(dns))
-		return offer_other(dns, way, learnt_ns, RANK_EXPIRED);
-	return offer_other(dns, way, learnt_ns, record->is_rotating ? RANK_SPARE : RANK_LIVE);
+	return offer_other(dns, way, learnt_ns, class_of_address(dns, record));
 }
 
-static long store_address(__u32 attempt, struct dns_loop *outer)
+static long store_address(__u32 step, struct dns_loop *loop)
 {
-	struct dns_context *dns = outer->dns;
+	struct dns_context *dns = loop->dns;
 	struct dns_address *record =
-	    find_or_create(&cilia_dns_addresses, set_key(dns, address_set_of(dns)), &EMPTY_SET);
-	struct dns_loop loop;
+	    probe_set(dns, &cilia_dns_addresses, DNS_WAYS_ADDRESS, sizeof(*record), rank_address);
 
-	(void)attempt;
+	(void)step;
 	if (!record)
-		return LOOP_CONTINUE;
-	loop = (struct dns_loop){dns, record};
-	rank_records(&loop, DNS_WAYS_ADDRESS, rank_address);
-	if (dns->search.rank == ~0ULL)
-		return LOOP_BREAK;
-	record += bounded(dns->search.way, DNS_WAYS_ADDRESS);
-	if (!claim_record(dns, &record->learnt_ns, dns->now_ns))
-		return LOOP_CONTINUE;
+		return probe_again(dns);
 	record->ttl = dns->message.ttl;
 	if (dns->search.rank == RANK_SAME) {
 		/* Another process of the pod may still rely on a longer TTL. */
@@ -141,7 +166,9 @@ static long learn_record(__u32 index, struct dns_loop *loop)
 		dns->address = *(const struct address *)data;
 	else
 		map_ipv4(&dns->address, *(const __be32 *)data);
-	if (!retry_claim(loop, store_address))
+	begin_probe(dns, DNS_KIND_ADDRESSES, address_set_of(dns), dns->sizes.address_sets);
+	bpf_loop(PROBE_STEPS, store_address, loop, 0);
+	if (!dns->search.is_done)
 		return LOOP_BREAK;
 	dns->message.addresses--;
 	return LOOP_CONTINUE;
@@ -156,8 +183,14 @@ __noinline bool learn_addresses(struct dns_context *dns)
 	if (!dns || !dns->message.addresses)
 		return true;
 	loop.dns = dns;
-	dns->expires = seconds_of(dns) + 1 + dns->message.ttl + dns_grace_seconds;
-	if (!open_cache(dns) || !retry_claim(&loop, store_name))
+	dns->expires = end_of_grace(dns) + dns->message.ttl;
+	dns->probe.steps = 0;
+	if (!open_cache(dns))
+		return false;
+	begin_probe(dns, DNS_KIND_NAMES, set_of(dns->message.question, dns->sizes.name_sets),
+		    dns->sizes.name_sets);
+	bpf_loop(PROBE_STEPS, store_name, &loop, 0);
+	if (!dns->search.is_done)
 		return false;
 	bpf_loop(dns->message.records, learn_record, &loop, 0);
 	name = name_by_id(dns, dns->name_id);

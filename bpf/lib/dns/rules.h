@@ -176,27 +176,25 @@ __noinline __u32 cookie_of_pattern(struct dns_context *dns, __u32 pattern)
 	return dns->rules.cookie;
 }
 
-__noinline __u32 run_automata(struct dns_context *dns, __u32 unites)
+/* Run the automata of `dns->rules` on `dns->name`. Returns the hash of a matching pattern or, with
+ * `unites`, a bit for each matching toFQDNs list of HTTP or TLS rules. 0: nothing matches. */
+static __always_inline __u32 run_automata(struct dns_loop *loop, bool unites)
+{
+	struct name_rules *rules = &loop->dns->rules;
+
+	rules->state = rules->started = rules->parts = rules->pattern = 0;
+	rules->unites = unites;
+	bpf_loop(SHAPES * AUTOMATON_PARTS * sizeof(struct dns_text), run_automaton, loop, 0);
+	return rules->pattern;
+}
+
+/* Match `dns->name` against `dns->rules`; returns the hash of a matching pattern, or 0. */
+__noinline __u32 match_name(struct dns_context *dns)
 {
 	struct dns_loop loop;
 
 	if (!dns)
 		return 0;
 	loop.dns = dns;
-	dns->rules.state = dns->rules.started = dns->rules.parts = dns->rules.pattern = 0;
-	dns->rules.unites = unites;
-	bpf_loop(SHAPES * AUTOMATON_PARTS * sizeof(dns->name), run_automaton, &loop, 0);
-	return dns->rules.pattern;
-}
-
-/* Match `dns->name` against `dns->rules`; returns the hash of a matching pattern, or 0. */
-static __always_inline __u32 match_name(struct dns_context *dns)
-{
-	return run_automata(dns, false);
-}
-
-/* Return a bit for each toFQDNs list of HTTP or TLS rules that matches `dns->name`. */
-static __always_inline __u32 match_name_lists(struct dns_context *dns)
-{
-	return run_automata(dns, true);
+	return run_automata(&loop, false);
 }

@@ -16,7 +16,6 @@
 #include "maps/dns_cache.h"
 
 #define NS_PER_SECOND 1000000000ULL
-#define YOUNG_NS      100000000LL
 /* A claim fails if another CPU wins it, or while the kernel refills its allocator's cache. */
 #define CLAIM_ATTEMPTS 64
 
@@ -24,10 +23,17 @@
 enum record_class {
 	RANK_SAME, /* the record that is being written exists already */
 	RANK_EXPIRED,
-	RANK_SPARE, /* an expired name that flows may still use, or a rotating address */
+	RANK_SPARE,    /* an expired name that had flows, or a rotating address past its TTL */
+	RANK_ROTATING, /* from this class on, an eviction is reported */
 	RANK_LIVE,
-	RANK_YOUNG,
+	RANK_USED,   /* its name is in use, or policy has allowed a flow by its name */
+	RANK_NEEDED, /* both */
+	RANK_YOUNG,  /* the pod may be about to connect */
 };
+
+#define RANK_UNUSED (RANK_SAME + 1) /* rank of a record that was never written */
+#define RANK_NONE   (~0ULL)
+#define CLASS_SHIFT 60 /* other ranks are a class and a time */
 
 /* Initial value of a new set of any kind. A set of names is the largest kind. */
 static const struct dns_name_set EMPTY_SET = {};
@@ -69,13 +75,11 @@ static __always_inline void *find_or_create(void *map, struct dns_set_key key, c
 /* Read the sizes of the cache `dns->pod`, which is created if necessary. */
 __noinline bool open_cache(struct dns_context *dns)
 {
-	struct dns_cache initial = {DNS_SETS_OBSERVED_NAMES, DNS_SETS_OBSERVED_ADDRESSES};
+	struct dns_cache initial = {dns_name_sets, dns_address_sets};
 	const struct dns_cache *cache;
 
 	if (!dns)
 		return false;
-	if (dns->pod.is_trusted)
-		initial = (struct dns_cache){dns_name_sets, dns_address_sets};
 	cache = find_or_create(&cilia_dns_caches, set_key(dns, 0), &initial);
 	if (!cache)
 		return false;
@@ -88,7 +92,7 @@ __noinline bool open_cache(struct dns_context *dns)
 static __always_inline long offer(struct dns_context *dns, __u32 way, __u64 claim, __u64 rank)
 {
 	if (rank < dns->search.rank)
-		dns->search = (struct set_search){rank, claim, way, false};
+		dns->search = (struct set_search){rank, claim, way, dns->probe.distance, false};
 	return LOOP_CONTINUE;
 }
 
@@ -98,22 +102,9 @@ static __always_inline long offer_same(struct dns_context *dns, __u32 way, __u64
 	return LOOP_BREAK;
 }
 
-/* Rank the record of another name or address as a candidate for replacement. */
-static __always_inline long offer_other(struct dns_context *dns, __u32 way, __u64 time_ns,
-					__u64 class)
-{
-	if (!time_ns) { /* sets fill from the front, so no record follows */
-		offer(dns, way, 0, RANK_SAME + 1);
-		return LOOP_BREAK;
-	}
-	if ((__s64)(dns->now_ns - time_ns) < YOUNG_NS)
-		class = RANK_YOUNG;
-	return offer(dns, way, time_ns, class << 60 | time_ns);
-}
-
 static __always_inline void rank_records(struct dns_loop *loop, __u32 ways, void *rank)
 {
-	loop->dns->search.rank = ~0ULL;
+	loop->dns->search.rank = RANK_NONE;
 	bpf_loop(ways, rank, loop, 0);
 }
 

@@ -15,12 +15,13 @@
 #include "lib/base/count.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/mark.h"
-#include "lib/base/mark.h"
 #include "lib/base/packet.h"
 #include "lib/dns/context.h"
 #include "lib/dns/datagram.h"
 #include "lib/dns/inspect.h"
+#include "lib/dns/proxy.h"
 #include "lib/emit/reject.h"
+#include "lib/parse/l4.h"
 #include "lib/pipeline/stage.h"
 #include "lib/trace/drop.h"
 
@@ -86,6 +87,14 @@ static __always_inline enum stage forward_unless(struct __sk_buff *ctx, struct p
 		       : STAGE_FORWARD;
 }
 
+/* Return true if a pod continues a connection whose proxy has stopped, as it does after the node's
+ * last DNS rule. A SYN instead waits for a proxy that is starting. */
+static __always_inline bool has_lost_proxy(const struct pipeline *state)
+{
+	return !state->info.is_reply && !state->is_upstream && !is_syn(&state->packet) &&
+	       !find_proxy();
+}
+
 __noinline enum stage stage_dns(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);
@@ -95,6 +104,8 @@ __noinline enum stage stage_dns(struct __sk_buff *ctx, struct pipeline *state)
 	if (!state || !dns)
 		return STAGE_DNS;
 	packet = &state->packet;
+	if (packet->protocol == IPPROTO_TCP && has_lost_proxy(state))
+		return drop_and_reset(ctx, state, -DROP_PROXY_RESET);
 	if (packet->protocol == IPPROTO_TCP)
 		return forward_unless(ctx, state, steer_segment(ctx, state));
 	if (packet->is_error)
@@ -103,7 +114,7 @@ __noinline enum stage stage_dns(struct __sk_buff *ctx, struct pipeline *state)
 		return forward_unless(ctx, state, -DROP_POLICY_NOT_READY);
 	if (packet->fragment == FRAGMENT_LATER)
 		return forward_unless(ctx, state, is_filtered(dns) ? -DROP_FRAGMENT : 0);
-	load_datagram(ctx, packet, dns);
+	load_datagram(ctx, packet, dns, packet->fragment | state->is_reply_fragment);
 	dns->now_ns = bpf_ktime_get_ns();
 	outcome = state->info.is_reply ? inspect_answer(dns, packet) : inspect_query(dns, packet);
 	report_dns(dns, packet, &state->info, outcome, is_decrypted(ctx));

@@ -107,6 +107,7 @@ static __always_inline void recall_state(struct decision *decision, const struct
 					 const struct ct_entry *old)
 {
 	decision->is_known = true;
+	decision->was_allowed = !(old->state & CT_DENIED);
 	recall_proxy(&decision->proxy, old);
 	decision->state =
 	    old->state & ~(packet->protocol == IPPROTO_TCP ? CT_DENIED : CT_DENIED | CT_DNS);
@@ -158,7 +159,8 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	}
 	decision->initiator = state->info.is_reply ? !lookup->from : lookup->from;
 	verdict = evaluate_flow(packet, decision, &state->info, &state->saved_info);
-	if (decision->state & CT_MIDWAY && (decision->proxy.listener || packet->is_from_envoy))
+	if (decision->state & CT_MIDWAY &&
+	    (decision->proxy.listener || decision->proxy.is_broken || packet->is_from_envoy))
 		return -DROP_PROXY_RESET;
 	if (verdict && !old)
 		return verdict;
@@ -188,7 +190,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	return verdict;
 }
 
-/* End a connection under HTTP or TLS rules that was first seen mid-stream. It gets no entry,
+/* End a connection under DNS, HTTP or TLS rules that was first seen mid-stream. It gets no entry,
  * because its initiator is unknown. Only the RST of Envoy or of the reset stage passes. */
 static __always_inline enum stage reset_midway(struct __sk_buff *ctx, struct pipeline *state)
 {

@@ -19,7 +19,7 @@ enum entry_store {
 
 /* The name by which toFQDNs has allowed a flow; all zero: none. */
 struct flow_name {
-	__u64 id;      /* see struct dns_name */
+	__u64 id;      /* see struct dns_name and OBSERVED_NAME */
 	__u32 pattern; /* hash of the pattern that matched it */
 	__u32 pad;
 };
@@ -50,10 +50,13 @@ struct decision {
 	__u8 store;       /* enum entry_store */
 	__u8 routed_hop;  /* enum next_hop_kind towards an end that the host's routes lead to */
 	struct flow_name name;
-	__u8 is_known; /* the flow continues from an earlier entry */
+	__u8 is_known;    /* the flow continues from an earlier entry */
+	__u8 was_allowed; /* that entry was not denied */
 	/* A DNS answer may allow the flow. Answers do not move the change counter, so a denial must
 	 * not be cached. */
 	__u8 depends_on_names;
+	__u8 needs_adoption;    /* the evaluation has stopped for adopt_names() */
+	__u32 adopted_revision; /* of the policy that adopt_names() has applied */
 	struct proxy_decision proxy;
 } __attribute__((aligned(8)));
 

@@ -69,6 +69,10 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 	query->slot = local->policy_slot;
 	query->identity = peer->identity;
 	query->is_audited = local->flags & ENDPOINT_AUDIT;
+	if (egress && (query->version.has_names || query->version.proxied >> POLICY_EGRESS & 1) &&
+	    is_external_identity(query->identity) &&
+	    !recall_names(query, decision, address, local->ifindex))
+		return -DROP_POLICY_NOT_READY;
 	if (peer->identity == IDENTITY_HOST)
 		lookup_host_policy(query, host_identity_of(address), &result);
 	else
@@ -79,8 +83,7 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 	    query->port == bpf_htons(DNS_PORT))
 		decision->state |= CT_DNS;
 	if (egress && query->version.has_names)
-		evaluate_names(query, decision, &result, packet->translation ? NULL : address,
-			       local->ifindex);
+		evaluate_names(query, decision, &result, packet->translation);
 	if (unlikely(may_be_proxied(query, &result, !egress && peer->identity == IDENTITY_HOST)))
 		evaluate_proxy(query, decision, &result, packet, peer == &decision->source);
 	info->direction = query->direction;
@@ -144,6 +147,20 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 			    packet, false);
 }
 
+/* Run evaluate_direction(), and adopt_names() if it asks for that. The stack has no space for one
+ * to call the other. A second round is needed only if the policy changes in between. */
+static __always_inline int evaluate_adopting(const struct packet *packet, struct decision *decision,
+					     struct event_info *info, __u32 is_reply)
+{
+	int verdict = evaluate_direction(packet, decision, info, is_reply);
+
+	for (int round = 0; round < 2 && unlikely(verdict && decision->needs_adoption); round++) {
+		adopt_names(decision);
+		verdict = evaluate_direction(packet, decision, info, is_reply);
+	}
+	return verdict;
+}
+
 /* Evaluate a flow; returns 0 or a verdict. Either end may have opened a TCP connection that is
  * first seen mid-stream, so it passes only if policy allows both directions. Its event shows the
  * verdict in the direction of the entry, unless only the other direction is denied or audited. */
@@ -156,12 +173,12 @@ static __always_inline int evaluate_flow(const struct packet *packet, struct dec
 		identify_forwarded(&decision->source, &packet->source);
 		info->identity[0] = decision->source.identity;
 	}
-	verdict = evaluate_direction(packet, decision, info, info->is_reply);
+	verdict = evaluate_adopting(packet, decision, info, info->is_reply);
 	if (verdict || !(decision->state & CT_MIDWAY))
 		return verdict;
 	*saved = *info;
 	info->match[POLICY_EGRESS] = info->match[POLICY_INGRESS] = 0;
-	verdict = evaluate_direction(packet, decision, info, !info->is_reply);
+	verdict = evaluate_adopting(packet, decision, info, !info->is_reply);
 	if (!verdict && info->audited == saved->audited)
 		*info = *saved;
 	return verdict == -DROP_POLICY_NOT_READY || !verdict ? verdict : -DROP_CT_MIDWAY;

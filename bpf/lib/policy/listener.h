@@ -96,17 +96,27 @@ __noinline __u32 protecting_listener(const struct dns_context *dns,
 	return listener ? listener : value_of_lists(dns, PROXY_RULE_CLOSING);
 }
 
-/* Return the listener for the names of `dns->address`, or 0. An address with several names gets the
- * rules of all of them, as far as the agent has made listeners for such combinations. */
+/* `loop->set` is the flow's struct proxy_decision. */
+static long add_candidate_lists(__u32 index, struct dns_loop *loop)
+{
+	struct dns_context *dns = loop->dns;
+
+	select_candidate(dns, index);
+	if (!load_name(dns) || !run_automata(loop, true))
+		return LOOP_CONTINUE;
+	add_name_lists(dns, loop->set, dns->rules.pattern);
+	keep_candidate(dns, index, true);
+	return LOOP_CONTINUE;
+}
+
+/* Return the listener for the names in `dns->candidates`, or 0. An address with several names gets
+ * the rules of all of them, as far as the agent has made listeners for such combinations. */
 static __always_inline __u32 listener_by_names(struct dns_context *dns, struct decision *decision)
 {
+	struct dns_loop loop = {dns, &decision->proxy};
+
 	decision->proxy.names = decision->proxy.all_names = 0;
-#pragma nounroll
-	for (__u32 i = 0; i < MAX_CANDIDATES && i < dns->candidates; i++) {
-		dns->name_id = dns->candidate[bounded(i, MAX_CANDIDATES)];
-		if (load_name(dns))
-			add_name_lists(dns, &decision->proxy, match_name_lists(dns));
-	}
+	bpf_loop(dns->candidates.count, add_candidate_lists, &loop, 0);
 	return protecting_listener(dns, &decision->proxy);
 }
 
@@ -126,7 +136,9 @@ static __always_inline bool resolve_names(const struct policy_query *query,
 		return false;
 	dns->rules.automaton[0] = (__u64)rule->precedence << 32 | rule->cookie;
 	dns->rules.count = 1;
-	dns->candidates = 0;
+	if (query->direction != POLICY_EGRESS || !is_external_identity(query->identity) ||
+	    (packet->translation && !(packet->translation & CT_DISPLACED)))
+		dns->candidates.count = 0;
 	if (is_external_identity(query->identity)) {
 		decision->depends_on_names = true;
 		rule->precedence = decision->proxy.is_upstream
@@ -139,17 +151,6 @@ static __always_inline bool resolve_names(const struct policy_query *query,
 		}
 		if (rule->cookie)
 			return true;
-		if (decision->source.ifindex &&
-		    (!packet->translation || packet->translation & CT_DISPLACED)) {
-			dns->address = packet->destination;
-			dns->pod.ifindex = decision->source.ifindex;
-		} else {
-			dns->address = packet->source;
-			dns->pod.ifindex = packet->translation ? 0 : decision->destination.ifindex;
-		}
-		dns->pod = (struct dns_set_key){.ifindex = dns->pod.ifindex, .is_trusted = true};
-		dns->now_ns = bpf_ktime_get_coarse_ns();
-		find_names(dns);
 	}
 	rule->precedence = listener_by_names(dns, decision);
 	rule->cookie = cookie_of_pattern(dns, rule->precedence);

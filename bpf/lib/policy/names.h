@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/dns/adopt.h"
 #include "lib/dns/context.h"
 #include "lib/dns/proxy.h"
 #include "lib/dns/recall.h"
@@ -31,35 +32,81 @@ static __always_inline bool can_inspect(const struct policy_query *query,
 	       (result->verdict || find_proxy());
 }
 
-/* Return the cookie of a policy that allows a flow to `dns->address` by name, or 0.
+/* Find the names of a flow from the pod behind `ifindex` to an external `address`. They stay in the
+ * packets' DNS context, for evaluate_names() and evaluate_proxy(). Returns false if some are
+ * observed names, which adopt_names() must check first. */
+__noinline bool recall_names(const struct policy_query *query, struct decision *decision,
+			     const struct address *address, __u32 ifindex)
+{
+	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);
+	struct dns_loop loop;
+
+	if (!dns || !query || !decision || !address)
+		return false;
+	if (decision->adopted_revision == query->version.revision)
+		return true;
+	loop.dns = dns;
+	dns->query = *query;
+	begin_recall(dns, ifindex, address, decision->was_allowed);
+	if (decision->name.id)
+		add_candidate(&dns->candidates, decision->name.id, ~0U);
+	find_names(&loop, true);
+	find_names(&loop, false);
+	decision->needs_adoption = dns->candidates.observed != 0;
+	return !decision->needs_adoption;
+}
+
+/* Reject the observed names of recall_names() that the policy does not adopt. */
+__noinline int adopt_names(struct decision *decision)
+{
+	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);
+	struct dns_loop loop;
+
+	if (!dns || !decision)
+		return 0;
+	loop.dns = dns;
+	decision->needs_adoption = false;
+	decision->adopted_revision = dns->query.version.revision;
+	bpf_loop(dns->candidates.count, check_candidate, &loop, 0);
+	return 0;
+}
+
+static long match_candidate(__u32 index, struct dns_loop *loop)
+{
+	struct dns_context *dns = loop->dns;
+
+	select_candidate(dns, index);
+	if (!load_name(dns) || !run_automata(loop, false))
+		return LOOP_CONTINUE;
+	keep_candidate(dns, index, true);
+	return LOOP_BREAK;
+}
+
+/* Return the cookie of a policy that allows a flow by one of `dns->candidates`, or 0.
  *
  * An existing flow stays allowed after its address has expired from the DNS cache, as long as the
  * pattern that allowed it exists, or another pattern matches its name. */
 static __always_inline __u32 allow_by_name(struct dns_context *dns, struct flow_name *name)
 {
+	struct dns_loop loop = {dns, NULL};
+
 	if (name->pattern && cookie_of_pattern(dns, name->pattern))
 		return dns->rules.cookie;
-	dns->now_ns = bpf_ktime_get_coarse_ns();
-	dns->candidate[0] = name->id;
-	dns->candidates = name->id != 0;
-	find_names(dns);
-#pragma nounroll
-	for (__u32 i = 0; i < MAX_CANDIDATES && i < dns->candidates; i++) {
-		dns->name_id = dns->candidate[bounded(i, MAX_CANDIDATES)];
-		if (load_name(dns) && match_name(dns)) {
-			*name = (struct flow_name){dns->name_id, dns->rules.pattern, 0};
-			keep_name(dns);
-			return cookie_of_pattern(dns, name->pattern);
-		}
-	}
-	return 0;
+	dns->rules.pattern = 0;
+	bpf_loop(dns->candidates.count, match_candidate, &loop, 0);
+	if (!dns->rules.pattern)
+		return 0;
+	*name = (struct flow_name){dns->name_id | (dns->pod.is_trusted ? 0 : OBSERVED_NAME),
+				   dns->rules.pattern, 0};
+	return cookie_of_pattern(dns, name->pattern);
 }
 
-/* Apply DNS and toFQDNs rules to the `result` of an egress lookup for the pod behind `ifindex`.
- * `address` is the peer's address, or NULL if the peer is a backend of a service. */
+/* Apply DNS and toFQDNs rules to the `result` of an egress lookup.
+ *
+ * A TCP connection that only a DNS rule allows, and that is older than the rule, cannot enter the
+ * proxy. It is reset, so that the resolver connects again at once. */
 __noinline int evaluate_names(const struct policy_query *query, struct decision *decision,
-			      struct policy_result *result, const struct address *address,
-			      __u32 ifindex)
+			      struct policy_result *result, __u32 is_to_service)
 {
 	struct dns_context *dns = dns_context(DNS_FOR_PACKETS);
 	__u32 cookie = 0;
@@ -67,17 +114,20 @@ __noinline int evaluate_names(const struct policy_query *query, struct decision 
 	if (!dns || !query || !decision || !result)
 		return 0;
 	dns->query = *query;
-	dns->pod = (struct dns_set_key){.ifindex = ifindex, .is_trusted = true};
 	if (find_dns_rules(dns) && can_inspect(&dns->query, decision, result)) {
 		decision->state |= CT_DNS;
 		cookie = cookie_of_pattern(dns, 0);
-	} else if (!result->is_final && address && is_external_identity(dns->query.identity) &&
-		   find_fqdn_rules(dns)) {
+	} else if (!result->is_final && !is_to_service &&
+		   is_external_identity(dns->query.identity) && find_fqdn_rules(dns)) {
 		/* Record the name even if another rule allows the flow, so that the flow continues
 		 * if that rule is removed. */
-		dns->address = *address;
 		decision->depends_on_names = true;
 		cookie = allow_by_name(dns, &decision->name);
+	}
+	if (!cookie && result->verdict && result->is_default && query->protocol == IPPROTO_TCP &&
+	    find_dns_rules(dns)) {
+		decision->proxy.is_broken = true;
+		cookie = cookie_of_pattern(dns, 0);
 	}
 	if (cookie && result->is_default)
 		*result = (struct policy_result){.cookie = cookie, .match = dns->rules.match};

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.client.formatting import format_age
+from cilia.client.formatting import format_age, format_time
 from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, command, noun, parse_count, qualify
 from cilia.commands.output import note, warn
@@ -87,6 +87,11 @@ async def read_records(
                 while page.next and len(records) <= limit:
                     page = await session.ask_node(node, "fqdn-list", replace(request, start=page.next), FqdnPage)
                     records.extend(page.records)
+                for each in page.evictions:
+                    warn(
+                        f"the DNS cache of {each.pod} reached {each.setting}, and last evicted a valid record "
+                        f"at {format_time(each.time_ns)}; toFQDNs allows an evicted name only after another lookup"
+                    )
             except (Refused, Unavailable) as error:
                 failed.append(node)
                 warn(f"failed to list the DNS names that pods on {node} have looked up: {error}")
@@ -97,6 +102,6 @@ async def read_records(
 
 def _row(record: FqdnRecord) -> tuple[str, ...]:
     age = format_age(abs(record.expires_ns / 1e9 - time.time()))
-    expires = f"{age} ago" if record.is_expired else f"in {age}"
+    expires = f"{age} ago" if record.is_expired else "in use" if record.is_in_use else f"in {age}"
     counts = "yes" if record.counts_for_policy else "no: expired" if record.is_expired else "no: no DNS rule"
     return record.name, record.address, record.pod, record.node, f"{record.ttl_seconds}s", expires, counts

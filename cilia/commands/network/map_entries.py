@@ -21,6 +21,7 @@ _RECORD_BYTES: Final = {
     "cilia_dns_names": structs.DNS_NAME.size,
     "cilia_dns_queries": codec.U64.size,
     "cilia_dns_states": structs.DNS_STATE.size,
+    "cilia_dns_uses": structs.DNS_USE.size,
 }
 """Maps whose values are pages of records. ``cilia fqdn list`` shows the names and addresses."""
 _CHOICES: Final[Mapping[str, type[IntEnum]]] = {

@@ -30,8 +30,12 @@ async def explain_with_cache(session: Session, request: ExplainFlow, explain: Ex
     """
     explained = await explain(request)
     if explained.destination in explained.names:
-        records = await _read(session, explained.source, ListFqdns(prefix=explained.destination))
-        requests = _by_address(request, explained.destination, records)
+        records = await _read(session, explained.source, ListFqdns(prefix=explained.destination, expired=True))
+        own = [each for each in records if each.name == explained.destination]
+        if own and explained.egress.rules and not any(each.counts_for_policy for each in own):
+            for reason in _describe_invalid([max(own, key=lambda each: each.expires_ns)]):
+                warn(f"the result assumes a new lookup: {reason}")
+        requests = _by_address(request, explained.destination, [each for each in records if not each.is_expired])
         results = [(each, await explain(each)) for each in requests]
         return min(results, key=lambda each: each[1].leniency, default=(request, explained))
     if not explained.egress.needs_names:
@@ -75,7 +79,7 @@ def _describe_invalid(records: Sequence[FqdnRecord]) -> Iterator[str]:
             yield (
                 f"the DNS answer for {each.name} expired at {format_time(each.expires_ns)} "
                 f"(TTL {each.ttl_seconds} s plus "
-                f"dns.grace_seconds); {each.pod} must look the name up again"
+                f"dns.grace_seconds) while no connection used it; {each.pod} must look the name up again"
             )
         elif not each.counts_for_policy:
             yield (

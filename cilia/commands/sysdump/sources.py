@@ -37,7 +37,13 @@ KEYED: Final = (services.SERVICES, services.BACKENDS)
 """Tables whose rows don't repeat their keys."""
 ENTRIES: Final = 2000
 """Maximum number of entries per BPF map. Most maps fit completely."""
-PACKED_MAPS: Final = ("cilia_dns_names", "cilia_dns_addresses", "cilia_dns_queries", "cilia_dns_states")
+PACKED_MAPS: Final = (
+    "cilia_dns_names",
+    "cilia_dns_addresses",
+    "cilia_dns_queries",
+    "cilia_dns_states",
+    "cilia_dns_uses",
+)
 """Maps whose values are kilobytes of packed records. ``fqdn.json`` has a readable sample."""
 HISTORY: Final = 100
 """Number of policy revisions to list, without their documents."""

@@ -140,6 +140,28 @@ uint32_t cilia_triage_flows(const struct cilia_table *table, struct cilia_triage
 	return left;
 }
 
+uint32_t cilia_world_flows(uint32_t key_size, const char *keys, const void *values, uint32_t count,
+			   void *pairs)
+{
+	const struct ct_entry *entry = values;
+	struct address *ends = pairs;
+	uint32_t found = 0;
+
+	for (uint32_t i = 0; i < count; i++, entry++) {
+		const int pod = !entry->policy_slot[0];
+		struct ct6_key key;
+
+		if (!entry->policy_slot[pod] || is_pod(entry->identity[!pod]) || entry->role ||
+		    entry->state & CT_DENIED ||
+		    (entry->initiator != pod && !(entry->state & CT_MIDWAY)))
+			continue;
+		key = widen(keys + i * key_size, key_size);
+		ends[2 * found] = key.address[pod];
+		ends[2 * found++ + 1] = key.address[!pod];
+	}
+	return found;
+}
+
 static bool mapping_stays(int map, const struct cilia_table *flows, const struct nat_key *key,
 			  const struct nat_entry *entry)
 {

@@ -25,7 +25,7 @@ def convert_dns(to: Conversion) -> None:
     grace = min(max(DEFAULT_GRACE_SECONDS, *given.values()), MAX_GRACE_SECONDS)
     if grace != DEFAULT_GRACE_SECONDS:
         to.write("agent.settings.dns.grace_seconds", grace)
-    detail = f"an address allows new connections for its TTL plus dns.grace_seconds ({grace})"
+    detail = f"an address allows new connections for its TTL plus dns.grace_seconds ({grace}), and while it is in use"
     for key in filter(given.get, given):
         to.report(key, Support.DIFFERENT, detail)
     to.accept(detail, *given)

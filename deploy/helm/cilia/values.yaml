@@ -146,7 +146,8 @@ loadBalancer:
 dns:
   # Response to a query that policy denies: `nxdomain` or `refused`.
   denial: nxdomain
-  # How long a pod may still open connections to a resolved address after its TTL has expired.
+  # How long a pod may still open connections to a resolved address after its TTL has expired and
+  # the last connection to its name has ended.
   graceSeconds: 60
   # Maximum number of DNS names that are cached for one pod.
   podNames: 896

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
@@ -26,7 +26,7 @@ from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.errors import MapError
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
-from cilia.datapath.triage import FlowTriage, MinLifetimes
+from cilia.datapath.triage import FlowTriage, MinLifetimes, world_flows
 from cilia.diagnostics.metrics import counter
 from services.agent.address import MAPPED, packed, unpacked
 from services.agent.config import TimeoutConfig
@@ -180,6 +180,7 @@ class Sweep:
     gone: Set[int]
     tally: SweepTally
     peers: set[int] = field(default_factory=set)
+    world: set[tuple[bytes, bytes]] = field(default_factory=set)
     loads: Counter[Backend] = field(default_factory=Counter)
 
 
@@ -214,6 +215,8 @@ class Conntrack:
         self.peers: Set[int] = frozenset()
         """Addresses of other nodes' pods that the latest sweep found flows with."""
         self.counters = ConntrackCounters()
+        self.listeners: list[Callable[[Set[tuple[bytes, bytes]], float], Awaitable[None]]] = []
+        """Called after a sweep with its :func:`world_flows` and its monotonic start time."""
 
     @property
     def flows(self) -> int:
@@ -293,6 +296,7 @@ class Conntrack:
             MapError: The kernel refused a read. The next sweep purges the deleted pods' flows.
         """
         gone, self._gone = self._gone, set()
+        started = time.monotonic()
         try:
             sweep = Sweep(gone, self._quota.begin())
             for table in self._tables:
@@ -307,6 +311,8 @@ class Conntrack:
             log.warning("endpoint %d reached its conntrack quota: its new flows are dropped until others end", endpoint)
         await self.external.sweep(self.timeouts)
         await self.loads.recount(sweep.loads)
+        for listener in self.listeners:
+            await listener(sweep.world, started)
         self.counters.sweeps += 1
 
     async def _sweep_one(self, table: FlowTable[Any], sweep: Sweep) -> int:
@@ -321,6 +327,7 @@ class Conntrack:
         triage, rested = self._triage(sweep), time.monotonic()
         for batch in table.map.batches(STEP):
             now = self._clock_ticks()
+            sweep.world.update(world_flows(batch, table.map.layout.key.size))
             keys, values = batch if tally.allowances else triage.doubtful(table.map, batch, now)
             dead = {}
             for key, entry in zip(table.keys(keys), CtEntry.unpack_each(values), strict=True):

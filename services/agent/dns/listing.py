@@ -10,14 +10,14 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from cilia.concurrency.pace import Pace
-from cilia.contracts.fqdn import FqdnPage, FqdnRecord, ListFqdns
+from cilia.contracts.fqdn import FqdnEviction, FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.dns_cache import DnsCaches, LearntAddress
 from cilia.datapath.objects import LoadedObject
 from cilia.dns.patterns import EVERY_NAME, matches, normalize_pattern
 from cilia.errors import Refused
 from cilia.rpc.calls import Calls
-from services.agent.address import parse_packed, text, unpacked
+from services.agent.address import packed, parse_packed, text, unpacked
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.subsystem import Subsystem
 
@@ -59,7 +59,17 @@ class FqdnSubsystem(Subsystem):
                 and matches(pattern, each.name)
             )
             await pace.keep()
-        return FqdnPage(tuple(found))
+        evictions = (
+            FqdnEviction(pod.full_name, each.setting, boot_ns + each.time_ns)
+            for pod in self._pods(request)
+            for each in self._caches.evictions(pod.ifindex)
+        )
+        return FqdnPage(tuple(found), evictions=tuple(evictions))
+
+    def _pods(self, request: ListFqdns) -> Iterator[Pod]:
+        for pod in self._endpoints:
+            if request.endpoint in (0, pod.id) and request.namespace in ("", pod.namespace):
+                yield pod
 
     def _sets(self, request: ListFqdns) -> Iterator[tuple[Pod, int, Iterable[LearntAddress]]]:
         try:
@@ -68,12 +78,8 @@ class FqdnSubsystem(Subsystem):
             reason = f"address {request.address!r} is not an IP address"
             raise Refused(Problem(ProblemCode.INVALID, reason, "address", request.address)) from None
         first_pod, first_set = request.start
-        for pod in self._endpoints:
-            if (
-                pod.id < first_pod
-                or request.endpoint not in (0, pod.id)
-                or request.namespace not in ("", pod.namespace)
-            ):
+        for pod in self._pods(request):
+            if pod.id < first_pod:
                 continue
             if address:
                 yield pod, 0, self._caches.names_of(pod.ifindex, address)
@@ -91,5 +97,9 @@ class FqdnSubsystem(Subsystem):
             learnt_ns=boot_ns + record.learnt_ns,
             expires_ns=boot_ns + record.expires_ns,
             is_expired=is_expired,
-            counts_for_policy=record.is_trusted and not is_expired,
+            counts_for_policy=not is_expired and (record.is_trusted or self._is_adopted(pod, record)),
+            is_in_use=record.is_in_use,
         )
+
+    def _is_adopted(self, pod: Pod, record: LearntAddress) -> bool:
+        return any(self._caches.is_adopted(packed(address), record) for address in pod.numbers[:1])

@@ -63,7 +63,7 @@ def max_entries(sizes: MapSizes, total_bytes: int) -> dict[str, int]:
 
 
 def dns_sets(dns: DnsConfig) -> tuple[int, int]:
-    """Return the numbers of name sets and address sets in a pod's trusted DNS cache."""
+    """Return the numbers of name sets and address sets in a pod's DNS cache."""
     return -(-dns.pod_names // DnsWays.NAME), -(-dns.pod_addresses // DnsWays.ADDRESS)
 
 
@@ -72,6 +72,7 @@ def dns_entries(dns: DnsConfig) -> dict[str, int]:
     names, addresses = dns_sets(dns)
     return {
         maps.DNS_NAMES.name: dns.pods * (names + DnsSets.OBSERVED_NAMES),
+        maps.DNS_USES.name: dns.pods * (names + DnsSets.OBSERVED_NAMES),
         maps.DNS_ADDRESSES.name: dns.pods * (addresses + DnsSets.OBSERVED_ADDRESSES),
         maps.DNS_QUERIES.name: dns.pods * DnsSets.QUERIES,
     }

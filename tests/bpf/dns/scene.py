@@ -1,8 +1,11 @@
 """A pod that looks up names and connects to their addresses. dnspython writes the messages."""
 
+import asyncio
+import time
 from contextlib import closing, contextmanager
 from ipaddress import ip_address
 from itertools import count
+from types import SimpleNamespace
 
 import dns.message
 import dns.rrset
@@ -10,10 +13,18 @@ from scapy.layers.inet import UDP
 
 from cilia.abi import maps
 from cilia.abi.enums import PolicyPrecedence
-from cilia.abi.structs import DNS_ADDRESS, DNS_EVENT, DnsAddress, DnsEvent
+from cilia.abi.structs import DNS_EVENT, DnsAddress, DnsEvent, DnsName, DnsUse
+from cilia.contracts.fqdn import ListFqdns
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKey
+from cilia.datapath.clock import CoarseClock
 from cilia.datapath.dns_cache import DnsCaches
 from cilia.datapath.ring import RingBuffer
+from services.agent.address import number as address_number
+from services.agent.config import TimeoutConfig
+from services.agent.conntrack.gc import Conntrack
+from services.agent.conntrack.quota import FlowQuota
+from services.agent.dns.listing import FqdnSubsystem
+from services.agent.dns.subsystem import DnsSubsystem
 from services.agent.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
 from services.agent.policy.instructions import AwaitGracePeriod
 from services.agent.policy.maps import PolicyMaps
@@ -53,6 +64,16 @@ def response(query, *records):
 
 def wire(message):
     return message if isinstance(message, bytes) else message.to_wire(max_size=65535, want_shuffle=False)
+
+
+def _older(each, seconds):
+    times = {
+        name: max(0, getattr(each, name) - seconds) for name in ("expires", "since", "until") if name in each._fields
+    }
+    times |= {name: -(-getattr(each, name) // 2) for name in each._fields if name.endswith("_ns")}
+    if isinstance(each, DnsUse) and each.server.answered:
+        times["server"] = each.server._replace(answered=(each.server.answered - seconds) % (1 << 32))
+    return each._replace(**times)
 
 
 class Scene:
@@ -120,16 +141,48 @@ class Scene:
 
     def forget(self):
         self.caches.sweep(self.caches.pods())
+        self.caches.release_unused(time.monotonic())
 
-    def pass_time(self, seconds):
-        """Make every address older."""
-        with self.node.objects.map(maps.DNS_ADDRESSES) as addresses:
-            for key, packed in addresses.items():
-                older = (
-                    each._replace(expires=max(0, each.expires - seconds), learnt_ns=each.learnt_ns // 2)
-                    for each in DnsAddress.unpack_each(packed)
-                )
-                addresses.update(key, b"".join(map(DNS_ADDRESS.pack, older)))
+    def pass_time(self, seconds, *, has_agent=True):
+        """Make every record older. The agent, if it runs, has found no flows in that time."""
+        for layout, kind in ((maps.DNS_ADDRESSES, DnsAddress), (maps.DNS_NAMES, DnsName), (maps.DNS_USES, DnsUse)):
+            with self.node.objects.map(layout) as sets:
+                for key, packed in sets.items():
+                    sets.update(key, b"".join(_older(each, seconds).pack() for each in kind.unpack_each(packed)))
+        self.caches.release_unused(time.monotonic() if has_agent else 0)
+
+    def endpoint(self):
+        """Return the client as the agent knows it."""
+        ifindex, numbers = self.node.devices[self.client.device], (address_number(self.client.address),)
+        return SimpleNamespace(id=1, namespace="shop", full_name="shop/web", ifindex=ifindex, numbers=numbers)
+
+    @contextmanager
+    def agent(self, pods=None):
+        """Yield the agent's DNS subsystem and conntrack collector."""
+        objects = self.node.objects
+        kernel = SimpleNamespace(objects=objects, readers=SimpleNamespace(run=asyncio.to_thread))
+        with (
+            closing(FlowQuota(objects, share=1, sweep_seconds=30)) as quota,
+            closing(
+                Conntrack(objects, quota, TimeoutConfig(), 30, CoarseClock(objects.program("read_clock")).now)
+            ) as gc,
+            closing(DnsSubsystem(kernel, pods or [self.endpoint()], gc)) as subsystem,
+        ):
+            yield subsystem, gc
+
+    def run_agent(self, seconds):
+        """Let time pass while the agent sweeps, and all flows stay open."""
+        with self.agent() as (_, gc):
+            for _ in range(seconds // 30):
+                asyncio.run(gc.sweep())
+                self.pass_time(30)
+
+    def end_flows(self):
+        rig.empty(self.node.flows6 if self.is_ipv6 else self.node.flows)
+
+    def listing(self, **filters):
+        with closing(FqdnSubsystem("node1", self.node.objects, [self.endpoint()])) as subsystem:
+            return asyncio.run(subsystem.read_page(ListFqdns(**filters)))
 
     def counted(self, outcome):
         with self.node.objects.per_cpu_map(maps.DNS_METRICS) as counters:

@@ -5,15 +5,14 @@ deletion.
 import asyncio
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from copy import copy
 from threading import Barrier
-from types import SimpleNamespace
 
 from dns.message import make_query
 
 from cilia.abi import maps
-from services.agent.dns.subsystem import DnsSubsystem
+from cilia.abi.enums import DnsOutcome
+from cilia.abi.structs import DnsCache, DnsSetKey
 from tests.bpf.datapath.rig import SIZES, node
 from tests.bpf.dns.scene import dns_rule, open_scene, record, response, to_fqdns, wire
 
@@ -44,10 +43,10 @@ def test_two_cpus_lose_none_of_each_others_addresses():
 
 def test_the_agent_warns_of_full_maps_and_frees_the_room_of_deleted_pods():
     with node(max_entries=SIZES | {maps.DNS_NAMES.name: 1}) as made, open_scene(made, False) as first:
-        second, pods = copy(first), {made.devices["lxc1"], made.devices["lxc2"]}
+        second = copy(first)
         second.client = first.neighbour
-        kernel = SimpleNamespace(objects=made.objects, readers=SimpleNamespace(run=asyncio.to_thread))
-        with closing(DnsSubsystem(kernel, lambda: pods)) as subsystem:
+        pods = [first.endpoint(), second.endpoint()]
+        with first.agent(pods) as (subsystem, _):
             for scene, fits in ((first, True), (second, False)):
                 scene.enforce(dns_rule("*"), to_fqdns("a.test"))
                 assert scene.look_up("a.test", record("a.test", scene.address(1))) == fits
@@ -55,7 +54,59 @@ def test_the_agent_warns_of_full_maps_and_frees_the_room_of_deleted_pods():
             assert "raise dns.pods" in next(iter(subsystem.warnings()))
             assert first.connects(1)
             assert subsystem.map_entries()[maps.DNS_NAMES.name]() == 1
-            pods.remove(made.devices["lxc1"])
+            del pods[0]
             asyncio.run(subsystem.sweep())
-            assert (first.caches.pods(), list(subsystem.warnings())) == (pods, [])
+            assert (first.caches.pods(), list(subsystem.warnings())) == ({pods[0].ifindex}, [])
             second.learn("a.test", 1)
+
+
+def limit_cache(scene, name_sets, address_sets):
+    with scene.node.objects.map(maps.DNS_CACHES) as caches:
+        caches.update(DnsSetKey(scene.endpoint().ifindex, 0, 1), DnsCache(name_sets, address_sets))
+
+
+def test_an_address_keeps_hundreds_of_names(scene):
+    scene.enforce(dns_rule("*"), to_fqdns("n0.test"), to_fqdns("n299.test", port=80))
+    for number in [*range(300), 299]:
+        scene.learn(f"n{number}.test", 1, 2, ttl=3600)
+    assert all(scene.connects(number, port) for number in (1, 2) for port in (443, 80))
+    assert len(scene.listing(address=scene.address(1)).records) == 300
+
+
+def test_nothing_is_evicted_below_the_quota_and_an_eviction_is_reported(scene):
+    limit_cache(scene, 6, 7)  # 84 names and 168 addresses
+    scene.enforce(dns_rule("*"), to_fqdns("*.test"))
+    with scene.agent() as (subsystem, _):
+        for number in range(84):
+            scene.learn(f"n{number}.test", 2 * number, 2 * number + 1)
+        assert (len(scene.records()), scene.listing().evictions, [*subsystem.warnings()]) == (168, (), [])
+        scene.pass_time(0)
+        with scene.counting(DnsOutcome.EVICTED):
+            scene.learn("more.test", 200)
+        assert [each.setting for each in scene.listing().evictions] == ["dns.pod_names"]
+        (warning,) = subsystem.warnings()
+        assert ("shop/web" in warning, "raise dns.pod_names" in warning) == (True, True)
+    assert all(map(scene.connects, range(160, 168)))
+
+
+def test_expired_records_make_room_without_an_eviction(scene):
+    limit_cache(scene, 3, 2)
+    scene.enforce(dns_rule("*"), to_fqdns("*.test"))
+    scene.learn("db.test", 1, ttl=3600)
+    with scene.counting(DnsOutcome.EVICTED, 0):
+        for first in (100, 200):
+            for number in range(first, first + 41):
+                scene.learn(f"n{number}.test", number)
+            scene.pass_time(100)
+    assert scene.connects(1)
+
+
+def test_a_flood_of_lookups_does_not_evict_a_name_in_use(scene):
+    limit_cache(scene, 16, 10)
+    scene.enforce(dns_rule("*"), to_fqdns("*.test"))
+    scene.learn("db.test", 1)
+    assert scene.connects(1)
+    for number in range(2, 400):
+        scene.learn(f"n{number}.test", 1, number)
+    assert "db.test" in {each.name for each in scene.records()}
+    assert scene.connects(399)

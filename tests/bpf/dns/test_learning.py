@@ -10,9 +10,10 @@ from scapy.layers.inet6 import IPv6ExtHdrFragment, fragment6
 from scapy.layers.l2 import Ether
 
 from cilia.abi.enums import DnsOutcome
-from tests.bpf.datapath.packets import network
+from tests.bpf.datapath import masquerading
+from tests.bpf.datapath.packets import network, sent
 from tests.bpf.datapath.rig import INGRESS, WORLD, Pod, mapped
-from tests.bpf.dns.scene import ALLOW, COOKIE, DENY, dns_rule, plain, record, response, to_fqdns, wire
+from tests.bpf.dns.scene import ALLOW, COOKIE, DENY, dns_rule, open_scene, plain, record, response, to_fqdns, wire
 from tests.bpf.dns.test_queries import assert_is_datagram
 
 ANY = dns_rule("*")
@@ -142,14 +143,28 @@ def test_an_answer_that_is_too_long_arrives_truncated(scene):
     assert (bool(arrived.flags & dns.flags.TC), arrived.answer, len(scene.records())) == (True, [], 70)
 
 
+def fragments(scene, query, destination, port):
+    udp = UDP(sport=53, dport=port) / wire(response(query, record("a.test", *map(scene.address, range(60)))))
+    ip = network(scene.server, destination)
+    parts = fragment6(ip / IPv6ExtHdrFragment() / udp, 600) if scene.is_ipv6 else fragment(ip / udp, 600)
+    return [bytes(Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02") / part) for part in parts]
+
+
 def test_a_fragmented_answer_arrives_truncated(scene):
     scene.enforce(ANY)
     query = make_query("a.test", "A")
     scene.ask(query)
-    udp = UDP(sport=53, dport=40000) / wire(response(query, record("a.test", *map(scene.address, range(60)))))
-    ip = network(scene.server, scene.client)
-    parts = fragment6(ip / IPv6ExtHdrFragment() / udp, 600) if scene.is_ipv6 else fragment(ip / udp, 600)
-    ethernet = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
-    first, *later = (scene.run(bytes(ethernet / part), scene.server) for part in parts)
+    first, *later = (scene.run(part, scene.server) for part in fragments(scene, query, scene.client, 40000))
     assert assert_is_datagram(scene, first, scene.server, scene.client, (53, 40000)).flags & dns.flags.TC
     assert (set(later), scene.records()) == ({None}, [])
+
+
+def test_a_fragmented_answer_to_a_masqueraded_query_arrives_truncated():
+    query = make_query("a.test", "A")
+    with masquerading.router() as router:
+        for is_ipv6, (client, server, host) in enumerate(masquerading.FAMILIES):
+            with open_scene(router, is_ipv6) as scene:
+                scene.enforce(ANY)
+                port = masquerading.send(router, sent(client, server, UDP(sport=40000), wire(query)))
+                first = router.run("from_uplink", fragments(scene, query, host, port)[0], "uplink").packet
+                assert assert_is_datagram(scene, first, server, client, (53, 40000)).flags & dns.flags.TC

@@ -3,27 +3,89 @@
 import dns.rcode
 import pytest
 from dns.message import from_wire, make_query
+from scapy.layers.inet import UDP
 
 from cilia.abi.enums import DnsOutcome, DnsWays, PolicyPrecedence
 from cilia.contracts.tables import PolicyEntry
-from tests.bpf.datapath.rig import node
+from tests.bpf.datapath.packets import sent
+from tests.bpf.datapath.rig import WORLD, Pod, node
 from tests.bpf.dns.scene import ALLOW, dns_rule, open_scene, plain, record, response, to_fqdns
 
 ANY = dns_rule("*")
 
 
 @pytest.mark.parametrize("ttl", [0, 5, 3600])
-def test_an_address_expires_after_its_ttl_and_the_grace_period(scene, ttl):
-    scene.enforce(ANY, to_fqdns("a.test"))
+def test_an_unused_address_expires_after_its_ttl_and_the_grace_period(scene, ttl):
+    scene.enforce(ANY, to_fqdns("*.test"))
     scene.learn("a.test", 1, ttl=ttl)
     (found,) = scene.records()
+    scene.learn("b.test", 2, ttl=ttl)
     assert ttl + 60 <= (found.expires_ns - found.learnt_ns) / 1e9 <= ttl + 61
     scene.pass_time(ttl + 40)
-    assert scene.connects(1)
+    assert scene.connects(2)
     scene.pass_time(22)
     assert not scene.connects(1)
     scene.learn("a.test", 1, ttl=ttl)
     assert scene.connects(1)
+
+
+def test_short_connections_keep_all_addresses_of_their_name(scene):
+    scene.enforce(ANY, to_fqdns("*.test"))
+    scene.learn("a.test", 1, 2, ttl=5)
+    scene.learn("b.test", 3, ttl=5)
+    for _ in range(3):
+        assert scene.connects(1)
+        scene.pass_time(30)
+    assert [(each.name, each.is_in_use, each.counts_for_policy) for each in scene.listing().records] == [
+        ("a.test", True, True)
+    ] * 2
+    assert (scene.connects(2), scene.connects(3)) == (True, False)
+    scene.pass_time(62)
+    assert (scene.connects(1), scene.listing().records) == (False, ())
+
+
+@pytest.mark.parametrize("protocol", [6, 17])
+def test_an_idle_flow_keeps_its_name_until_it_ends(scene, protocol):
+    scene.enforce(ANY, to_fqdns("a.test"), to_fqdns("a.test", protocol=17))
+    scene.learn("a.test", 1, 2, ttl=5)
+    datagram = sent(scene.client, Pod(scene.address(1), WORLD), UDP(sport=5000, dport=443), b"")
+    assert scene.connects(1) if protocol == 6 else scene.run(datagram, scene.client)
+    scene.run_agent(90)
+    assert scene.connects(2)
+    scene.end_flows()
+    scene.run_agent(90)
+    assert not any(map(scene.connects, (1, 2)))
+
+
+def test_only_unused_names_expire_while_the_agent_is_down(scene):
+    scene.enforce(ANY, to_fqdns("*.test"))
+    scene.learn("a.test", 1, ttl=5)
+    scene.learn("b.test", 2, ttl=5)
+    assert scene.connects(1)
+    scene.pass_time(70, has_agent=False)
+    assert (scene.connects(1), scene.connects(2)) == (True, False)
+
+
+def test_no_flow_revives_an_expired_address(scene):
+    scene.enforce(ANY, to_fqdns("a.test"), plain(ALLOW, 6, 80))
+    scene.learn("a.test", 1, ttl=5)
+    assert scene.connects(1)
+    scene.pass_time(70)
+    scene.end_flows()
+    scene.learn("a.test", 2)
+    assert (scene.connects(2), scene.connects(1, 80)) == (True, True)
+    scene.run_agent(30)
+    assert not scene.connects(1)
+
+
+def test_a_denied_flow_does_not_keep_its_name(scene):
+    scene.enforce(ANY, to_fqdns("a.test"))
+    scene.learn("a.test", 1, ttl=5)
+    assert scene.connects(1, sport=5000)
+    scene.enforce(ANY, to_fqdns("a.test", port=80))
+    assert not scene.connects(1, sport=5000, flags="A")
+    scene.run_agent(90)
+    assert not scene.connects(1, 80)
 
 
 def test_a_shorter_ttl_does_not_end_a_longer_one(scene):

@@ -231,6 +231,17 @@ def test_an_address_has_the_rules_of_all_its_names_and_keeps_them_when_they_expi
     assert envoy.send(tcp(client, servers[2], 2000, 80))
 
 
+def test_http_rules_adopt_and_keep_names_also_among_many_on_one_address(scene, envoy):
+    scene.enforce(plain(ALLOW))
+    scene.learn("a.test", 0, ttl=5)
+    scene.enforce(dns_rule("*"), envoy.entries(rule("/a", "a.test"), rule("/b", "n39.test")))
+    for number in range(40):
+        scene.learn(f"n{number}.test", 0, ttl=5)
+    for port in range(40000, 40004):
+        assert sorted(envoy.accept(scene.client, Pod(scene.address(0), WORLD), port)) == ["/a", "/b"]
+        scene.pass_time(30)
+
+
 def test_a_client_of_envoy_is_reset_when_its_server_is_denied(scene, envoy):
     scene.enforce(envoy.entries(rule("/a")))
     assert envoy.accept(scene.client, scene.server)

@@ -6,6 +6,8 @@ import time
 
 import pytest
 from dns.message import make_query
+from scapy.layers.inet import TCP
+from scapy.layers.l2 import Ether
 
 from cilia.abi import maps
 from cilia.abi.enums import DnsOutcome
@@ -57,12 +59,27 @@ def test_the_pod_cannot_use_the_connection_that_the_proxy_opened_for_it(proxied)
     assert [proxied.run(tcp(client, server, 2000, 53, flags), client) for flags in "AS"] == [None, None]
 
 
-def test_a_connection_from_before_the_rule_cannot_bypass_it(proxied):
+def is_reset(scene, port):
+    frame = Ether(scene.run(tcp(scene.client, scene.server, port, 53, "A"), scene.client))
+    return bool(frame[TCP].flags.R) and frame.payload.dst == scene.client.address
+
+
+def test_a_connection_from_before_the_rule_is_reset(proxied):
     proxied.enforce(plain(ALLOW))
     assert proxied.connects(proxied.server, 53, sport=40000)
     proxied.enforce(dns_rule("a.test"))
-    assert not proxied.connects(proxied.server, 53, sport=40000, flags="A")
-    assert not proxied.connects(proxied.server, 53, sport=40001, flags="A")
+    assert [is_reset(proxied, port) for port in (40000, 40000, 40001)] == [True] * 3
+    assert proxied.run(tcp(proxied.client, proxied.server, 40000, 53), proxied.client)[:6] == MAC
+
+
+def test_a_connection_outlives_its_rule_and_is_reset_when_the_proxy_stops(proxied):
+    proxied.enforce(dns_rule("a.test"))
+    assert proxied.connects(proxied.server, 53, sport=40000)
+    proxied.enforce(plain(ALLOW))
+    assert (is_reset(proxied, 40000), inspect(proxied, make_query("b.test", "A"))) == (False, DnsOutcome.QUERY)
+    with proxied.node.objects.map(maps.DNS_PROXY) as proxy:
+        proxy.update(0, DnsProxy(0, bytes(6)))
+    assert is_reset(proxied, 40000)
 
 
 def test_without_a_proxy_only_a_plain_allow_lets_tcp_through(scene):

@@ -2,8 +2,10 @@
 
 import os
 import socket
+import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from ipaddress import ip_address
 
 import pytest
 
@@ -67,13 +69,13 @@ def test_drops_name_the_denied_query_and_the_expired_name(
     address = cluster.external_host().ipv4
     cilia("policy apply --wait -f -", BY_NAME)
     assert look_up(web, db, "other.test") == Rcode.NXDOMAIN
-    look_up(web, db, "api.example.test", address, ttl=3)
-
-    def has_expired() -> bool:
-        send_syn(web, address)
-        return "api.example.test expired at" in cilia("observe --all --drops --to-fqdn '*.test'").out
-
-    block_until(has_expired)
+    former = str(ip_address(address) + 1)
+    look_up(web, db, "api.example.test", former, ttl=0)
+    time.sleep(1.1)  # a probe would keep the address from expiring
+    send_syn(web, former)
+    block_until(lambda: "api.example.test expired at" in cilia("observe --all --drops --to-fqdn '*.test'").out)
+    look_up(web, db, "api.example.test", address)
+    send_syn(web, address)
     cilia.until(
         "observe --all",
         "DNS query other.test A DROPPED at egress of shop/web-1: no DNS rule allows the name (shop/web)",

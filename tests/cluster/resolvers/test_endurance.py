@@ -128,16 +128,16 @@ def carries(near, far, seconds=PATIENCE_SECONDS):
     return False
 
 
-def test_a_connection_outlives_its_address_but_not_its_rule(site):
+def test_a_connection_keeps_its_address_without_the_agent_but_does_not_outlive_its_rule(site):
     site.cluster.restart(AGENT, settings={"dns-grace-seconds": "3"})
     site.serve(hosts={"db.test": [address(130_000)]}, ttl=1)
     site.policies.apply(by_name(["db.test", "*.any.test"]))
     site.cluster.kill(AGENT)
-    asked = time.monotonic()
     target = site.open_resolver()("db.test")
     near, far = map(site.enter_context, site.connect(target))
-    block_until(lambda: site.is_blocked(target))
-    assert time.monotonic() - asked >= 4
+    unused = site.open_resolver()(name_of(address(130_001)))
+    time.sleep(6)  # a probe would keep the address from expiring
+    assert (site.reaches(target), site.is_blocked(unused)) == (True, True)
     visit = visitor(site)
     for number in range(1, 5000):
         visit(number)

@@ -41,6 +41,7 @@ from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 from tests.cluster.upgrade.lossless import run_lossless
 from tests.cluster.upgrade.mesh import run_mesh
+from tests.cluster.upgrade.names import run_names
 from tests.cluster.upgrade.releases import REVISIONS
 from tests.cluster.upgrade.whole import run_whole
 from tools.suites.needs import check_releases
@@ -177,6 +178,7 @@ def run_releases(trees: Mapping[int, Path]) -> list[str]:
         problems += asyncio.run(run_whole(version, tree))
         if version in ROLLBACK_VERSIONS:
             problems += [f"from format {version}: {each}" for each in asyncio.run(run_lossless(tree))]
+    problems += asyncio.run(run_names(trees[LATEST]))
     return problems + asyncio.run(run_mesh(LATEST, trees[LATEST]))
 
 

@@ -73,7 +73,7 @@ async def run_lossless(former: Path) -> list[str]:
     """Upgrade and roll back the agents of a cluster of its own; return what went wrong."""
     cluster = LocalCluster.up(f"lossless-{os.getpid()}", nodes=2, external_host=True)
     try:
-        await _run_agents_of(cluster, former)
+        await run_agents_of(cluster, former)
         watched, problems = Watched(cluster, {}, {}), []
         async with AsyncExitStack() as stack:
             for name, (client, address, port) in (await _paths(cluster, stack)).items():
@@ -83,7 +83,7 @@ async def run_lossless(former: Path) -> list[str]:
             watched.drops_before, tables = count_drops(cluster), _table_ids(cluster)
             for tree in (ROOT, former, ROOT):
                 await _more_traffic(watched)
-                await _run_agents_of(cluster, tree)
+                await run_agents_of(cluster, tree)
             await _more_traffic(watched)
             if _table_ids(cluster) != tables:
                 problems.append("a conntrack table was rebuilt")
@@ -122,7 +122,7 @@ async def _more_traffic(watched: Watched) -> None:
     )
 
 
-async def _run_agents_of(cluster: LocalCluster, tree: Path) -> None:
+async def run_agents_of(cluster: LocalCluster, tree: Path) -> None:
     for node in cluster.state.nodes:
         await asyncio.to_thread(cluster.kill, f"agent/{node.name}")
         await asyncio.to_thread(cluster.start, f"agent/{node.name}", prefix=("env", f"PYTHONPATH={tree}"))
