@@ -96,7 +96,7 @@ class Site(ExitStack):
                 metrics = agent.getresponse().read().decode()
             for text, value in re.findall(r"^hubble_http_requests_total{(.*?)} (\S+)", metrics, re.MULTILINE):
                 labels = dict(re.findall(r'(\w+)="(.*?)"', text))
-                counts[labels["source_namespace"], labels["reporter"]] += float(value)
+                counts[labels.get("source_namespace"), labels["reporter"]] += float(value)
         return counts
 
     def _enter(self, pod):

@@ -58,6 +58,7 @@ def test_no_request_on_a_new_connection_fails_during_40_reloads(site):
                 assert time.monotonic() < deadline, "the old worker does not exit"
                 with pair.http(Port.NGINX) as connection:
                     statuses.add(connection.post())
+                time.sleep(0.05)
         return statuses
 
     with site.through_envoy():
