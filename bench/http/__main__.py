@@ -4,6 +4,7 @@ Run ``python -m bench.http [--only PART...] [--beside REVISION] [--json]``.
 
 It needs ``tools/bootstrap http`` and takes about three minutes. The parts are:
 
+- ``memory``: Envoy's memory with 1,000 paused downloads, against its idle memory.
 - ``requests``: the request rate, against the same Envoy configured by hand.
 - ``changes``: the time until a changed HTTP rule is enforced, against a changed port.
 - ``peers``: messages to Envoy while pods come and go.
@@ -19,6 +20,7 @@ from typing import Final
 
 from bench.beside import add_beside_flag, former_ratios, paired
 from bench.http.control import measure_changes, measure_peers, measure_processes
+from bench.http.memory import measure_memory
 from bench.http.requests import measure_requests
 from bench.http.scene import open_scene
 from bench.programs import subjects
@@ -29,6 +31,7 @@ from tools.tree import ROOT
 
 BEFORE_HTTP: Final = "961cfde3"
 ON_CLUSTER: Final = {
+    "memory": measure_memory,  # first, while Envoy's idle memory is lowest
     "requests": measure_requests,
     "changes": measure_changes,
     "peers": measure_peers,

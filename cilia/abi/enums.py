@@ -158,6 +158,8 @@ class DropReason(IntEnum):
     UNENCRYPTED = 195
     TTL_EXCEEDED = 196
     POLICY_NOT_READY = 203
+    PROXY_LIMIT = 237
+    PROXY_NOT_READY = 238
     PEER_NOT_READY = 239
     CT_MIDWAY = 240
     CT_REUSED = 241
@@ -353,6 +355,15 @@ class MatchBits(IntEnum):
     PEER = 32
     AUDITED = 64
     EVALUATED = 128
+
+
+class MoveState(IntEnum):
+    """``enum move_state``."""
+
+    PENDING = 0
+    CONFIRMED = 1
+    REFUSED = 2
+    OBSOLETE = 3
 
 
 class NameRule(IntEnum):

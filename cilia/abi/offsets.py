@@ -438,6 +438,24 @@ class MetricOffset(IntEnum):
     BYTES = 8
 
 
+class MoveOffset(IntEnum):
+    """Members of ``struct move``."""
+
+    SINCE_NS = 0
+    LISTENER = 8
+    STATE = 12
+
+
+class MoveKeyOffset(IntEnum):
+    """Members of ``struct move_key``."""
+
+    CLIENT = 0
+    SERVER = 16
+    CLIENT_PORT = 32
+    SERVER_PORT = 34
+    HOME = 36
+
+
 class NatEntryOffset(IntEnum):
     """Members of ``struct nat_entry``."""
 
@@ -572,6 +590,13 @@ class PolicyVersionOffset(IntEnum):
     NAMED_ONLY = 4
     EVERY_POD = 4
     SHAPES = 5
+
+
+class ProxyUserOffset(IntEnum):
+    """Members of ``struct proxy_user``."""
+
+    ADDRESS = 0
+    IS_SERVER = 16
 
 
 class SlotOffset(IntEnum):

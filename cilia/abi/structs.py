@@ -2402,6 +2402,70 @@ class Metric(NamedTuple):
 METRIC: Final = Codec("struct metric", 16, Metric.pack, Metric.unpack)
 
 
+MOVE_FORMAT = Struct("=QII")
+
+
+class Move(NamedTuple):
+    """``struct move``, 16 bytes."""
+
+    since_ns: int  # __u64
+    listener: int  # __u32
+    state: int  # __u32
+
+    def pack(self) -> bytes:
+        return MOVE_FORMAT.pack(self.since_ns, self.listener, self.state)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(MOVE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, MOVE_FORMAT.iter_unpack(data))
+
+
+MOVE: Final = Codec("struct move", 16, Move.pack, Move.unpack)
+
+
+MOVE_KEY_FORMAT = Struct("=16s16sHHI")
+
+
+class MoveKey(NamedTuple):
+    """``struct move_key``, 40 bytes."""
+
+    client: bytes  # struct address
+    server: bytes  # struct address
+    client_port: int  # __be16
+    server_port: int  # __be16
+    home: int  # __u32
+
+    def pack(self) -> bytes:
+        return MOVE_KEY_FORMAT.pack(
+            exact(self.client, 16), exact(self.server, 16), htons(self.client_port), htons(self.server_port), self.home
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(MOVE_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, MOVE_KEY_FORMAT.iter_unpack(data))
+
+
+MOVE_KEY: Final = Codec("struct move_key", 40, MoveKey.pack, MoveKey.unpack)
+
+
 NAT_ENTRY_FORMAT = Struct("=IIIHH16sB3x")
 
 
@@ -2902,6 +2966,35 @@ class PolicySlot(NamedTuple):
 
 
 POLICY_SLOT: Final = Codec("struct policy_slot", 24, PolicySlot.pack, PolicySlot.unpack)
+
+
+PROXY_USER_FORMAT = Struct("=16sI4x")
+
+
+class ProxyUser(NamedTuple):
+    """``struct proxy_user``, 24 bytes."""
+
+    address: bytes  # struct address
+    is_server: int  # __u32
+
+    def pack(self) -> bytes:
+        return PROXY_USER_FORMAT.pack(exact(self.address, 16), self.is_server)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(PROXY_USER_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, PROXY_USER_FORMAT.iter_unpack(data))
+
+
+PROXY_USER: Final = Codec("struct proxy_user", 24, ProxyUser.pack, ProxyUser.unpack)
 
 
 SLOT_FORMAT = Struct("=16sHHHH")

@@ -25,6 +25,9 @@ agents of all releases treat it as a pod's link.
 """
 TO_POD_MARK: Final = 1
 """Socket mark of Envoy's upstream connections under ingress rules (bpf/maps/http_proxy.h)."""
+MAX_CONNECTIONS: Final = 50_000
+MAX_MEMORY_MIB: Final = 2048
+"""Defaults of the settings ``proxy.max_connections`` and ``proxy.max_memory_mib``."""
 
 Secrets = dict[str, dict[str, bytes]]
 """The items of each secret, by ``namespace/name``."""
@@ -50,6 +53,8 @@ class ProxySettings(Struct, frozen=True, kw_only=True):
     ingress_block: Annotated[int, Meta(ge=1, lt=1 << 32)]
     mtu_bytes: Annotated[int, Meta(ge=68, le=65535)]
     log: LogSettings = LogSettings()
+    max_connections: Annotated[int, Meta(ge=1)] = MAX_CONNECTIONS
+    max_memory_mib: Annotated[int, Meta(ge=1)] = MAX_MEMORY_MIB
 
 
 class Listener(Struct, frozen=True, kw_only=True):
@@ -82,6 +87,14 @@ class ProxyState(Struct, frozen=True, kw_only=True):
     """IDs of listeners that get no new connections. The agent removes them once they are idle."""
 
 
+class ProxyUsage(Struct, frozen=True, kw_only=True):
+    """How close the serving Envoy is to its limits."""
+
+    heap_bytes: int = 0
+    limited: int = 0
+    """Number of clients and pods that have used up their share."""
+
+
 class ProxyStatus(Struct, frozen=True, kw_only=True):
     """The status that the supervisor returns on its control socket."""
 
@@ -100,6 +113,7 @@ class ProxyStatus(Struct, frozen=True, kw_only=True):
     """Lines of the access log that this supervisor discarded because the pipe stayed full."""
     idle: frozenset[int] = frozenset()
     """IDs of the retiring listeners that have no connections."""
+    usage: ProxyUsage = ProxyUsage()
 
 
 def proxy_directory(state_directory: str | Path) -> Path:

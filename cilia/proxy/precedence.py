@@ -86,8 +86,13 @@ def _overlapping(policy: Layer7, rule: Layer7Rule) -> Iterable[Layer7Rule]:
     """Yield the rules with HTTP or origination that may share a server name with a rule."""
     for other in (each for each in policy.rules if each.http or each.originating):
         pairs = product(rule.server_names or ("*",), other.server_names or ("*",))
-        if any(("*" in one and "*" in two) or matches(one, two) or matches(two, one) for one, two in pairs):
+        if any(may_overlap(one, two) for one, two in pairs):
             yield other
+
+
+def may_overlap(one: str, two: str) -> bool:
+    """Return True unless it is evident that no server name matches both patterns."""
+    return ("*" in one and "*" in two) or matches(one, two) or matches(two, one)
 
 
 def request_order(policy: Layer7) -> list[tuple[Layer7Rule, HttpRule]]:

@@ -6,6 +6,7 @@ from msgspec import Meta, Struct
 
 from cilia.errors import BadConfig
 from cilia.proxy.access_log import check_header_names
+from cilia.proxy.files import MAX_CONNECTIONS, MAX_MEMORY_MIB
 
 
 class ProxyConfig(Struct, frozen=True, kw_only=True):
@@ -15,6 +16,12 @@ class ProxyConfig(Struct, frozen=True, kw_only=True):
     """Path of the Envoy program, or its name in ``PATH``."""
     workers: Annotated[int, Meta(ge=1, le=256)] = 2
     """Number of Envoy's worker threads, 1 to 256."""
+    max_connections: Annotated[int, Meta(ge=100, le=500_000)] = MAX_CONNECTIONS
+    """Number of connections that Envoy accepts, 100 to 500,000. One pod gets half of them, and one
+    client a third.
+    """
+    max_memory_mib: Annotated[int, Meta(ge=64, le=1 << 20)] = MAX_MEMORY_MIB
+    """Limit of Envoy's heap, at least 64. From 60% of it, the largest users are cut back."""
     start_process: bool = True
     """Start ``cilia-proxy`` as a detached process when the node needs it. Turn this off if it has
     its own unit or container.

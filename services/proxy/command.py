@@ -14,7 +14,7 @@ from cilia.errors import Failure
 from cilia.proxy.access_log import FLUSH_MILLISECONDS
 from cilia.proxy.files import ProxySettings
 from services.proxy.library import library_digest
-from services.proxy.resources import bootstrap
+from services.proxy.resources import bootstrap, overload
 from services.proxy.resources.stream_reports import marker_listener, pipe_name
 
 WORKING_DIRECTORY: Final = Path("/proc/self/cwd")
@@ -47,10 +47,13 @@ def envoy_command(settings: ProxySettings, slot: int) -> list[str]:
     config = bootstrap(node_id=str(slot), xds_socket=f"@{xds_socket(slot)}")
     config |= {"admin": {"address": {"pipe": {"path": f"@{admin_socket(slot)}"}}}, "watchdogs": _WATCHDOGS}
     markers = marker_listener(f"@{marker_socket(slot)}", WORKING_DIRECTORY / pipe_name(slot))
-    config["static_resources"]["listeners"] = [markers]
+    config["static_resources"]["listeners"] = [markers | overload.EXEMPT]
+    config["admin"]["ignore_global_conn_limit"] = True
+    config["overload_manager"] = overload.overload_manager(settings)
     return [
         os.path.abspath(program),
         *("--concurrency", str(settings.workers), "--disable-hot-restart"),
+        "--reject-unknown-dynamic-fields",  # an ignored field could be a restriction
         *("--log-level", "error"),  # a warning about a rejected resource can quote a secret
         *("--drain-strategy", "immediate", "--drain-time-s", str(CHAIN_DRAIN_SECONDS)),
         *("--file-flush-interval-msec", str(FLUSH_MILLISECONDS)),

@@ -13,12 +13,17 @@ from typing import Final
 import msgspec
 from google.protobuf.json_format import ParseError
 
+from cilia.abi.enums import MoveState, ProxyRule
+from cilia.abi.structs import Move, MoveKey
 from cilia.net.proxy_link import FAMILIES
 from cilia.proxy.files import Listener, ProxySettings, ProxyState, Secrets
 from cilia.proxy.processes import EnvoyRecord
 from services.proxy.command import WORKING_DIRECTORY
-from services.proxy.permissions import NOTHING, Permissions
-from services.proxy.resources import Resources, pack, resources_for, shared_resources
+from services.proxy.move_table import describe_ends, home_of, move_key
+from services.proxy.permissions import EVERYTHING, NOTHING, Permissions
+from services.proxy.resources import Message, Resources, pack, resources_for, shared_resources
+from services.proxy.resources.moved_routes import with_moved
+from services.proxy.resources.stream_reports import Stream
 from services.proxy.xds.session import LISTENER, ROUTES, Key, Resource
 
 FIRST_PORT: Final = 30_000
@@ -44,6 +49,7 @@ class _Group:
     problems: tuple[str, ...] = ()
     error: str = ""
     permissions: Permissions = NOTHING
+    routes: Message = field(default_factory=dict)
 
 
 class Configuration:
@@ -53,6 +59,8 @@ class Configuration:
         sockets: (listener ID, family) -> port, for the listeners that are not closed.
         closed: IDs of the closed listeners.
         withdrawn: Listener ID -> the grants that it has lost since its streams were last checked.
+        moves: The connections that have the routes of another listener (:mod:`.moves`).
+        desired: The resources that Envoy should have. A change replaces the dictionary.
     """
 
     def __init__(self, slot: int, record: EnvoyRecord) -> None:
@@ -66,25 +74,83 @@ class Configuration:
         self._last_port = max(self._ports.values(), default=self._first_port - 1)
         self._shared = _serialise(shared_resources(), {})
         self._groups: dict[int, _Group] = {}
-        self._desired: dict[Key, Resource] = {}
+        self.desired: dict[Key, Resource] = {}
+        self.moves: Mapping[MoveKey, Move] = {}
+        self._homes: dict[int, list[int]] = {}
         self._state: ProxyState | None = None
         self._rejected: Rejections = {}
 
-    def update(self, state: ProxyState, rejected: Rejections) -> Mapping[Key, Resource]:
+    def update(self, state: ProxyState, rejected: Rejections, moves: Mapping[MoveKey, Move]) -> Mapping[Key, Resource]:
         """Return the resources that Envoy should have."""
-        if state is not self._state or rejected != self._rejected:
-            self._state, self._rejected = state, dict(rejected)
+        if state is not self._state or rejected != self._rejected or moves is not self.moves:
+            previous, self._state, self._rejected, self.moves = self.desired, state, dict(rejected), moves
             self._assign_ports(state)
             # Listeners depend on the number of workers, which only a new Envoy can change.
             settings = msgspec.structs.replace(state.settings, workers=self._workers)
             self._groups = {each.id: self._translate(each, settings, state.secrets) for each in state.listeners}
             self._collect()
+            self._add_moves(previous)
             self._record_grants()
-        return self._desired
+        return self.desired
 
     def permissions(self, number: int) -> Permissions:
         """Return what a listener allows."""
         return self._groups[number].permissions if number in self._groups and number not in self.closed else NOTHING
+
+    def allows(self, stream: Stream) -> bool:
+        """Return False if its listener forbids a stream. A moved connection has other rules."""
+        permissions = self.permissions(stream.listener)
+        is_moved = move_key(stream.listener, *stream.sockets[0]) in self.moves
+        return stream.chain in permissions.chains if is_moved else permissions.allows(stream)
+
+    def home(self, home: int) -> tuple[Permissions, frozenset[str]]:
+        """Return the permissions of a move's home, and the grants of all its versions."""
+        numbers = self._homes.get(home, [0])
+        return self.permissions(numbers[0]), frozenset[str]().union(*(self._grants.get(each, ()) for each in numbers))
+
+    def target(self, home: int, listener: int) -> Permissions:
+        """Return what a connection may do after a move."""
+        number = self._resolve(home, listener)
+        return NOTHING if number is None else self.permissions(number) if number else EVERYTHING
+
+    def _resolve(self, home: int, listener: int) -> int | None:
+        """Return the listener with a moved connection's rules; 0 for no rules, None to deny."""
+        number = listener if listener in self._groups else listener & ~ProxyRule.AUDITED
+        if not number:
+            return 0
+        if home not in self._homes or self.permissions(number) is NOTHING:
+            return None
+        was_egress, is_egress = (self._groups[each].source[0].egress for each in (self._homes[home][0], number))
+        # The server's ingress rules apply to the connection that an egress listener opens.
+        return number if was_egress == is_egress else 0 if was_egress else None
+
+    def _add_moves(self, previous: Mapping[Key, Resource]) -> None:
+        self._homes = {}
+        for number in sorted(self._groups.keys() - self.closed) if self.moves else ():
+            self._homes.setdefault(home_of(number), []).append(number)
+        moved: dict[int, dict[int | None, list[tuple[str, str]]]] = {}
+        for key, move in self.moves.items():
+            if move.state != MoveState.OBSOLETE:
+                target = None if move.state == MoveState.REFUSED else self._resolve(key.home, move.listener)
+                moved.setdefault(key.home, {}).setdefault(target, []).append(describe_ends(key))
+        for home, by_target in moved.items():
+            for number in self._homes.get(home, ()):
+                group = self._groups[number]
+                routes = with_moved(group.routes, ((self._routes(group, to), ends) for to, ends in by_target.items()))
+                ((name, resource),) = _serialise({ROUTES: {routes["name"]: routes}}, previous).items()
+                if self._rejected.get(name, ("",))[0] == resource.version:
+                    self.problems.append(f"Envoy rejected the routes of listener {number}, so it denies all requests")
+                    resource = _denying_routes([routes["name"]])[name]
+                self.desired[name] = resource
+
+    def _routes(self, home: _Group, target: int | None) -> Message:
+        if target is None:
+            return {"name": "denied", "virtual_hosts": _DENY_ALL}
+        if target:
+            return self._groups[target].routes
+        listener = msgspec.structs.replace(home.source[0], id=0, policy=EVERYTHING.policy)
+        made, _ = resources_for(listener, port=0, settings=home.source[1], secrets={}, directory=WORKING_DIRECTORY)
+        return next(iter(made[ROUTES].values()))
 
     def confirm(self, checked: Mapping[int, Permissions]) -> None:
         """Note that the open streams of some listeners have been checked against permissions."""
@@ -127,22 +193,23 @@ class Configuration:
         )
         chains = frozenset(chain["name"] for each in made[LISTENER].values() for chain in each["filter_chains"])
         permissions = Permissions(listener.policy, secrets, chains)
+        (routes,) = made[ROUTES].values()
         try:
-            return _Group(source, _serialise(made, self._desired), problems, permissions=permissions)
+            return _Group(source, _serialise(made, self.desired), problems, permissions=permissions, routes=routes)
         except ParseError as error:
             return _Group(source, _denying_routes(list(made[ROUTES])), problems, str(error))
 
     def _collect(self) -> None:
-        self._desired, self.sockets, self.closed = dict(self._shared), {}, set()
+        self.desired, self.sockets, self.closed = dict(self._shared), {}, set()
         closings, problems = [], set[str]()
         for number, group in self._groups.items():
             problems.update(group.problems)
             if reason := group.error or self._find_rejection(group):
                 self.closed.add(number)
                 closings.append(_describe(group, reason))
-                self._desired |= _denying_routes([name for kind, name in group.resources if kind == ROUTES])
+                self.desired |= _denying_routes([name for kind, name in group.resources if kind == ROUTES])
             else:
-                self._desired |= group.resources
+                self.desired |= group.resources
                 self.sockets |= {(number, FAMILIES[each]): self._ports[number] for each in group.source[1].versions}
         self.problems = [*closings, *sorted(problems)]
         if (more := len(self.problems) - MAX_PROBLEMS) > 0:

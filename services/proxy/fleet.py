@@ -10,14 +10,16 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from cilia.abi.structs import Move, MoveKey
 from cilia.errors import Failure
 from cilia.net.netns import inside, new_netns
 from cilia.proxy.files import ProxySettings, ProxyState
 from cilia.proxy.processes import MAX_ENVOYS
+from cilia.proxy.program import EnvoyProgram
 from services.proxy.command import envoy_command, fingerprint
 from services.proxy.instance import Instance
 from services.proxy.library import lacks_library
@@ -52,6 +54,7 @@ class Fleet:
         self.serving = max(self.active, key=lambda each: each.record.turn, default=None)
         self.updates = 0
         self._wanted = ""
+        self._program = EnvoyProgram()
         self._start_problem = self._last_end = ""
         self._retry_at = self._retry_seconds = self._report_until = 0.0
 
@@ -111,10 +114,10 @@ class Fleet:
         except (Failure, OSError) as error:
             self._start_problem = f"failed to start Envoy: {error}"
 
-    def configure(self, state: ProxyState) -> None:
+    def configure(self, state: ProxyState, moves: Mapping[MoveKey, Move]) -> None:
         """Send updates to every Envoy, and promote a candidate that is ready. Raises OSError."""
         for each in self.instances:
-            self.updates += each.configure(state)
+            self.updates += each.configure(state, moves)
         if not (new := self.candidate) or not new.is_settled or new.failure:
             return
         if self.serving and new.configuration.closed - self.serving.configuration.closed:
@@ -136,6 +139,8 @@ class Fleet:
         await asyncio.gather(*(each.check(is_draining=each in draining) for each in self.instances))
 
     async def _start(self, settings: ProxySettings) -> None:
+        if problem := await self._program.check(settings.envoy):
+            raise Failure(problem)
         free = set(range(MAX_ENVOYS)) - {each.process.slot for each in self.instances}
         if not free:
             min(self.active, key=lambda each: each.record.turn).fail("was killed to make room for a new one")

@@ -6,15 +6,17 @@ Both connections use abstract Unix sockets, which exist only inside Envoy's netw
 import asyncio
 import re
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
+from cilia.abi.structs import Move, MoveKey
 from cilia.net.netns import inside
 from cilia.proxy.files import ProxyState
 from services.proxy.command import admin_socket, marker_socket, xds_socket
 from services.proxy.configuration import Configuration
 from services.proxy.process import EnvoyProcess, listens_on
+from services.proxy.resources.overload import RESET_STREAMS
 from services.proxy.revocation import revoke_streams
 from services.proxy.streams import OpenStreams
 from services.proxy.xds.server import AdsServer
@@ -29,6 +31,7 @@ MAX_START_CHECKS: Final = 60
 DRAIN_CHECKS: Final = 3600
 IDLE_CHECKS: Final = 3
 """Checks without a connection that end a drain. Handshakes in progress need that time."""
+_ALLOCATED: Final = re.compile(rb'"allocated": *"(\d+)"')
 _VERSION: Final = re.compile(rb'"version": *"\w*/([\w.-]+)/')
 
 
@@ -37,6 +40,7 @@ class Instance:
 
     Attributes:
         misses: Checks in a row that Envoy did not answer.
+        heap_bytes: Memory in use at the last check; 0 while it drains.
         failure: Why it was killed.
         problem: Why its open streams could not be checked.
     """
@@ -46,13 +50,13 @@ class Instance:
         self.record = process.record
         self.configuration = Configuration(process.slot, process.record)
         self.version = ""
-        self.misses = 0
+        self.misses = self.heap_bytes = 0
         self.failure = self.problem = ""
         self.is_settled = False
         self._netns = netns
         self._changed = changed
         self._ads = AdsServer(self._on_message)
-        self._streams = OpenStreams(
+        self.streams = OpenStreams(
             process.stream_pipe,
             workers=self.record.workers,
             ask=self._ask,
@@ -71,12 +75,12 @@ class Instance:
         """Stop serving ADS. Envoy keeps its configuration."""
         asyncio.get_running_loop().remove_reader(self.process.pidfd)
         self._ads.close()
-        self._streams.close()
+        self.streams.close()
 
-    def configure(self, state: ProxyState) -> int:
+    def configure(self, state: ProxyState, moves: Mapping[MoveKey, Move]) -> int:
         """Send the next updates towards ``state``, and return their number. Raises OSError."""
         self.is_settled = False
-        desired = self.configuration.update(state, self._ads.session.rejected)
+        desired = self.configuration.update(state, self._ads.session.rejected, moves)
         self.process.save()  # first, so that the next supervisor knows every port in use
         updates = self._ads.push(desired)
         self.is_settled = self._ads.session.is_settled
@@ -87,13 +91,13 @@ class Instance:
         if self.is_settled and self.configuration.withdrawn:
             try:
                 async with asyncio.timeout(REVOCATION_SECONDS):
-                    await revoke_streams(self.process, self.configuration, self._streams)
+                    await revoke_streams(self.process, self.configuration, self.streams)
                 self._changed()
             except OSError as error:
                 self.problem = f"failed to end the streams that changed rules forbid, will retry: {error!r}"
         if not self.configuration.withdrawn:
             self.problem = ""
-        await self._streams.stop_reports()
+        await self.streams.stop_reports()
 
     def listens(self) -> bool:
         """Return True if all listeners are open. Raises OSError."""
@@ -116,7 +120,8 @@ class Instance:
     async def check(self, *, is_draining: bool) -> None:
         """Kill Envoy if it is frozen, fails to start, or is drained. Call about once a second."""
         # After /healthcheck/fail, Envoy ends each HTTP connection gracefully with a response.
-        answer = await self._ask("POST /healthcheck/fail" if is_draining else "GET /ready")
+        answer = await self._ask("POST /healthcheck/fail" if is_draining else "GET /memory")
+        self.heap_bytes = int(found[1]) if (found := _ALLOCATED.search(answer)) else 0
         self.misses = 0 if answer else self.misses + 1
         if answer and not self.version:
             await self.read_version()
@@ -131,6 +136,11 @@ class Instance:
             self._idle_checks = 0 if self._has_connections() else self._idle_checks + 1
             if self._idle_checks >= IDLE_CHECKS or self._drain_checks >= DRAIN_CHECKS:
                 self.fail("was stopped after draining its connections")
+
+    async def count_reset_streams(self) -> int:
+        """Return how many HTTP/2 streams Envoy has reset to free memory."""
+        found = re.search(rb"count: (\d+)", await self._ask(f"GET /stats?filter={RESET_STREAMS}"))
+        return int(found[1]) if found else 0
 
     async def read_version(self) -> None:
         """Ask Envoy for its version."""

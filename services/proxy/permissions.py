@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
-from cilia.contracts.layer7 import Layer7, Unmatched
+from cilia.contracts.layer7 import Layer7, Layer7Rule, Unmatched
 from cilia.proxy.access_log import Action, route_name
 from cilia.proxy.credentials import BadSecret, header_value, originating_credentials, terminating_credentials
 from cilia.proxy.files import Secrets
@@ -16,10 +16,12 @@ from cilia.proxy.precedence import allows_other_protocols, normalises_paths
 from services.proxy.resources.messages import digest
 from services.proxy.resources.stream_reports import Stream
 
+_MAX_PAIRS: Final = 4096
+"""Pairs of a server name and an HTTP rule up to which each pair is a grant of its own."""
 _END_OF_CERTIFICATE: Final = "-----END CERTIFICATE-----\n"
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Permissions:
     """What a listener allows."""
 
@@ -34,8 +36,10 @@ class Permissions:
         found = {*self._authorities, *(digest(*each) for each in self.secrets.items())}
         for rule in self.policy.rules:
             missing = sorted(str(each) for each in rule.secrets if str(each) not in self.secrets)
-            scope = digest(rule.server_names, rule.terminating, rule.originating, missing)
-            found.update(digest(scope, each) for each in rule.http or (None,))
+            is_split = rule.server_names and len(rule.server_names) * len(rule.http) <= _MAX_PAIRS
+            names = [(each,) for each in rule.server_names] if is_split else [rule.server_names]
+            scopes = (digest(each, rule.terminating, rule.originating, missing) for each in names)
+            found.update(digest(scope, each) for scope in scopes for each in rule.http or (None,))
         if self.policy.rules and not self._normalises:
             found.add("raw paths")
         if self.policy.rules and allows_other_protocols(self.policy):
@@ -55,8 +59,10 @@ class Permissions:
 
     def allows(self, stream: Stream) -> bool:
         """Return True if an open stream may continue."""
-        if stream.chain not in self.chains:
-            return False
+        return stream.chain in self.chains and self.allows_http(stream)
+
+    def allows_http(self, stream: Stream) -> bool:
+        """Return False if a stream is a forwarded request that the routes would not allow."""
         if stream.route in ("", route_name(Action.DENY)):
             return True  # it is not HTTP, or Envoy has not forwarded it
         if stream.upgrade.lower() not in ("", "websocket") and not allows_other_protocols(self.policy):
@@ -100,3 +106,5 @@ class Permissions:
 
 NOTHING: Final = Permissions(Layer7(()), {}, frozenset())
 """The permissions of a closed or removed listener."""
+EVERYTHING: Final = Permissions(Layer7((Layer7Rule(),), Unmatched.ALLOW), {}, frozenset())
+"""The permissions of a connection whose HTTP and TLS rules have been removed."""

@@ -1,6 +1,7 @@
 """Starts, inspects and kills an Envoy process, or adopts it from a previous ``cilia-proxy``."""
 
 import os
+import random
 import re
 import select
 import signal
@@ -105,11 +106,20 @@ class EnvoyProcess:
         code = self._child.wait()
         return f"exited with code {code}" if code >= 0 else f"was ended by signal {-code}"
 
-    def tcp_sockets(self) -> Iterator[socket.socket]:
-        """Yield a copy of each TCP socket, valid until the next one. Raises OSError."""
-        # Listing /proc/PID/fd would need a further capability.
+    @property
+    def max_descriptors(self) -> int:
+        """Size of the table of descriptors. Listing /proc/PID/fd would need another capability."""
         size = re.search(r"FDSize:\s*(\d+)", Path(f"/proc/{self.record.pid}/status").read_text())
-        for number in reversed(range(3, int(size[1]) if size else 0)):
+        return int(size[1]) if size else 0
+
+    def tcp_sockets(self, *, sample: int = 0) -> Iterator[socket.socket]:
+        """Yield a copy of each TCP socket, valid until the next one. Raises OSError.
+
+        Args:
+            sample: Try only this many random descriptors.
+        """
+        numbers = range(3, self.max_descriptors)
+        for number in random.sample(numbers, sample) if 0 < sample < len(numbers) else reversed(numbers):
             if (copy := copy_descriptor(self.pidfd, number)) is None:
                 continue
             try:

@@ -32,7 +32,7 @@ async def revoke_streams(process: EnvoyProcess, configuration: Configuration, st
         found = await streams.read(checked.keys(), are_only_http=are_only_http) if has_connections else set()
     except ConnectionRefusedError:
         found, closing = set(), set(checked)
-    forbidden = [each.sockets for each in found if not configuration.permissions(each.listener).allows(each)]
+    forbidden = [each.sockets for each in found if not configuration.allows(each)]
     # Clients come first, so that none takes the end of its server's connection for a complete body.
     if count := _reset(process, {each[0] for each in forbidden}, closing):
         log.info("reset %d connections, because their HTTP or TLS rules have changed", count)
@@ -44,7 +44,7 @@ def _reset(process: EnvoyProcess, wanted: Set[tuple[End, End]], listeners: Colle
     """Reset some connections, and all connections of some listeners. Return their number."""
     count = 0
     for each in process.tcp_sockets() if wanted or listeners else ():
-        if listener_of(each) in listeners or _ends_of(each) in wanted:
+        if listener_of(each) in listeners or ends_of(each) in wanted:
             reset_connection(each.fileno())
             count += 1
     return count
@@ -57,7 +57,8 @@ def listener_of(opened: socket.socket) -> int | None:
     return opened.getsockopt(socket.SOL_SOCKET, socket.SO_MARK) & 0xFFFF_FFFF
 
 
-def _ends_of(opened: socket.socket) -> tuple[End, ...]:
+def ends_of(opened: socket.socket) -> tuple[End, ...]:
+    """Return the local and the remote end of a connection."""
     with suppress(OSError):  # it is not connected
         return tuple((ip_address(each[0]), each[1]) for each in (opened.getsockname(), opened.getpeername()))
     return ()

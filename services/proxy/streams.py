@@ -10,8 +10,8 @@ import os
 import re
 import socket
 import time
-from collections.abc import Awaitable, Callable, Sequence, Set
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence, Set
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -48,15 +48,26 @@ class OpenStreams:
         Raises:
             ConnectionRefusedError: An earlier release started this Envoy, so it cannot report.
         """
+        async with self._caught_up_workers() as workers:
+            is_idle = are_only_http and listeners <= await self._idle_listeners()
+            lines = [] if is_idle else await self._read_period(workers)
+        return {each for each in map(parse_stream, lines) if each and each.listener in listeners}
+
+    async def catch_up(self) -> None:
+        """Wait until every worker has the resources that Envoy has acknowledged."""
+        with suppress(ConnectionRefusedError):  # an earlier release started this Envoy
+            async with self._caught_up_workers():
+                pass
+
+    @asynccontextmanager
+    async def _caught_up_workers(self) -> AsyncIterator[Sequence[socket.socket]]:
         with ExitStack() as stack:
             workers = [stack.enter_context(self._connect()) for _ in range(self._workers)]
             await _catch_up(workers)
-            is_idle = are_only_http and listeners <= await self._idle_listeners()
-            lines = [] if is_idle else await self._read_period(workers)
+            yield workers
             for each in workers:  # Envoy must forget these, or it spreads the next ones unevenly
                 each.shutdown(socket.SHUT_WR)
                 await asyncio.get_running_loop().sock_recv(each, 1)
-        return {each for each in map(parse_stream, lines) if each and each.listener in listeners}
 
     async def stop_reports(self) -> None:
         """Turn the log off, unless it is known to be off."""

@@ -15,6 +15,8 @@ from cilia.proxy.files import SYNC_SECONDS, ProxySettings, ProxyState, ProxyStat
 from cilia.proxy.processes import LOOKUP_PIN
 from services.proxy.access_pipe import AccessPipe
 from services.proxy.fleet import Fleet
+from services.proxy.limiter import Limiter
+from services.proxy.moves import Moves
 from services.proxy.retirement import Retirement
 from services.proxy.state import StateFile
 from services.proxy.steering import Steering
@@ -41,6 +43,8 @@ class Supervisor:
         self._configured = Wakeup()
         self._file = StateFile(directory)
         self._fleet = Fleet(directory, self._wakeup.set)
+        self._moves = Moves(self._fleet, self._wakeup.set)
+        self._limiter = Limiter()
         self._retirement = Retirement()
         self._steering: Steering | None = None
         self._is_attached = False
@@ -62,6 +66,7 @@ class Supervisor:
         """Remove everything if the state file is gone. Otherwise leave Envoy running."""
         if not self._file.exists:
             await self._remove()
+        self._moves.table.close()
         for each in self._fleet.instances:
             each.close()
 
@@ -88,7 +93,13 @@ class Supervisor:
             envoy_version=serving.version if serving else "",
             updates=self._fleet.updates,
             discarded_flows=self.pipe.discarded_lines,
-            idle=self._retirement.find_idle(retiring, (each.process for each in self._fleet.active), time.monotonic()),
+            idle=self._retirement.find_idle(
+                retiring,
+                (each.process for each in self._fleet.active),
+                time.monotonic(),
+                moves=self._moves.table.entries,
+            ),
+            usage=self._limiter.usage,
         )
 
     async def check_periodically(self) -> None:
@@ -96,6 +107,8 @@ class Supervisor:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             await self._fleet.check()
+            if self._fleet.serving and self._file.state:
+                await self._limiter.check(self._fleet.serving, self._file.state)
             self._file.refresh()
             self._repaired_for = None
             self._wakeup.set()
@@ -104,6 +117,7 @@ class Supervisor:
         """End the open streams that changed rules forbid, in every Envoy."""
         while True:
             await self._configured.wait()
+            await self._moves.check()
             await asyncio.gather(*(each.revoke() for each in self._fleet.active))
 
     async def reconcile(self) -> None:
@@ -151,9 +165,13 @@ class Supervisor:
     def _enforce(self, state: ProxyState) -> bool:
         self._problem = ""
         try:
-            self._fleet.configure(state)
+            self._moves.table.open(Path(state.settings.pin_directory))
+            self._moves.table.refresh()
+            self._fleet.configure(state, self._moves.table.entries)
             if not (serving := self._fleet.serving):
                 self._enforced = None
+            else:
+                self._moves.review(serving.configuration)
             if not (serving and serving.is_settled and self._steering):
                 return False
             served = {number for number, _ in serving.configuration.sockets}
@@ -165,13 +183,21 @@ class Supervisor:
         except (DatapathError, OSError) as error:
             self._problem = f"failed to configure Envoy, will retry: {error}"
             return False
-        if is_listening and all(each.is_settled and not each.configuration.withdrawn for each in self._fleet.active):
+        is_checked = all(each.is_settled and not each.configuration.withdrawn for each in self._fleet.active)
+        if is_listening and is_checked and self._moves.are_enforced:
             self._enforced = state
             return True
         return False
 
     def _problems(self) -> tuple[str, ...]:
-        found = self._file.problem, self._link_problem, self._problem, *self._fleet.problems()
+        found = (
+            self._file.problem,
+            self._link_problem,
+            self._problem,
+            *self._fleet.problems(),
+            self._moves.problem,
+            self._limiter.problem,
+        )
         return tuple(dict.fromkeys(filter(None, found)))
 
     def _log_problems(self) -> None:
@@ -188,5 +214,7 @@ class Supervisor:
         self._fleet.namespace.remove(pins)
         if pins:
             (pins / LOOKUP_PIN).unlink(missing_ok=True)
+        with suppress(DatapathError):
+            self._moves.table.delete(self._moves.table.entries)
         self.pipe.remove()
         self._file.remove_copy()

@@ -50,6 +50,11 @@ enum drop_reason {
 
 	/* The remaining reasons exist only in Cilia. */
 
+	/* The client or the pod has used up its share of Envoy, or a request exceeds Envoy's
+	 * limits. */
+	DROP_PROXY_LIMIT = 237,
+	/* Envoy is giving the open connection its new rules. TCP sends the segment again. */
+	DROP_PROXY_NOT_READY = 238,
 	/* The remote pod's node has not confirmed the identity of a new or relabelled local pod. */
 	DROP_PEER_NOT_READY = 239,
 	/* Mid-stream TCP of an unknown flow, and policy does not allow both directions. */

@@ -52,8 +52,8 @@ static __always_inline void divert_side(struct ct_side *side, __u8 kind, __u32 l
 	set_next_hop(side, hop);
 }
 
-/* Return true if a connection cannot continue, because it would have to enter Envoy, leave it, or
- * change its listener. */
+/* Return true if a connection cannot continue, because it would have to enter Envoy, or cannot
+ * get the rules of its new listener. */
 static __always_inline bool is_broken_flow(const struct ct_entry *entry)
 {
 	return next_hop_of(initiator_of(entry)).kind == NEXT_HOP_RESET;

@@ -29,6 +29,7 @@
 #include "lib/trace/event.h"
 #include "maps/metrics.h"
 #include "maps/next_hop.h"
+#include "maps/proxy_limits.h"
 
 /* Drop a packet that exceeds `mtu`, and send a local sender the ICMP error; returns a TC action. */
 __noinline int drop_too_big(struct __sk_buff *ctx, const struct packet *packet,
@@ -88,6 +89,19 @@ static __always_inline bool must_reset(struct pipeline *state)
 	return false;
 }
 
+/* Return true if a client or a server may not have another connection in Envoy. */
+__noinline bool is_over_share(const struct address *address, __u32 is_server)
+{
+	struct proxy_user user = {.is_server = is_server};
+	const __u64 *until_ns;
+
+	if (!address)
+		return false;
+	user.address = *address;
+	until_ns = bpf_map_lookup_elem(&cilia_proxy_limits, &user);
+	return until_ns && bpf_ktime_get_ns() < *until_ns;
+}
+
 __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *state)
 {
 	const struct packet *packet;
@@ -98,6 +112,9 @@ __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *stat
 	packet = &state->packet;
 	if (unlikely(state->next_hop.kind >= NEXT_HOP_PROXY) && must_reset(state))
 		return drop_and_reset(ctx, state, -DROP_PROXY_RESET);
+	if (unlikely(state->next_hop.kind == NEXT_HOP_PROXY) && is_syn(packet) &&
+	    (is_over_share(&packet->source, false) || is_over_share(&packet->destination, true)))
+		return done(state, drop(ctx, packet, &state->info, -DROP_PROXY_LIMIT));
 	if (unlikely(state->is_withheld) && write_probe(ctx, &state->packet))
 		return conclude(ctx, state, -DROP_PROXY_RESET);
 	verdict = send_packet(ctx, state);

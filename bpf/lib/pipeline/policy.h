@@ -41,6 +41,7 @@
 #include "lib/policy/entry.h"
 #include "lib/policy/evaluate.h"
 #include "lib/policy/hold.h"
+#include "lib/policy/moves.h"
 #include "lib/policy/proxied.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
@@ -150,6 +151,8 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		recall_state(decision, packet, old);
 		state->info.identity[1] = decision->destination.identity;
 		state->info.is_reply = old->initiator != lookup->from;
+		if (decision->proxy.home)
+			recall_move(&decision->proxy, packet, state->info.is_reply);
 	} else if (is_icmp_reply(packet)) {
 		return -DROP_CT_INVALID;
 	} else if (packet->protocol == IPPROTO_TCP && !is_syn(packet)) {
@@ -164,6 +167,9 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		return -DROP_PROXY_RESET;
 	if (verdict && !old)
 		return verdict;
+	if (!verdict && involves_proxy(&decision->proxy) &&
+	    awaits_move(decision, packet, state->info.is_reply))
+		return -DROP_PROXY_NOT_READY;
 	/* A new backend entry may bring a new service entry, so the quota must admit it again. */
 	if (known && !old && packet->translation) {
 		delete_flow(packet, &lookup->key, known);

@@ -30,10 +30,11 @@ _Static_assert(sizeof(struct flow_name) == sizeof(struct address), "it is stored
 struct proxy_decision {
 	__u32 listener;   /* ID of the listener that policy selects; 0: not sent to Envoy */
 	__u8 is_upstream; /* Envoy opened the connection, under an egress rule */
-	/* These three describe the previous entry. */
+	/* These four describe the previous entry. */
 	__u8 was_accepted; /* Envoy is the responder */
 	__u8 is_broken;
-	__u32 known_listener;
+	__u32 home;           /* the listener that accepted the connection */
+	__u32 known_listener; /* the listener whose rules it has */
 	/* Working memory of evaluate_proxy(). */
 	struct policy_entry rule;
 	__u32 all_names; /* a bit for each rule that matches a name of the address */

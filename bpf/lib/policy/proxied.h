@@ -12,6 +12,7 @@
 #include "lib/ct/entry.h"
 #include "lib/ct/proxied.h"
 #include "lib/policy/decision.h"
+#include "lib/policy/moves.h"
 #include "maps/conntrack.h"
 #include "maps/http_proxy.h"
 #include "maps/next_hop.h"
@@ -24,7 +25,7 @@ __noinline int recall_proxy(struct proxy_decision *proxy, const struct ct_entry 
 	if (!proxy || !old)
 		return 0;
 	hop = next_hop_of(initiator_of(old));
-	proxy->known_listener = listener_of(&hop);
+	proxy->home = listener_of(&hop);
 	proxy->is_upstream = is_proxy_side(initiator_of(old));
 	proxy->was_accepted = is_proxy_side(responder_of(old));
 	proxy->is_broken = is_broken_flow(old);
@@ -37,8 +38,8 @@ static __always_inline bool involves_proxy(const struct proxy_decision *proxy)
 			proxy->is_broken);
 }
 
-/* Change a new conntrack entry so that its connection passes through Envoy, or is reset if its
- * listener has changed. Returns false if the packet's sender may not use the entry.
+/* Change a new conntrack entry so that its connection passes through Envoy, or is reset if it
+ * cannot continue. Returns false if the packet's sender may not use the entry.
  *
  * The responder of a broken connection can send only probes; see write_probe(). */
 __noinline bool add_proxy(struct ct_entry *entry, const struct decision *decision,
@@ -58,8 +59,8 @@ __noinline bool add_proxy(struct ct_entry *entry, const struct decision *decisio
 	}
 	if (decision->is_known ? proxy->was_accepted : proxy->listener)
 		responder->source_ifindex |= SOURCE_PROXY;
-	if (proxy->is_broken || (decision->is_known &&
-				 (proxy->listener ^ proxy->known_listener) & ~PROXY_RULE_VERSION)) {
+	if (proxy->is_broken ||
+	    (decision->is_known && !is_same_listener(proxy->listener, proxy->home))) {
 		divert_side(initiator, NEXT_HOP_RESET, 0);
 		responder->source_ifindex |= SOURCE_BROKEN;
 		return true;

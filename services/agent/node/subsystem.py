@@ -109,6 +109,10 @@ class NodeSubsystem(Subsystem):
             "spare blocks": self.registration.return_blocks,
         }
 
+    def warnings(self) -> list[str]:
+        """Return why the installed Envoy is unusable."""
+        return self._envoy.warnings()
+
     async def _await_pools(self) -> None:
         """Wait until the pool of each block is known, before any address is allocated."""
         try:

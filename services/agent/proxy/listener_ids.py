@@ -1,8 +1,8 @@
 """Derives the names and IDs of Envoy listeners (bpf/maps/http_proxy.h). No I/O.
 
-A connection is reset if it moves to another listener. A listener's name therefore depends only on
+A connection pauses while it moves to another listener. A listener's name therefore depends only on
 the fields that choose its connections: the local pod's identity, direction, port, peer selectors
-and TLS fields. A change of HTTP rules keeps the name and the connections.
+and TLS fields. A change of HTTP rules keeps the name.
 """
 
 from collections.abc import Container

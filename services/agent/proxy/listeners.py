@@ -6,7 +6,10 @@ peers and rules together. Open connections stay on the *superseded* version. It 
 after that write, when only peers that both policies allow can still use it.
 
 A listener can have an open twin (:mod:`.overlaps`), whose ID differs in one bit. If all connections
-would move from one twin to the other, the twins swap their IDs, so that no connection is reset.
+would move from one twin to the other, the twins swap their IDs, so that no connection has to move.
+
+In all other cases, ``cilia-proxy`` gives an open connection the rules of its new listener
+(bpf/maps/proxy_moves.h). The listener that accepted the connection stays until it is idle.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -130,10 +133,8 @@ class ListenerTable:
         return bool(updates)
 
     def retiring(self, now: float) -> tuple[int, ...]:
-        """Return the IDs of the superseded versions that stay only for their open connections."""
-        overdue = self._overdue(now)
-        in_use = self._in_use({each.subject for each in overdue})
-        return tuple(each.id for each in overdue if without_version(each.id) in in_use)
+        """Return the IDs of the listeners that stay only for their open connections."""
+        return tuple(each.id for each in self._overdue(now))
 
     def expire(self, now: float, idle: Iterable[int] = ()) -> bool:
         """Remove the listeners that have lingered long enough. Return True if there were any."""
@@ -198,7 +199,7 @@ class ListenerTable:
         names = {twin: draft.name + suffix for twin, suffix in _SUFFIXES.items()}
         known = {twin: self._listeners[name].id for twin, name in names.items() if name in self._listeners}
         number = next((each ^ _FLIPS[twin] for twin, each in known.items()), 0) or new_id(draft.name, self._policies)
-        if swaps := [twin for twin in known if names[twin] not in self._unused_since] == [~needed]:
+        if swaps := list(known) == [~needed] and names[~needed] not in self._unused_since:
             number ^= ProxyRule.OPEN
         # Rules that exceed the limits are missing, and with them their TLS and header actions.
         opened = replace(draft.policy, unmatched=Unmatched.ALLOW) if draft.policy.rules else draft.policy

@@ -18,7 +18,15 @@ from cilia.abi import maps
 from cilia.abi.structs import HttpProxy
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.maps import Map
-from cilia.proxy.files import CONTROL_SOCKET, STATE_FILE, SYNC_SECONDS, ProxyState, ProxyStatus, proxy_directory
+from cilia.proxy.files import (
+    CONTROL_SOCKET,
+    STATE_FILE,
+    SYNC_SECONDS,
+    ProxyState,
+    ProxyStatus,
+    ProxyUsage,
+    proxy_directory,
+)
 from services.agent.companion import read_socket, start_detached
 from services.agent.config import Config
 
@@ -47,6 +55,7 @@ class ProxyProcess:
         self.written = self._read()
         self.closed = self.idle = frozenset[int]()
         self.problem = ""
+        self.usage = ProxyUsage()
 
     @property
     def has_child(self) -> bool:
@@ -62,7 +71,7 @@ class ProxyProcess:
             self.problem = f"the agent failed to write {self._path}, and will retry: {error.strerror}"
             return False
         if not self.written:
-            self.closed, self.problem = frozenset(), ""
+            self.closed, self.problem, self.usage = frozenset(), "", ProxyUsage()
             return True
         try:
             answer = await read_socket(self._directory / CONTROL_SOCKET, SYNC_SECONDS + 1)
@@ -74,7 +83,7 @@ class ProxyProcess:
         except (OSError, msgspec.DecodeError):
             self.problem = "cilia-proxy does not respond; restart it"
             return False
-        self.closed, self.idle = status.closed, status.idle
+        self.closed, self.idle, self.usage = status.closed, status.idle, status.usage
         is_enforced = status.generation == self.written.generation
         self._is_in_doubt = not is_enforced or bool(status.problems)
         self.problem = "; ".join(status.problems) or ("" if is_enforced else "Envoy has not loaded the current rules")

@@ -197,6 +197,12 @@ class ProxySubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Export the number of listeners, and whether Envoy works."""
         metrics.gauge("proxy_listeners", "Envoy listeners for HTTP and TLS rules", lambda: len(self._table.listeners()))
+        metrics.gauge("proxy_heap_bytes", "memory that Envoy has allocated", lambda: self._process.usage.heap_bytes)
+        metrics.gauge(
+            "proxy_limited",
+            "clients and pods that have used up their share of Envoy",
+            lambda: self._process.usage.limited,
+        )
         metrics.gauge(
             "proxy_failing",
             "1 if Envoy does not enforce the current rules",
@@ -220,7 +226,8 @@ class ProxySubsystem(Subsystem):
                 self._want_secrets()
             if self._secrets.are_settled(secrets):
                 await self._assign(subject, each)
-        if self._table.expire(started, self._process.idle) or fresh:
+        is_abandoned = self._is_overdue and not self._table.subjects()
+        if self._table.expire(started, self._table.retiring(started) if is_abandoned else self._process.idle) or fresh:
             self._want_secrets()
         if fresh and self._is_overdue:
             self._changed()  # the kernel need not wait for another attempt
@@ -268,6 +275,8 @@ class ProxySubsystem(Subsystem):
         settings = ProxySettings(
             envoy=os.path.abspath(proxy.envoy) if os.sep in proxy.envoy else proxy.envoy,
             workers=proxy.workers,
+            max_connections=proxy.max_connections,
+            max_memory_mib=proxy.max_memory_mib,
             versions=config.versions,
             pin_directory=os.path.abspath(config.pin_directory),
             ingress_block=config.block,

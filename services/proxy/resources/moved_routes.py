@@ -24,4 +24,5 @@ def with_moved(routes: Message, others: Iterable[tuple[Message, Iterable[tuple[s
         other["virtual_hosts"][0] | {"name": other["name"], "domains": sorted(map("-".join, connections))}
         for other, connections in others
     ]
+    hosts.sort(key=lambda each: each["name"])
     return routes | {"vhost_header": HEADER, "virtual_hosts": [*routes["virtual_hosts"], *hosts]}

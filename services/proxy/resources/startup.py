@@ -5,6 +5,7 @@ from typing import Final
 
 from services.proxy.resources import clusters
 from services.proxy.resources.messages import CLUSTER, FROM_SUPERVISOR, NEVER, Message, Resources, typed
+from services.proxy.resources.overload import RESET_STREAMS
 from services.proxy.resources.stream_reports import OPEN_REQUESTS
 
 _SUPERVISOR: Final = "supervisor"
@@ -12,6 +13,7 @@ _RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 30,  # the policy component has its own limit
     # Otherwise one allowed value of a repeated header would let the other values pass.
     "envoy.reloadable_features.match_headers_individually": False,
+    "envoy.reloadable_features.fixed_heap_use_allocated": True,  # freed memory ends an overload
 }
 
 
@@ -26,7 +28,7 @@ def bootstrap(*, node_id: str, xds_socket: str | Path, admin_socket: str | Path 
     retry = {"retry_back_off": {"base_interval": "0.05s", "max_interval": "0.5s"}}
     service = {"envoy_grpc": {"cluster_name": _SUPERVISOR, "retry_policy": retry}}
     statistics = [{"prefix": prefix} for prefix in ("server.", "listener_manager.", "filesystem.")]
-    statistics.append({"suffix": OPEN_REQUESTS})
+    statistics += [{"suffix": OPEN_REQUESTS}, {"exact": RESET_STREAMS}]
     return {
         "node": {"id": node_id, "cluster": "cilia"},
         "static_resources": {"clusters": [_supervisor_cluster(str(xds_socket))]},

@@ -1,5 +1,6 @@
 """Tests the BPF part of HTTP and TLS rules: selecting an Envoy listener, redirection and resets."""
 
+import time
 from contextlib import closing
 from zlib import crc32
 
@@ -9,8 +10,8 @@ from scapy.layers.inet import TCP
 from scapy.layers.l2 import Ether
 
 from cilia.abi import maps
-from cilia.abi.enums import ProxyLink
-from cilia.abi.structs import HandshakeKey, HttpProxy
+from cilia.abi.enums import MoveState, ProxyLink
+from cilia.abi.structs import HandshakeKey, HttpProxy, ProxyUser
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, SecretRef, TlsContext, Unmatched
 from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
 from cilia.datapath.programs import skb_context
@@ -60,6 +61,17 @@ class Envoy:
                 ran = node.objects.program("from_pod").test_run(ran.packet, context)
         return None if ran.retval == TC_ACT_SHOT else ran.packet
 
+    def answer_move(self, state, **fields):
+        """Answer the only request as cilia-proxy does, and return the listener that it names."""
+        with self.scene.node.objects.map(maps.PROXY_MOVES) as moves:
+            ((key, move),) = moves.items()
+            moves.update(key, move._replace(state=state, **fields))
+        return move.listener
+
+    def forget_moves(self):
+        with self.scene.node.objects.map(maps.PROXY_MOVES) as moves:
+            moves.delete_many(list(moves.keys()))
+
     def accept(self, client, server, port=40000):
         """Open a connection, and return the paths of its listener, with "*" if it is open."""
         if self.fate(client, server, "S", port) != "envoy":
@@ -77,12 +89,13 @@ class Envoy:
 def envoy(scene):
     with scene.node.objects.map(maps.HTTP_PROXY) as link:
         link.update(0, HttpProxy(scene.node.devices[LINK], OWN_NETNS, MAC))
-        yield Envoy(scene)
+        yield (made := Envoy(scene))
+        made.forget_moves()
         link.update(0, HttpProxy(0, 0, bytes(6)))
 
 
 @pytest.mark.parametrize("egress", [True, False])
-def test_a_connection_stays_with_its_listener_or_is_reset(scene, envoy, egress):
+def test_a_connection_waits_until_envoy_has_the_rules_of_its_new_listener(scene, envoy, egress):
     client, server = (scene.client, scene.server) if egress else (scene.server, scene.client)
     scene.enforce(envoy.entries(rule("/a"), egress=egress))
     assert envoy.accept(client, server) == ["/a"]
@@ -90,16 +103,61 @@ def test_a_connection_stays_with_its_listener_or_is_reset(scene, envoy, egress):
     assert envoy.fate(client, server, port=40001) == "reset", "first seen mid-stream"
     scene.enforce(envoy.entries(rule("/b"), egress=egress), plain(DENY, 6, 1))
     assert envoy.fate(client, server) == "envoy"
-    scene.enforce(envoy.entries(rule("/b", peers=2), egress=egress))
-    assert [envoy.fate(client, server) for _ in range(2)] == ["reset"] * 2
+    for entries in (envoy.entries(rule("/b", peers=peers), egress=egress) for peers in (2, 0, 3)):
+        scene.enforce(entries)
+        assert [envoy.fate(client, server) for _ in range(2)] == ["dropped"] * 2
+        assert [envoy.answer_move(MoveState.CONFIRMED)] == [each.precedence for each in entries.values()]
+        assert envoy.fate(client, server) == "envoy"
+        assert envoy.send(tcp(server, client, 80, 40000, "A"))
+
+
+@pytest.mark.parametrize(
+    ("state", "fate"), [(MoveState.CONFIRMED, "envoy"), (MoveState.REFUSED, "reset"), (MoveState.PENDING, "reset")]
+)
+def test_a_connection_without_rules_is_reset_unless_its_move_is_confirmed_in_time(scene, envoy, state, fate):
+    scene.enforce(envoy.entries(rule("/a")))
+    assert envoy.accept(scene.client, scene.server)
+    scene.enforce(plain(ALLOW))
+    assert envoy.fate(scene.client, scene.server) == "dropped"
+    assert envoy.answer_move(state, since_ns=0) == 0
+    assert [envoy.fate(scene.client, scene.server) for _ in range(2)] == [fate] * 2
+
+
+def test_a_new_connection_waits_until_envoy_has_forgotten_the_move_of_its_tuple(scene, envoy):
+    scene.enforce(first := envoy.entries(rule("/a")))
+    assert envoy.accept(scene.client, scene.server)
+    scene.enforce(plain(ALLOW))
+    envoy.fate(scene.client, scene.server)
+    envoy.answer_move(MoveState.CONFIRMED)
+    assert [envoy.fate(scene.client, scene.server, flags) for flags in "AS"] == ["envoy"] * 2
+    with scene.node.objects.map(maps.HANDSHAKES) as handshakes:
+        number = handshakes.lookup(HandshakeKey(mapped(scene.client.address), mapped(scene.server.address), 40000, 80))
+    assert number not in {each.id for each in envoy.table.listeners()}, "a forged SYN reaches no listener"
+    scene.enforce(first)
+    assert [envoy.fate(scene.client, scene.server, flags) for flags in "SSS"] == ["reset", "dropped", "dropped"]
+    envoy.forget_moves()
+    assert envoy.accept(scene.client, scene.server) == ["/a"]
+
+
+@pytest.mark.parametrize("is_server", [False, True])
+def test_a_user_over_its_share_keeps_its_connections_but_gets_no_new_one(scene, envoy, is_server):
+    scene.enforce(envoy.entries(rule("/a")))
+    ends = scene.client, scene.server
+    assert envoy.accept(*ends)
+    user = ProxyUser(mapped(ends[is_server].address), is_server)
+    with scene.node.objects.map(maps.PROXY_LIMITS) as limits:
+        limits.update(user, time.monotonic_ns() + 10**12)
+        fates = [envoy.fate(*ends), envoy.fate(*ends, "S", 40001), envoy.fate(*ends, "S", 40001)]
+        limits.update(user, time.monotonic_ns())
+    assert [*fates, envoy.fate(*ends, "S", 40001)] == ["envoy", "dropped", "dropped", "envoy"]
 
 
 def test_a_forged_syn_does_not_revive_a_connection_to_a_former_listener(scene, envoy):
     scene.enforce(envoy.entries(rule("/.*")))
     assert envoy.accept(scene.client, scene.server)
     scene.enforce(envoy.entries(rule("/a", peers=2)))
-    fates = [envoy.fate(scene.client, scene.server, flags) for flags in "ASAA"]
-    assert fates == ["reset", "envoy", "dropped", "dropped"]
+    fates = [envoy.fate(scene.client, scene.server, flags) for flags in "ASSAA"]
+    assert fates == ["dropped", "reset", "envoy", "dropped", "dropped"]
 
 
 def test_the_pod_cannot_use_the_connection_that_envoy_opened_for_it(scene, envoy):
@@ -203,7 +261,7 @@ def test_envoys_data_for_a_silent_client_passes_only_while_the_connection_is_val
     rules = envoy.entries(rule("/a", peers=int(change == "listener")))
     scene.enforce(rules, plain(DENY, 6, 80 if change == "denial" else 81))
     for _ in range(2):
-        assert (b"marker" in envoy.send(event_from(scene))) == (change == "other port")
+        assert (b"marker" in (envoy.send(event_from(scene)) or b"")) == (change == "other port")
 
 
 def test_a_peer_without_authentication_does_not_reach_envoy(scene, envoy):

@@ -122,17 +122,22 @@ def test_only_the_own_node_bypasses_the_rules(cluster, policies, server, seen):
 
 
 @pytest.mark.parametrize("direction", ["ingress", "egress"])
-def test_connections_are_reset_when_they_would_enter_or_leave_envoy(policies, clients, server, seen, expose, direction):
+def test_connections_are_reset_when_they_would_enter_envoy_but_outlast_their_rules(
+    policies, clients, server, seen, expose, direction
+):
     targets = [(address, PORT) for address in server.addresses] + [(address, 80) for address in expose()]
-    for change in (lambda: policies.apply(policy(direction, PUBLIC)), policies.delete_all):
-        with ExitStack() as stack:
-            connections = [stack.enter_context(connect(pod, *target)) for pod in clients for target in targets]
-            assert {each.status() for each in connections} == {200}
-            change()
-            for connection in connections:
-                with pytest.raises(ConnectionResetError):
-                    connection.status("/admin")
-    assert {each.path for each in seen} == {"/public"}
+    with ExitStack() as stack:
+        direct = [stack.enter_context(connect(pod, *target)) for pod in clients for target in targets]
+        assert {each.status() for each in direct} == {200}
+        policies.apply(policy(direction, PUBLIC))
+        for connection in direct:
+            with pytest.raises(ConnectionResetError):
+                connection.status("/admin")
+        proxied = [stack.enter_context(connect(pod, *target)) for pod in clients for target in targets]
+        assert {each.status() for each in proxied} == {200}
+        assert {each.path for each in seen} == {"/public"}
+        policies.delete_all()
+        assert {each.status("/admin") for each in proxied} == {200}
 
 
 def test_envoy_learns_a_smaller_mtu_from_a_router(cluster, policies, client, serve):

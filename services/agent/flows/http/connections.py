@@ -16,6 +16,12 @@ from services.agent.conntrack.twins import FlowKey, client_of, end_of, key_betwe
 CACHED: Final = 2048
 _EMPTY: Final = Event.unpack(bytes(EVENT.size))
 _REASONS: Final = {Action.DENY: DropReason.POLICY_DENIED, Action.INVALID: DropReason.INVALID_PACKET}
+_LIMITS: Final = {408: "its headers took too long", 431: "its headers were too large", 503: "Envoy was out of memory"}
+
+
+def limit_of(head: Head) -> str:
+    """Return which of Envoy's limits ended a request, or the empty string."""
+    return _LIMITS.get(head.status, "") if head.action is Action.INVALID else ""
 
 
 class Connections:
@@ -27,7 +33,7 @@ class Connections:
 
     def event_of(self, head: Head, time_ns: int) -> Event:
         """Return a request as a verdict or a drop, at a time of the kernel's clock."""
-        reason = _REASONS.get(head.action, 0)
+        reason = DropReason.PROXY_LIMIT if limit_of(head) else _REASONS.get(head.action, 0)
         return self._event(head.connection)._replace(
             time_ns=max(time_ns, 0),
             kind=EventKind.DROP if reason else EventKind.VERDICT,

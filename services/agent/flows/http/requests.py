@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import Flow
@@ -11,11 +11,13 @@ from cilia.datapath.clock import UnixClock, ktime_ns
 from cilia.diagnostics.metrics import counter
 from cilia.proxy.access_log import Action, LoggedRequest, parse_line
 from services.agent.flows.http.budget import FLOWS_PER_REQUEST, RequestBudget
-from services.agent.flows.http.connections import Connections
+from services.agent.flows.http.connections import Connections, limit_of
 from services.agent.flows.http.groups import Group, group_lines
 from services.agent.flows.http.messages import OpenRequests, request_flow, response_of
 from services.agent.flows.metrics import FlowMetrics
 from services.agent.flows.reader import EventReader, RequestSink
+
+REPORT_SECONDS: Final = 60.0
 
 
 @dataclass(slots=True)
@@ -24,6 +26,7 @@ class RequestCounters:
 
     requests: int = counter("finished requests and TLS connections in Envoy's access log")
     denied: int = counter("requests and TLS connections that no rule allowed, other than audited ones")
+    over_limit: int = counter("requests that exceeded Envoy's limits on headers or memory")
     limited: int = counter("Envoy access log lines not reported as flows because of the rate limit")
     discarded: int = counter("lines of Envoy's access log that cilia-proxy discarded")
     damaged: int = counter("incomplete lines of Envoy's access log; each marks a gap of unknown length")
@@ -54,6 +57,12 @@ class RequestFlows:
         self._clock = clock
         self._open = OpenRequests()
         self.counters = RequestCounters()
+        self._last_limit, self._report_until = "", 0.0
+
+    @property
+    def problem(self) -> str:
+        """Describes a recent request that exceeded a limit."""
+        return self._last_limit if self._clock() < self._report_until else ""
 
     async def add(self, lines: bytes, hidden: Set[str] | None, *, is_busy: bool = False) -> None:
         """Process whole lines.
@@ -81,6 +90,12 @@ class RequestFlows:
     async def _count(self, groups: Sequence[Group]) -> None:
         self.counters.requests += sum(len(group.rows) for group in groups)
         self.counters.denied += sum(len(group.rows) for group in groups if group.head.action is Action.DENY)
+        for group in groups:
+            if reason := limit_of(group.head):
+                self.counters.over_limit += len(group.rows)
+                request = f"a request from {group.head.connection.client} to {group.head.connection.server}"
+                self._last_limit = f"Envoy refused {request}, because {reason} (proxy-limit)"
+                self._report_until = self._clock() + REPORT_SECONDS
         if self._metrics is None:
             return
         ends: Sequence[Flow | None] = [None] * len(groups)

@@ -38,8 +38,8 @@ class HttpFlowSubsystem(Subsystem):
         return {"HTTP flows": self._log.run, "lost HTTP flows": self._log.count_discards} if self._is_enabled else {}
 
     def warnings(self) -> Iterable[str]:
-        """Return why the log cannot be read."""
-        return filter(None, [self._log.problem])
+        """Return why the log cannot be read, and which limit a request has exceeded."""
+        return filter(None, [self._log.problem, self._requests.problem])
 
     def measure(self, metrics: Metrics) -> None:
         """Register the counters of the log."""

@@ -208,3 +208,12 @@ async def test_the_reader_waits_for_the_directory_reports_a_wrong_file_and_follo
             path.write_bytes(line())
             await until(lambda: pipeline.summaries)
             assert (pipeline.summaries.pop(), reader.problem) == (("/a", 1), "")
+
+
+async def test_a_request_over_a_limit_shows_in_flows_counters_and_status_for_a_minute():
+    pipeline = Pipeline()
+    flows = await pipeline.see(line(route="", status=431), line(status=431))
+    assert [flow.reason for flow in flows if flow.reason] == ["proxy-limit"]
+    assert (pipeline.requests.counters.over_limit, "headers were too large" in pipeline.requests.problem) == (1, True)
+    pipeline.now += 60
+    assert not pipeline.requests.problem

@@ -7,13 +7,15 @@ from services.agent.node.envoy_presence import EnvoyPresence
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.node.test_membership import N1, answer
 from tests.unit.agent.node.test_registration import Setting
+from tests.unit.proxy.test_program import install
 
 
 @in_fake_time
-async def test_a_change_is_reported_at_once_and_rarely_again_while_the_row_disagrees(tmp_path):
+async def test_a_change_is_reported_at_once_and_rarely_again_while_the_row_disagrees(tmp_path, monkeypatch):
+    monkeypatch.setattr(asyncio, "to_thread", lambda call, name: asyncio.sleep(0, call(name)))
     setting, program, reports = Setting(tmp_path), tmp_path / "envoy", []
-    program.touch()
-    presence = EnvoyPresence(str(program))
+    presence = EnvoyPresence(install(program, mode=0o700))
+    assert "cannot run it" in presence.warnings()[0]
 
     def register(request):
         reports.append((request.has_envoy, setting.registration.is_registered))
@@ -31,5 +33,5 @@ async def test_a_change_is_reported_at_once_and_rarely_again_while_the_row_disag
     await asyncio.sleep(400)
     program.unlink()
     await asyncio.sleep(20)
-    assert reports[3:] == [(False, True)]
+    assert (reports[3:], presence.warnings()) == ([(False, True)], [])
     await setting.stop()

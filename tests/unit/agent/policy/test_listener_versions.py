@@ -146,15 +146,16 @@ def change(table, path):
     return entry.precedence
 
 
-def test_a_superseded_version_stays_until_it_is_idle_or_its_rules_are_gone():
+def test_a_superseded_version_stays_until_it_is_idle_even_if_its_rules_are_gone():
     table = ListenerTable()
-    first, second, _ = (change(table, path) for path in PATHS)
+    first, second, third = (change(table, path) for path in PATHS)
     assert (table.retiring(1), table.retiring(LINGER_SECONDS)) == ((), (first, second))
     table.expire(LINGER_SECONDS, idle={first})
     assert table.retiring(LINGER_SECONDS) == (second,)
     table.assign(WEB, {}, {})
     table.settle(WEB, 0)
-    table.expire(LINGER_SECONDS)
+    assert not table.expire(LINGER_SECONDS)
+    table.expire(LINGER_SECONDS, idle={second, third})
     assert not table.listeners()
 
 
@@ -162,3 +163,13 @@ def test_a_listener_without_a_free_version_is_replaced():
     table = ListenerTable()
     ids = [change(table, str(each)) for each in range(65)]
     assert (len(set(ids)), len(set(map(without_version, ids[:64])))) == (65, 1)
+
+
+async def test_listeners_without_rules_do_not_wait_for_a_dead_cilia_proxy(monkeypatch):
+    monkeypatch.setattr("services.agent.proxy.listeners.LINGER_SECONDS", 0)
+    await (node := Node(monkeypatch)).apply(http("a"))
+    await node.apply({})
+    assert node.written.listeners
+    node.is_frozen = True
+    await node.apply({})
+    assert not node.written.listeners

@@ -43,9 +43,10 @@ def test_connections_keep_their_listener_while_a_wider_allow_comes_and_goes():
     other = used ^ ProxyRule.OPEN
     assert assign(Twins.OPEN) == (other, {used: Unmatched.ALLOW})
     table = ListenerTable(table.listeners())
-    for twins in Twins.OPEN | Twins.RESTRICTED, Twins.OPEN:
-        assert assign(twins) == (other, {used: Unmatched.ALLOW, other: Unmatched.DENY})
     assert assign(Twins.RESTRICTED) == (used, {used: Unmatched.DENY})
+    assign(Twins.OPEN)
+    for twins in Twins.OPEN | Twins.RESTRICTED, Twins.OPEN, Twins.RESTRICTED:  # both may have connections
+        assert assign(twins) == (other, {used: Unmatched.ALLOW, other: Unmatched.DENY})
 
 
 def test_different_rules_never_share_a_listener():
@@ -53,13 +54,13 @@ def test_different_rules_never_share_a_listener():
 
 
 def test_a_listener_of_the_previous_agent_stays_until_the_kernel_has_switched():
-    ids(previous := ListenerTable(), entry())
+    old = ids(previous := ListenerTable(), entry())
     assert [each.policy.unmatched for each in previous.listeners({WEB})] == [Unmatched.DENY, Unmatched.AUDIT]
     table = ListenerTable(previous.listeners({WEB}))
     new = ids(table, entry(peers=1))
-    assert not table.expire(1000)
+    assert not table.expire(1000, old)
     table.settle(WEB, 1000)
-    assert (table.expire(1001), table.expire(1000 + LINGER_SECONDS)) == (False, True)
+    assert (table.expire(1001, old), table.expire(1000 + LINGER_SECONDS, old)) == (False, True)
     assert {each.id for each in table.listeners()} == new
 
 

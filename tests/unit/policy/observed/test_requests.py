@@ -130,3 +130,9 @@ def test_many_external_clients_share_one_rule():
 def test_an_invalid_recorded_request_is_refused(field):
     with pytest.raises(BadFlows, match=f"flow 0: request.{field}: "):
         observe([request(**{"path": "/", field: "("})])
+
+
+def test_an_unusual_path_gets_a_rule_for_its_normalised_form():
+    proposal = propose([request("/bucket/a//b")])
+    (http,) = proposal.policies[0]["spec"]["ingress"][0]["toPorts"][0]["rules"]["http"]
+    assert (http["path"].startswith("/bucket/a/b"), proposal.proof.lost) == (True, ())

@@ -1,0 +1,173 @@
+"""Confirms or refuses the moves of open connections, once Envoy has their routes.
+
+A moved connection is checked again whenever the rules of its home or its target change.
+"""
+
+import asyncio
+import fcntl
+import logging
+import socket
+import struct
+import termios
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cache
+from typing import Final
+
+from cilia.abi.enums import MoveState
+from cilia.abi.structs import MoveKey
+from cilia.datapath.errors import DatapathError
+from cilia.datapath.system_calls import reset_connection
+from services.proxy.configuration import Configuration
+from services.proxy.fleet import Fleet
+from services.proxy.instance import REVOCATION_SECONDS
+from services.proxy.move_rules import Change
+from services.proxy.move_table import MoveTable, move_key
+from services.proxy.resources.stream_reports import Stream
+from services.proxy.revocation import ends_of, listener_of
+
+log = logging.getLogger(__name__)
+
+SCAN_SECONDS: Final = 60.0
+HANDSHAKE_NS: Final = 180 * 10**9
+"""Time for which a connection without a socket may still finish its handshake."""
+_UNKNOWN: Final = frozenset({"unknown"})
+"""A grant that no listener has. It stands for those that a previous supervisor gave."""
+_BYTES_RECEIVED: Final = struct.Struct("=128xQ")  # in struct tcp_info
+
+
+class Moves:
+    """The moved connections of all Envoys. Methods other than ``check`` do no I/O."""
+
+    def __init__(self, fleet: Fleet, changed: Callable[[], None]) -> None:
+        self.table = MoveTable(changed)
+        self.problem = ""
+        self._fleet, self._changed = fleet, changed
+        self._started_ns = time.monotonic_ns()
+        self._checked: dict[MoveKey, Change] = {}
+        self._unchecked: dict[MoveKey, Change] = {}
+        self._grants: dict[MoveKey, frozenset[str]] = {}
+        self._reviewed: object = None
+        self._next_scan = 0.0
+
+    @property
+    def are_enforced(self) -> bool:
+        """Whether every connection whose packets pass has been checked against its rules."""
+        return all(self.table.entries[key].state != MoveState.CONFIRMED for key in self._unchecked)
+
+    def review(self, configuration: Configuration) -> None:
+        """Find the connections to check, after each update of the configuration."""
+        if configuration.desired is self._reviewed:
+            return
+        self._reviewed, compare = configuration.desired, cache(Change.of)
+        find_home = cache(configuration.home)
+        unite = cache(frozenset[str].union)
+        checked, grants, self._checked, self._grants, self._unchecked = self._checked, self._grants, {}, {}, {}
+        for key, move in self.table.entries.items():
+            if move.state >= MoveState.REFUSED:
+                continue
+            (home, of_home), target = find_home(key.home), configuration.target(key.home, move.listener)
+            last = checked.get(key)
+            if last and (last.home, last.target, move.state) == (home, target, MoveState.CONFIRMED):
+                self._checked[key], self._grants[key] = last, target.grants
+                continue
+            used = grants.get(key, _UNKNOWN if move.since_ns < self._started_ns else of_home)
+            if last and last.home is not home and not home.is_only_http:
+                used = unite(used, of_home)  # the home still chooses the chain of a late handshake
+            self._grants[key] = unite(used, target.grants)
+            self._unchecked[key] = compare(home, target, self._grants[key])
+
+    async def check(self) -> None:
+        """Answer the data plane's requests, and end the connections that their rules forbid."""
+        if not self.table.entries or not self._is_settled():
+            return
+        before = self.table.entries, len(self._unchecked)
+        try:
+            async with asyncio.timeout(REVOCATION_SECONDS):
+                await self._check()
+            self._find_closed()
+            self.problem = ""
+        except (DatapathError, OSError) as error:
+            self.problem = f"failed to give open connections their new rules, will retry: {error!r}"
+        if self.table.entries is not before[0] or len(self._unchecked) != before[1]:
+            self._changed()
+
+    def _is_settled(self) -> bool:
+        return bool(self._fleet.serving) and all(
+            each.is_settled and each.configuration.moves is self.table.entries for each in self._fleet.active
+        )
+
+    async def _check(self) -> None:
+        changes = dict(self._unchecked)
+        obsolete = {key for key, each in self.table.entries.items() if each.state == MoveState.OBSOLETE}
+        for instance in self._fleet.active if changes or obsolete else ():
+            await instance.streams.catch_up()
+        self._reset(obsolete)
+        self.table.delete(obsolete)
+        slow = {key: each for key, each in changes.items() if each.needs_streams and not each.is_impossible}
+        impossible = {key for key, each in changes.items() if each.is_impossible}
+        self._finish({key: changes[key] for key in changes.keys() - slow.keys()}, impossible)
+        if slow:
+            self._finish(slow, await self._find_forbidden(slow))
+
+    async def _find_forbidden(self, changes: Mapping[MoveKey, Change]) -> set[MoveKey]:
+        # Before its TLS handshake, a connection could still get any chain of its home.
+        listeners, forbidden = set(), {key for key, each in changes.items() if not each.home.is_only_http}
+        for key, listener, opened in self._sockets(changes):
+            listeners.add(listener)
+            if _has_been_read(opened):
+                forbidden.discard(key)
+        streams: set[Stream] = set()
+        for instance in self._fleet.active if listeners else ():
+            are_only_http = all(each.home.is_only_http for each in changes.values())
+            streams |= await instance.streams.read(listeners, are_only_http=are_only_http)
+        # A response may have ended while its connection waited. Its request is then unknown.
+        doubtful = {key for key, each in changes.items() if each.may_forbid and self._is_waiting(key)}
+        for stream in streams:
+            if (key := move_key(stream.listener, *stream.sockets[0])) in changes and not changes[key].allows(stream):
+                forbidden.add(key)
+            elif stream.protocol != "HTTP/2":
+                doubtful.discard(key)
+        empty = {key for key, _, opened in self._sockets(doubtful) if not _queued(opened, termios.TIOCOUTQ)}
+        return forbidden | (doubtful - empty)  # a socket that Envoy has closed may have data too
+
+    def _is_waiting(self, key: MoveKey) -> bool:
+        return key in self.table.entries and self.table.entries[key].state == MoveState.PENDING
+
+    def _finish(self, changes: Mapping[MoveKey, Change], forbidden: set[MoveKey]) -> None:
+        """Record the results, except for connections whose rules have changed meanwhile."""
+        current = {key for key, each in changes.items() if self._unchecked.get(key) == each}
+        self.table.answer(current - forbidden, MoveState.CONFIRMED)
+        if ended := current & forbidden:
+            self.table.answer(ended, MoveState.REFUSED)
+            self._reset(ended)
+            log.info("reset %d connections, because their HTTP or TLS rules have changed", len(ended))
+        for key in current:
+            self._checked[key], self._grants[key] = self._unchecked.pop(key), changes[key].target.grants
+
+    def _find_closed(self) -> None:
+        if time.monotonic() >= self._next_scan:
+            self._next_scan, limit = time.monotonic() + SCAN_SECONDS, time.monotonic_ns() - HANDSHAKE_NS
+            old = {key for key, each in self.table.entries.items() if each.since_ns < limit}
+            self.table.answer(old - {key for key, _, _ in self._sockets(old)}, MoveState.OBSOLETE)
+
+    def _reset(self, keys: Collection[MoveKey]) -> None:
+        for _, _, opened in self._sockets(keys):
+            reset_connection(opened.fileno())
+
+    def _sockets(self, keys: Collection[MoveKey]) -> Iterator[tuple[MoveKey, int, socket.socket]]:
+        for instance in self._fleet.active if keys else ():
+            for opened in instance.process.tcp_sockets():
+                listener, ends = listener_of(opened), ends_of(opened)
+                if listener and ends and (key := move_key(listener, *ends)) in keys:
+                    yield key, listener, opened
+
+
+def _queued(opened: socket.socket, request: int) -> int:
+    return int(struct.unpack("i", fcntl.ioctl(opened, request, bytes(4)))[0])
+
+
+def _has_been_read(opened: socket.socket) -> bool:
+    """Return True if Envoy has chosen a filter chain. Until then it only peeks."""
+    (received,) = _BYTES_RECEIVED.unpack(opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.size))
+    return bool(received > _queued(opened, termios.FIONREAD) + 1)  # a FIN counts as a byte

@@ -1,0 +1,40 @@
+"""A reader that pauses stops its sender, instead of filling Envoy's memory."""
+
+import select
+from contextlib import ExitStack
+
+import pytest
+
+from cilia.contracts.layer7 import Layer7Rule
+from laboratory.wait import block_until
+from services.agent.flows.http.connections import limit_of
+from tests.proxy.resources.peers import accept, read_until, request, status
+from tests.proxy.resources.rig import allow
+
+STREAMS = 10
+
+
+@pytest.mark.parametrize("rule", [allow(), Layer7Rule()], ids=["http", "tcp"])
+@pytest.mark.parametrize("is_upload", [False, True])
+def test_paused_stream_takes_less_than_256_kib(rig, port, listening, rule, is_upload):
+    rig.apply(port, rule)
+    before, senders = rig.statistic("server.memory_allocated"), []
+    with ExitStack() as stack:
+        for _ in range(STREAMS):
+            client = stack.enter_context(rig.connect(port))
+            client.sendall(request(method="PUT", headers=[("Content-Length", is_upload << 40)]))
+            read_until(server := stack.enter_context(accept(listening)))
+            server.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000000000\r\n\r\n")
+            senders.append(client if is_upload else server)
+        while ready := select.select([], senders, [], 0.5)[1]:
+            for each in ready:
+                each.send(bytes(1 << 20))
+        assert rig.statistic("server.memory_allocated") - before < STREAMS * (256 << 10)
+
+
+@pytest.mark.parametrize("headers", [[("Large", "a" * 135_000)], [("Many", "a")] * 1001], ids=["large", "many"])
+def test_request_with_excessive_headers_is_logged_as_over_the_limit(rig, port, headers):
+    rig.apply(port, allow())
+    assert status(rig, port, headers=headers) == 431
+    (logged,) = block_until(lambda: rig.logged(port))
+    assert limit_of(logged.head) == "its headers were too large"

@@ -1,0 +1,93 @@
+"""Envoy's use of memory and connections is bounded, and the largest user is the one to suffer."""
+
+import select
+from contextlib import suppress
+from ipaddress import ip_address
+
+import pytest
+from h2.connection import H2Connection
+from h2.events import StreamReset
+
+from cilia.abi import maps
+from cilia.abi.structs import ProxyUser
+from cilia.datapath.maps import Map
+from laboratory.wait import block_until
+from services.proxy.move_table import packed
+from tests.proxy.resources.peers import ask
+from tests.proxy.supervisor.node import CLIENT, FIRST, get, listener
+from tests.proxy.supervisor.test_streams import PORT, streams
+
+__all__ = ["streams"]
+pytestmark = pytest.mark.usefixtures("agent_maps")
+
+
+def limited(node):
+    with Map.open_pinned(node.pins, maps.PROXY_LIMITS) as table:
+        return list(table.keys())
+
+
+def test_client_is_limited_while_it_has_more_than_its_share(node):
+    node.write(max_connections=100)
+    node.serve(listener("/a", egress=False))
+    many, few = [node.connect() for _ in range(60)], node.connect(FIRST, 6)
+    assert node.wait_for_problem(f"new connections from {CLIENT[4]} are dropped").usage.limited == 1
+    assert limited(node) == [ProxyUser(packed((ip_address(CLIENT[4]), 0)), False)]
+    for each in many[20:]:
+        each.close()
+    block_until(lambda: not limited(node))
+    few.close()
+
+
+def test_full_envoy_closes_new_connections_and_still_takes_rules(node):
+    node.write(max_connections=100)
+    node.serve(listener("/a"))
+    first, *_, last = [node.connect() for _ in range(110)]
+    with pytest.raises(ConnectionError):
+        get(last, "/a")
+    node.apply(listener("/b"))
+    assert get(first, "/b") == 200
+
+
+def test_unfinished_requests_lose_their_connections_when_memory_runs_out(node):
+    node.write(max_memory_mib=64)
+    node.serve(listener("/a"))
+    bystander, envoys = node.connect(FIRST, 6), node.envoys()
+    assert get(bystander, "/a") == 200
+    assert ask(node.connect().sock, "/a", headers=[("Large", "a" * 135_000)]) == 431
+    for _ in range(600):
+        with suppress(ConnectionError):
+            node.connect().sock.sendall(b"GET /a HTTP/1.1\r\nLarge: " + b"a" * 120_000)
+    node.wait_for_problem(
+        f"(proxy.max_memory_mib = 64), and resets its largest users; new connections from {CLIENT[4]}"
+    )
+    block_until(lambda: 0 < node.status().usage.heap_bytes < 0.85 * (64 << 20))
+    assert (get(bystander, "/a"), node.envoys()) == (200, envoys)
+
+
+@pytest.mark.usefixtures("streams")  # a server that reads nothing
+def test_http2_streams_that_fill_the_memory_are_reset(node):
+    node.write(max_memory_mib=64)
+    node.serve(listener("/a"))
+    bystander, sessions = node.connect(FIRST, 6), {node.connect(port=PORT).sock: H2Connection() for _ in range(2)}
+    for client, session in sessions.items():
+        session.initiate_connection()
+        client.sendall(session.data_to_send())
+        while session.outbound_flow_control_window < 1 << 20:
+            session.receive_data(client.recv(4096))
+        for stream in range(1, 170, 2):
+            session.send_headers(
+                stream, [(":method", "PUT"), (":scheme", "http"), (":authority", "a"), (":path", "/a")]
+            )
+            for _ in range(16):
+                session.send_data(stream, bytes(16384))
+            client.sendall(session.data_to_send())
+
+    def resets():
+        ready = select.select(list(sessions), [], [], 0)[0]
+        return any(
+            isinstance(event, StreamReset) for each in ready for event in sessions[each].receive_data(each.recv(4096))
+        )
+
+    block_until(resets)
+    node.wait_for_problem("short of memory")
+    assert get(bystander, "/a") == 200

@@ -1,0 +1,31 @@
+"""Tests how Envoy's capacity is divided."""
+
+import pytest
+
+from cilia.abi.structs import ProxyUser
+from services.proxy.shares import find_excessive
+
+CAPACITY = 300
+
+
+def fill(connections, next_connection):
+    """Add connections until a user of the next one is limited, and return their number."""
+    for count in range(CAPACITY):
+        client, pod = next_connection(count)
+        limited = find_excessive(connections, len(connections) / CAPACITY) if connections else []
+        if ProxyUser(client, False) in limited or ProxyUser(pod, True) in limited:
+            return count
+        connections.append((client, pod))
+    return CAPACITY
+
+
+def test_each_client_leaves_room_for_the_next_at_the_same_pod():
+    connections = []
+    counts = [fill(connections, lambda _, client=client: (client, b"web")) for client in (b"a", b"b", b"c")]
+    assert counts == pytest.approx([100, 67, 45], abs=1)
+
+
+def test_pod_with_many_clients_leaves_half_for_other_pods():
+    connections = []
+    counts = [fill(connections, lambda count, pod=pod: (b"%d" % count, pod)) for pod in (b"web", b"db")]
+    assert counts == pytest.approx([150, 75], abs=1)
