@@ -116,6 +116,27 @@ static __always_inline void recall_state(struct decision *decision, const struct
 		decision->name = *(const struct flow_name *)&old->twin.address;
 }
 
+/* Complete the decision and the event of a known flow from its previous entry. */
+static __always_inline void recall_flow(struct pipeline *state, const struct ct_entry *old)
+{
+	const struct packet *packet = &state->packet;
+	struct decision *decision = &state->decision;
+
+	recall_remote(&decision->destination, &packet->destination, old, !state->ct.from);
+	recall_state(decision, packet, old);
+	state->info.identity[1] = decision->destination.identity;
+	state->info.is_reply = old->initiator != state->ct.from;
+	if (decision->proxy.home)
+		recall_move(&decision->proxy, packet, state->info.is_reply);
+}
+
+/* Return true if a flow's slot was reused for another flow while its entry was read. */
+static __always_inline bool was_reused(const struct pipeline *state, const struct ct_entry *old)
+{
+	cpu_barrier(); /* `old` is read before the lookup */
+	return lookup_flow(&state->packet, &state->ct.key) != old;
+}
+
 /* Mark the entry of a known flow as denied by `verdict`. */
 static __always_inline void mark_denied(struct ct_entry *entry, const struct event_info *info,
 					int verdict)
@@ -147,12 +168,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		return -DROP_CT_INVALID;
 	decision->proxy.is_upstream = packet->is_from_envoy;
 	if (old) {
-		recall_remote(&decision->destination, &packet->destination, old, !lookup->from);
-		recall_state(decision, packet, old);
-		state->info.identity[1] = decision->destination.identity;
-		state->info.is_reply = old->initiator != lookup->from;
-		if (decision->proxy.home)
-			recall_move(&decision->proxy, packet, state->info.is_reply);
+		recall_flow(state, old);
 	} else if (is_icmp_reply(packet)) {
 		return -DROP_CT_INVALID;
 	} else if (packet->protocol == IPPROTO_TCP && !is_syn(packet)) {
@@ -186,9 +202,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		set_quota_owner(entry, state->info.endpoint);
 	if (!old || old->state & CT_DENIED || !is_same_generation(old, entry))
 		state->event = EVENT_VERDICT;
-	if (old)
-		cpu_barrier(); /* `old` is read before the lookup that shows it was not reused */
-	if (old && lookup_flow(packet, &lookup->key) != old)
+	if (old && was_reused(state, old))
 		return -DROP_CT_REUSED;
 	decision->store = known ? ENTRY_REPLACE : ENTRY_INSERT;
 	if (verdict)
