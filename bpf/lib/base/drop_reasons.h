@@ -75,7 +75,7 @@ enum drop_reason {
 	DROP_NO_REMOTE_NODE = 252,   /* from or to a pod address with no known node */
 	DROP_UNKNOWN_NEXT_HOP = 253, /* the next hop is of a kind that the program cannot use */
 	DROP_UNKNOWN_DEVICE = 254,   /* routed to a device that the agent has not seen yet */
-	/* Reset, because the connection cannot follow a change of HTTP or TLS rules, or the node
-	 * has no Envoy. */
+	/* Reset, because the connection cannot follow a change of DNS, HTTP or TLS rules, or the
+	 * node has no Envoy. */
 	DROP_PROXY_RESET = 255,
 };

@@ -148,6 +148,13 @@ static __always_inline void mark_denied(struct ct_entry *entry, const struct eve
 	entry->last_seen = coarse_now();
 }
 
+/* Return true if a connection involves a proxy, which cannot take it over mid-stream. */
+static __always_inline bool needs_handshake(const struct proxy_decision *proxy,
+					    const struct packet *packet)
+{
+	return proxy->listener || proxy->is_broken || packet->is_from_envoy;
+}
+
 /* Evaluate a flow whose ends are located; returns 0 or a verdict. If the flow is allowed or was
  * known, its entry is built in `state->new_entry`, and `decision.store` says how to store it. */
 static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *state)
@@ -178,8 +185,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	}
 	decision->initiator = state->info.is_reply ? !lookup->from : lookup->from;
 	verdict = evaluate_flow(packet, decision, &state->info, &state->saved_info);
-	if (decision->state & CT_MIDWAY &&
-	    (decision->proxy.listener || decision->proxy.is_broken || packet->is_from_envoy))
+	if (decision->state & CT_MIDWAY && needs_handshake(&decision->proxy, packet))
 		return -DROP_PROXY_RESET;
 	if (verdict && !old)
 		return verdict;
