@@ -20,6 +20,7 @@
 
 #include "lib/base/barrier.h"
 #include "lib/base/clock.h"
+#include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/mark.h"
 #include "lib/base/packet.h"
@@ -137,6 +138,17 @@ static __always_inline bool was_reused(const struct pipeline *state, const struc
 	return lookup_flow(&state->packet, &state->ct.key) != old;
 }
 
+/* Return true if an end of a proxied connection that was active in the last 3 s has another
+ * identity. Policy may allow that identity in a moment, so a denial must not end the connection.
+ * Its entry stays stale, and forwards nothing. */
+__noinline bool may_be_relabelling(const struct pipeline *state, const struct ct_entry *old)
+{
+	return state && old && state->decision.proxy.home &&
+	       coarse_now() - old->last_seen < 3 * ticks_per_second &&
+	       (identity_of(old, state->ct.from) != state->decision.source.identity ||
+		identity_of(old, !state->ct.from) != state->decision.destination.identity);
+}
+
 /* Mark the entry of a known flow as denied by `verdict`. */
 static __always_inline void mark_denied(struct ct_entry *entry, const struct event_info *info,
 					int verdict)
@@ -187,7 +199,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 	verdict = evaluate_flow(packet, decision, &state->info, &state->saved_info);
 	if (decision->state & CT_MIDWAY && needs_handshake(&decision->proxy, packet))
 		return -DROP_PROXY_RESET;
-	if (verdict && !old)
+	if (verdict && (!old || may_be_relabelling(state, old)))
 		return verdict;
 	if (!verdict && involves_proxy(&decision->proxy) &&
 	    awaits_move(decision, packet, state->info.is_reply))

@@ -305,3 +305,19 @@ def test_a_client_of_envoy_is_reset_when_its_server_is_denied(scene, envoy):
     assert envoy.accept(scene.client, scene.server)
     scene.enforce(plain(DENY))
     assert [envoy.fate(scene.client, scene.server, flags) for flags in "AAS"] == ["reset", "reset", "dropped"]
+
+
+@pytest.mark.parametrize("egress", [True, False])
+def test_a_connection_resumes_when_policy_catches_up_with_the_new_identity_of_its_peer(scene, envoy, egress):
+    def allow(identity):
+        entries = envoy.entries(rule("/a"), egress=egress)
+        scene.enforce({replace(key, identity=identity): each for key, each in entries.items()})
+
+    ends = (scene.client, scene.server) if egress else (scene.server, scene.client)
+    allow(0)
+    assert envoy.accept(*ends)
+    allow(0x1000001)
+    scene.node.locate(scene.server.address, 0x1000002)
+    assert envoy.fate(*ends) == "dropped"
+    allow(0)
+    assert envoy.fate(*ends) == "envoy"
