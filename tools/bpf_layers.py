@@ -18,6 +18,7 @@ from tools.build import CLANG_FLAGS, ROOT, include_flags
 LAYERS: Final = (
     "maps",
     "lib/base",
+    "lib/envoy",
     "lib/lookup",
     "lib/parse",
     "lib/table",

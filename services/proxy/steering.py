@@ -27,7 +27,7 @@ from services.proxy.process import EnvoyProcess, listens_on
 _KEY: Final = struct.Struct("=II")  # struct listener_key
 _NUMBER: Final = struct.Struct("=I")
 _MAP: Final = "listeners"
-PRIVATE_MAPS: Final = frozenset({_MAP, "directions", "probes", "accepting"})
+PRIVATE_MAPS: Final = frozenset({_MAP, "directions", "probes", "accepting", "scratch"})
 
 
 class Steering:

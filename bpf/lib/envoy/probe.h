@@ -59,6 +59,21 @@ struct {
 	__type(value, __u64);
 } accepting SEC(".maps");
 
+/* Working memory that would not fit on the stack. */
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct probe);
+} scratch SEC(".maps");
+
+static __always_inline struct probe *scratch_probe(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&scratch, &zero);
+}
+
 __u32 probes_sent;
 
 /* Return an odd port. Each direction has its own, because an egress probe can be the SYN for which
@@ -110,10 +125,10 @@ static __noinline int send_probe(struct __sk_buff *ctx, struct segment *syn)
 	const __u32 *listener = bpf_map_lookup_elem(&cilia_handshakes, syn), *is_ingress;
 	__u32 marker = PROXY_PROBE_LISTENER, number;
 	struct ethhdr ethernet;
-	struct probe probe = {};
+	struct probe *probe = scratch_probe();
 	__be16 port;
 
-	if (!listener || bpf_skb_load_bytes(ctx, 0, &ethernet, sizeof(ethernet)))
+	if (!listener || !probe || bpf_skb_load_bytes(ctx, 0, &ethernet, sizeof(ethernet)))
 		return TC_ACT_OK;
 	number = *listener;
 	if (!bpf_map_lookup_elem(&directions, &number))
@@ -121,29 +136,29 @@ static __noinline int send_probe(struct __sk_buff *ctx, struct segment *syn)
 	is_ingress = bpf_map_lookup_elem(&directions, &number);
 	if (!is_ingress || !read_options(ctx, syn))
 		return TC_ACT_OK;
-	probe.is_ingress = *is_ingress;
-	if (probe.is_ingress ? ethernet.h_source[0] != PROXY_TO_POD_MAC : has_accepted_lately(syn))
+	probe->is_ingress = *is_ingress;
+	if (probe->is_ingress ? ethernet.h_source[0] != PROXY_TO_POD_MAC : has_accepted_lately(syn))
 		return TC_ACT_OK;
-	probe.syn = *syn;
-	probe.syn.tcp.checksum = 0;
-	probe.sequence = bpf_get_prandom_u32();
-	probe.sent_ns = bpf_ktime_get_ns();
-	port = next_probe_port(probe.is_ingress);
+	probe->syn = *syn;
+	probe->syn.tcp.checksum = 0;
+	probe->sequence = bpf_get_prandom_u32();
+	probe->sent_ns = bpf_ktime_get_ns();
+	port = next_probe_port(probe->is_ingress);
 	if (port == syn->tcp.source_port)
-		port = next_probe_port(probe.is_ingress);
+		port = next_probe_port(probe->is_ingress);
 	syn->tcp = (typeof(syn->tcp)){
 	    .source_port = port,
-	    .destination_port = probe.syn.tcp.destination_port,
-	    .sequence = probe.sequence,
+	    .destination_port = probe->syn.tcp.destination_port,
+	    .sequence = probe->sequence,
 	    .length = 6 << 4,
 	    .flags = SYN,
 	    .window = 0xffff,
 	    .options = {2, 4, 1220 >> 8, 1220 & 0xff}, /* firewalls drop a SYN without an MSS */
 	};
-	if (bpf_map_update_elem(&probes, syn, &probe, BPF_ANY) ||
-	    (probe.is_ingress && bpf_map_update_elem(&cilia_handshakes, syn, &marker, BPF_ANY)))
+	if (bpf_map_update_elem(&probes, syn, probe, BPF_ANY) ||
+	    (probe->is_ingress && bpf_map_update_elem(&cilia_handshakes, syn, &marker, BPF_ANY)))
 		return TC_ACT_OK;
-	return write_to_server(ctx, &ethernet, syn, probe.is_ingress)
+	return write_to_server(ctx, &ethernet, syn, probe->is_ingress)
 		   ? bpf_redirect(ctx->ifindex, 0)
 		   : TC_ACT_SHOT;
 }
@@ -157,37 +172,37 @@ static __noinline int finish_probe(struct __sk_buff *ctx, struct segment *sent, 
 	const struct probe *found = bpf_map_lookup_elem(&probes, sent);
 	struct ethhdr ethernet;
 	const __u32 *listener;
-	struct probe probe;
+	struct probe *probe = scratch_probe();
 
-	if (!found || bpf_skb_load_bytes(ctx, 0, &ethernet, sizeof(ethernet)))
+	if (!found || !probe || bpf_skb_load_bytes(ctx, 0, &ethernet, sizeof(ethernet)))
 		return TC_ACT_OK;
-	probe = *found;
-	if ((flags & (SYN | RST) && sent->tcp.sequence != probe.sequence) ||
+	*probe = *found;
+	if ((flags & (SYN | RST) && sent->tcp.sequence != probe->sequence) ||
 	    bpf_map_delete_elem(&probes, sent))
 		return TC_ACT_OK;
-	if (probe.is_ingress)
+	if (probe->is_ingress)
 		bpf_map_delete_elem(&cilia_handshakes, sent);
 	if (flags & RST) /* without a listener, the kernel refuses the SYN */
-		bpf_map_delete_elem(&cilia_handshakes, &probe.syn);
+		bpf_map_delete_elem(&cilia_handshakes, &probe->syn);
 	if (flags & SYN) {
-		if (!probe.is_ingress)
-			note_accepted(&probe);
+		if (!probe->is_ingress)
+			note_accepted(probe);
 		sent->tcp = (typeof(sent->tcp)){
 		    .source_port = sent->tcp.source_port,
 		    .destination_port = sent->tcp.destination_port,
-		    .sequence = bpf_htonl(bpf_ntohl(probe.sequence) + 1),
+		    .sequence = bpf_htonl(bpf_ntohl(probe->sequence) + 1),
 		    .length = 5 << 4,
 		    .flags = RST,
 		};
-		if (write_to_server(ctx, &ethernet, sent, probe.is_ingress))
+		if (write_to_server(ctx, &ethernet, sent, probe->is_ingress))
 			bpf_clone_redirect(ctx, ctx->ifindex, 0);
 		bpf_skb_store_bytes(ctx, 0, &ethernet, sizeof(ethernet), 0);
 	}
-	listener = bpf_map_lookup_elem(&cilia_handshakes, &probe.syn);
+	listener = bpf_map_lookup_elem(&cilia_handshakes, &probe->syn);
 	if (!(flags & RST) && (!listener || *listener == PROXY_PROBE_LISTENER))
 		return TC_ACT_SHOT; /* the entry was evicted, and the client's next SYN restores it
 				     */
-	return write_segment(ctx, &probe.syn) ? TC_ACT_OK : TC_ACT_SHOT;
+	return write_segment(ctx, &probe->syn) ? TC_ACT_OK : TC_ACT_SHOT;
 }
 
 /* Turn a server's segment into the SYN that it acknowledges. */

@@ -82,7 +82,7 @@ def test_a_flood_to_a_service_is_counted_and_hides_no_denial(cluster, policies, 
     assert total(cluster, "hubble_http_request_duration_seconds", le="+Inf", **labels) == 2000
 
 
-def test_a_denied_server_name_is_a_flow(policies, cilia, client, server):
+def test_a_denied_server_name_is_a_flow(policies, cilia, client, server, seen):
     policies.apply(policy("egress", serverNames=["good.test"]))
     with connect(client, server.ipv4) as connection, pytest.raises((ssl.SSLError, ConnectionError)):
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(connection.sock, server_hostname="bad.test")
