@@ -172,9 +172,8 @@ static __always_inline enum stage drop_and_reset(struct __sk_buff *ctx, struct p
 }
 
 /* Drop a packet of a denied flow. A local client of Envoy also gets a RST, because it would
- * otherwise hang after its server pod is deleted: Envoy does not pass on the close of an idle
- * upstream connection, and policy denies the deleted pod's address. For the same reason, it gets a
- * probe in place of Envoy's segments. */
+ * otherwise hang after its server pod is deleted: policy denies the deleted pod's address, and so
+ * Envoy's FIN. For the same reason, it gets a probe in place of Envoy's segments. */
 static __always_inline enum stage drop_denied(struct __sk_buff *ctx, struct pipeline *state,
 					      const struct ct_entry *entry)
 {

@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from threading import Lock
 
 import pytest
 
@@ -13,6 +14,8 @@ from tests.cluster.differential.programs import Program, curl, run
 
 pytestmark = pytest.mark.cluster
 WEED = CACHE / "seaweedfs-4.18/bin/weed"
+ONE_AT_A_TIME = Lock()
+"""All pairs share one SeaweedFS, which has timeouts of its own."""
 KEY, SECRET = "shop", "only-for-tests"
 SIGNED = ("--aws-sigv4", "aws:amz:us-east-1:s3", "-u", f"{KEY}:{SECRET}", "-Hx-amz-content-sha256: UNSIGNED-PAYLOAD")
 
@@ -48,10 +51,12 @@ def s3(site):
     socket = site.directory / "s3.sock"
     identity = {"name": KEY, "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin"]}
     (site.directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    # A new master waits 15 s before it adds a second volume, and uploads can fail meanwhile.
     script = f"""
+        export WEED_MASTER_VOLUME_GROWTH_COPY_1=1
         ip link set lo up && mount -t tmpfs tmpfs /tmp &&
         exec {WEED} server -dir=/tmp -ip=127.0.0.1 -master.telemetry=false -master.peers=none \
-            -master.volumeSizeLimitMB=256 -s3 -s3.config=s3.json -s3.localSocket={socket.name} 2>s3.log
+            -master.volumeSizeLimitMB=1024 -s3 -s3.config=s3.json -s3.localSocket={socket.name} 2>s3.log
     """
 
     def can_put(path, *body):
@@ -77,8 +82,9 @@ def test_s3cmd_uploads_in_parts_and_downloads(site):
             "use_https = False\nbucket_location = us-east-1\nmultipart_chunk_size_mb = 5\nguess_mime_type = False\n"
         )
         key = f"s3://bucket/{pair.name}/café + 100%.bin"
-        run("s3cmd", "-c", config, "put", site.directory / "download", key)
-        return run("s3cmd", "-c", config, "get", key, "-") == DOWNLOAD
+        with ONE_AT_A_TIME:
+            run("s3cmd", "-c", config, "put", site.directory / "download", key)
+            return run("s3cmd", "-c", config, "get", key, "-") == DOWNLOAD
 
     with site.through_envoy():
         site.compare(workload, True)

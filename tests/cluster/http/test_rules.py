@@ -65,8 +65,10 @@ def test_a_plain_allow_and_a_deny_rule_both_win(policies, client, server, seen, 
 def test_an_idle_client_of_a_deleted_pod_does_not_hang(cluster, policies, client, direction, node):
     server = cluster.pod(node, "shop", "web", {"app": "web"})
     policies.apply(policy(direction, PUBLIC))
-    with serving(server), connect(client, server.ipv4) as first, connect(client, server.ipv6) as second:
-        assert [first.status(), second.status()] == [200, 200]
+    with ExitStack() as stack:
+        with serving(server):
+            first, second = (stack.enter_context(connect(client, each)) for each in server.addresses)
+            assert [first.status(), second.status()] == [200, 200]
         cluster.pods.pop().delete()
         block_until(lambda: {status(client, each, "/admin", seconds=0.2) for each in server.addresses} == {"dropped"})
         for connection in (first, second):

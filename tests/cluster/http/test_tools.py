@@ -42,7 +42,6 @@ def random_request(random):
 def test_explanations_agree_with_real_requests_under_random_rules(cluster, policies, server, seen):
     outcomes = set()
     for seed in range(10):
-        # A former client has pooled connections, which the change of peers resets.
         client = cluster.pod("node1", "shop", f"client{seed}", {"app": "client"})
         random, ends = Random(seed), (PeerSelector(client.name), PeerSelector(server.name))
         text = "".join(random_policy(random, direction, name) for direction in ("egress", "ingress") for name in "ab")
@@ -52,7 +51,8 @@ def test_explanations_agree_with_real_requests_under_random_rules(cluster, polic
         for request, explained in zip(requests, answers, strict=True):
             headers = dict(request.headers, Host=request.host)
             found = status(client, random.choice(server.addresses), request.path, request.method, headers=headers)
-            expected = 200 if explained.allowed else 307 if explained.egress.because == "refused" else 403
+            deciding = explained.ingress if explained.egress.allowed else explained.egress
+            expected = 200 if explained.allowed else 307 if deciding.because == "refused" else 403
             assert found == expected, (request, text)
             outcomes.add((explained.egress.allowed, explained.ingress.allowed))
     assert len(outcomes) == 4
