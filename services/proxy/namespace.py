@@ -25,7 +25,7 @@ _TO_POD_MAC: Final = bytes([ProxyLink.TO_POD_MAC]) + defaults.GATEWAY_MAC[1:]
 _SYSCTLS: Final = {
     # Envoy connects from the client's address, so it must avoid the client's ephemeral ports.
     # Linux prefers the parity of the first port, so a pod with a wider range takes even ports.
-    "ip_local_port_range": "1025\t30000",
+    "ip_local_port_range": "1025\t29999",
     "tcp_notsent_lowat": "131072",  # otherwise each paused reader leaves 4 MB in the kernel
     "tcp_tw_reuse": "1",
     "conf/all/rp_filter": "0",

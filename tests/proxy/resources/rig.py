@@ -39,7 +39,7 @@ class Rig(ExitStack):
         self.run(self.proxy, "sysctl", "net.ipv6.conf.default.accept_dad=0")  # NDP needs a link-local address
         self._link(1, self.client)
         self._link(2, self.server)
-        self.run(self.proxy, "sysctl", "net.ipv4.ip_local_port_range=10000 29999", "net.ipv4.tcp_tw_reuse=1")
+        self.run(self.proxy, "sysctl", "net.ipv4.ip_local_port_range=40000 59999", "net.ipv4.tcp_tw_reuse=1")
         self.xds = Xds(self.directory / "xds")
         self.callback(self.xds.stop)
         config = bootstrap(node_id="test", xds_socket=self.directory / "xds", admin_socket=self.directory / "admin")
