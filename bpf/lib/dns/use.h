@@ -70,6 +70,8 @@ __noinline int keep_name(const struct dns_context *dns, __u32 expires, __u32 is_
 		return 0;
 	if (is_by_rule && !name->has_flows)
 		name->has_flows = true;
+	if ((__s64)(dns->now_ns - name->used_ns) > (__s64)NS_PER_SECOND)
+		name->used_ns = dns->now_ns;
 	use = dns->pod.is_trusted ? place_of_use(dns) : find_use(dns, dns->name_id);
 	if (!use)
 		return 0;
@@ -78,10 +80,8 @@ __noinline int keep_name(const struct dns_context *dns, __u32 expires, __u32 is_
 	if (use->since > expires)
 		use->since = expires;
 	memory_barrier();
-	if (use->until != end_of_grace(dns)) {
+	if (use->until != end_of_grace(dns))
 		use->until = end_of_grace(dns);
-		name->used_ns = dns->now_ns;
-	}
 	memory_barrier();
 	if (dns->pod.is_trusted && use->name != dns->name_id)
 		use->name = dns->name_id;
