@@ -28,8 +28,9 @@ async def revoke_streams(process: EnvoyProcess, configuration: Configuration, st
     closing = {number for number, each in checked.items() if each.has_lost_authority(withdrawn[number])}
     try:
         are_only_http = all(each.is_only_http for each in checked.values())
-        has_connections = any(listener_of(each) in checked for each in process.tcp_sockets())
-        found = await streams.read(checked.keys(), are_only_http=are_only_http) if has_connections else set()
+        # Envoy counts its open requests, which is cheaper than a scan of a busy Envoy's sockets.
+        may_be_used = are_only_http or any(listener_of(each) in checked for each in process.tcp_sockets())
+        found = await streams.read(checked.keys(), are_only_http=are_only_http) if may_be_used else set()
     except ConnectionRefusedError:
         found, closing = set(), set(checked)
     forbidden = [each.sockets for each in found if not configuration.allows(each)]

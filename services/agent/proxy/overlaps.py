@@ -42,17 +42,23 @@ def find_twins(entries: Mapping[PolicyKey, PolicyEntry]) -> dict[PolicyKey, Twin
 
 
 def hash_steering(entries: Mapping[PolicyKey, PolicyEntry]) -> int:
-    """Hash the parts of a subject's policy that decide which peers reach which listener."""
+    """Hash the parts of a subject's policy that decide which peers reach which listener.
+
+    A peer set counts by these parts, because its number also depends on its HTTP rules.
+    """
     ports = {replace(key, identity=Identity(0)) for key, entry in entries.items() if entry.layer7}
-    directions, parts = {key.egress for key in ports}, set[object]()
+    directions, by_peer = {key.egress for key in ports}, dict[tuple[bool, int], set[object]]()
+    members = {key: entry for key, entry in entries.items() if entry.peer_set and key.egress in directions}
     for key, entry in entries.items():
-        if entry.layer7:
-            parts.add((key, entry.deny, entry.audit, frozenset(map(shape_of, entry.layer7.rules))))
-        elif key.egress in directions and (
-            entry.peer_set or key.identity == SHARED_SET or any(_overlap(key, each) for each in ports)
-        ):
-            parts.add((key, entry))
-    return hash(frozenset(parts))
+        if key.egress not in directions or entry.peer_set:
+            continue
+        if entry.layer7 or key.identity == SHARED_SET or any(_overlap(key, each) for each in ports):
+            part = (entry.deny, entry.audit, frozenset(map(shape_of, entry.layer7.rules))) if entry.layer7 else entry
+            by_peer.setdefault((key.egress, key.identity), set()).add((replace(key, identity=Identity(0)), part))
+    numbers = {(key.egress, entry.peer_set) for key, entry in members.items()}
+    sets = {each: frozenset(by_peer.pop(each, ())) for each in numbers}
+    of_members = ((key, entry.precedence, sets[key.egress, entry.peer_set]) for key, entry in members.items())
+    return hash((frozenset(of_members), frozenset((peer, frozenset(parts)) for peer, parts in by_peer.items())))
 
 
 def _overlap(one: PolicyKey, other: PolicyKey) -> bool:

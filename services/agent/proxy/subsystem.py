@@ -147,7 +147,7 @@ class ProxySubsystem(Subsystem):
     async def close_connections(self, addresses: Iterable[str]) -> None:
         """Close Envoy's connections for a pod, while its packets can still leave the node.
 
-        Envoy does not pass on the close of an idle server, so the clients would otherwise hang.
+        Otherwise the clients would hang if the server has not closed, or if Envoy is slow.
         """
         if not self._process.written or self._failing_since is not None:
             return

@@ -11,6 +11,7 @@ from services.agent.config import Config
 from services.agent.proxy import subsystem
 from services.agent.proxy.listener_ids import without_version
 from services.agent.proxy.listeners import LINGER_SECONDS, ListenerTable
+from services.agent.proxy.overlaps import hash_steering
 
 WEB, PEERS, PATHS = 1000, (300, 301), "abc"
 
@@ -173,3 +174,16 @@ async def test_listeners_without_rules_do_not_wait_for_a_dead_cilia_proxy(monkey
     node.is_frozen = True
     await node.apply({})
     assert not node.written.listeners
+
+
+def test_a_renumbered_peer_set_needs_another_version_only_if_its_members_or_verdicts_change():
+    def in_set(number, paths, members=(300,)):
+        (entry,) = http(paths).values()
+        membership = {PolicyKey(False, each, 0, 0, 0): PolicyEntry(False, 0, peer_set=number) for each in members}
+        return membership | {PolicyKey(False, number, PROXY_PROTOCOL, 80, 16): entry}
+
+    before = hash_steering(in_set(9000, "a"))
+    assert hash_steering(in_set(9001, "ab")) == before
+    assert hash_steering(in_set(9001, "ab", PEERS)) != before
+    assert hash_steering(in_set(9001, "ab") | plain(9001)) != before
+    assert hash_steering(in_set(9001, "ab") | plain(301, deny=True)) != before
