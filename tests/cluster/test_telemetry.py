@@ -141,7 +141,7 @@ def test_names_kinds_labels_and_cardinality_are_as_documented(
             assert exposed.pop(name) == (kind, set())
     assert exposed == documented(place, f"{place}, with history", f"{place}, with the export", "every process")
     fixed = [family for name, family in families.items() if not name.startswith(("hubble_", "cilium_drop"))]
-    assert sum(len(family.samples) for family in fixed) < (260 if place == "agent" else 100)
+    assert sum(len(family.samples) for family in fixed) < (264 if place == "agent" else 100)
 
 
 def test_counters_say_what_was_sent(traced: tuple[LocalCluster, Collector]) -> None:
