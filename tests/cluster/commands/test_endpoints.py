@@ -42,7 +42,8 @@ def test_every_map_is_counted_and_its_numbers_have_names(cilia: Shell, web: Pod,
     assert pings(db, web.ipv4)
     maps = {each["name"]: each["entries"] for each in cilia("map list --node node2 -o json").json}
     counted = {name for name, entries in maps.items() if entries >= 0}
-    assert maps.keys() - counted == {"cilia_dns_events", "cilia_events", "cilia_ct4_index", "cilia_ct6_index"}
+    rings = {"cilia_dns_events", "cilia_events", "cilia_move_events"}
+    assert maps.keys() - counted == rings | {"cilia_ct4_index", "cilia_ct6_index"}
     for name in counted:
         cilia(f"map get --node node2 {name} -o json")
     cilia.until("map get --node node2 policy", f"{web.endpoint.identity} (shop", "TCP", "ingress", "shop/db")
