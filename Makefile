@@ -113,7 +113,7 @@ check: setup ## check style, types, layers, generated files, compatibility and v
 	$(PYTHON) -m tools.suites --check
 	$(PYTHON) -m tools.interface
 
-bench: setup ## run the benchmarks, in over an hour, and generate docs/performance.md from the results
+bench: setup ## run the benchmarks, in over an hour, and generate docs/performance/results.md from the results
 	tools/bootstrap bgp browser dns http
 	@$(PYTHON) -m bench.performance.record
 	@$(PYTHON) -m bench.performance.pages

@@ -1,4 +1,4 @@
-# A cluster of three nodes on one machine; docs/docker.md shows how to run containers on it.
+# A cluster of three nodes on one machine; docs/getting-started/docker.md shows how to run containers on it.
 name: cilia
 
 x-container: &container
@@ -26,10 +26,10 @@ x-service: &service
     CILIA_ETCD_MAX_TXN_OPS: 10000
     CILIA_ETCD_MAX_REQUEST_BYTES: 10485760
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
-    CILIA_ENCRYPTION:  # from your environment: off, pods or nodes (docs/encryption.md)
+    CILIA_ENCRYPTION:  # from your environment: off, pods or nodes (docs/guides/encryption.md)
     CILIA_NAMES_ENABLED: "true"
     CILIA_NAMES_UPSTREAMS:  # from your environment; by default, the machine's DNS servers
-    CILIA_HUBBLE_EXPORT_FILE_PATH:  # from your environment, like the next three (docs/export.md)
+    CILIA_HUBBLE_EXPORT_FILE_PATH:  # from your environment, like the next three (docs/guides/export.md)
     CILIA_HUBBLE_EXPORT_ALLOWLIST:
     CILIA_HUBBLE_EXPORT_DENYLIST:
     CILIA_HUBBLE_EXPORT_FIELDMASK:
@@ -56,14 +56,14 @@ x-agent: &agent
   <<: *service
   command: bash -c 'exec cilia-agent --ipv4 "$$(hostname -i)"'
   user: root
-  cap_add: [BPF, DAC_OVERRIDE, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, PERFMON, SYS_ADMIN]  # see docs/security.md
+  cap_add: [BPF, DAC_OVERRIDE, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, PERFMON, SYS_ADMIN]  # see docs/operations/security.md
   security_opt: [no-new-privileges, apparmor=unconfined, systempaths=unconfined]
   tmpfs: /run
   # After a restart, Docker may fail to start this container because the node's container is not
   # running yet. The network driver then starts the containers that have this label.
   labels: &on-node [io.cilia.shares-node-network]
 
-# A node's resolver and its proxy for DNS over TCP, which keep running without the agent (docs/services/names.md).
+# A node's resolver and its proxy for DNS over TCP, which keep running without the agent (docs/guides/names.md).
 x-dns: &dns
   <<: *container
   image: cilia
@@ -149,7 +149,7 @@ services:
       - {<<: *tls, volume: {subpath: admin.compose}}
     healthcheck: &status {test: [CMD, cilia, status], interval: 60s, start_period: 60s, start_interval: 3s}
 
-  # The network driver `cilia`, and the published ports of all connected containers (docs/docker.md).
+  # The network driver `cilia`, and the published ports of all connected containers (docs/getting-started/docker.md).
   driver:
     <<: *service
     command: cilia docker serve --nodes node1,node2,node3
@@ -177,7 +177,7 @@ services:
   loadbalancer: {<<: *replicas, command: cilia-loadbalancer, volumes: [{<<: *tls, volume: {subpath: loadbalancer}}]}
   recorder: {<<: *replicas, command: cilia-recorder, volumes: [{<<: *tls, volume: {subpath: recorder}}]}
   # The web page needs the token in /hubble/token, and Hubble's API needs a client certificate
-  # (docs/hubble.md).
+  # (docs/guides/hubble.md).
   hubble:
     <<: *service
     command: >-
@@ -212,7 +212,7 @@ services:
   proxy2: {<<: *proxy, network_mode: "service:node2", volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia"]}
   proxy3: {<<: *proxy, network_mode: "service:node3", volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia"]}
 
-  # The profile `bgp`: a BGP speaker on each node (docs/services/bgp.md).
+  # The profile `bgp`: a BGP speaker on each node (docs/guides/bgp.md).
   bgp1:
     <<: &speaker
       <<: *container
@@ -244,7 +244,7 @@ services:
     labels: {cilia.node: node2, cilia.dns: cilia, cilia.namespace: shop, cilia.label.app: catalog, cilia.label.tier: backend}
 
   # The profile `mesh`: a second cluster, west, which has one node and is connected to the first
-  # (docs/mesh/operation.md).
+  # (docs/guides/mesh-setup.md).
   mesh:
     <<: *replicas
     profiles: [mesh]

@@ -1,6 +1,6 @@
 """Measures how long ``cilia`` commands take, from process start to exit.
 
-The cluster is that of docs/getting-started.md: three nodes, TLS and the policies of examples/shop.
+The cluster is that of the manual's quick start: three nodes, TLS and the policies of examples/shop.
 It has 12 real pods at first, and then 1,000. Each round also times an empty Python program. For
 comparison, the benchmark times importing the CLI libraries that are installed
 (``pip install click typer``).

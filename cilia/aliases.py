@@ -1,4 +1,4 @@
-"""Keeps the Python import paths of earlier releases working (docs/compatibility.md).
+"""Keeps the Python import paths of earlier releases working (docs/reference/compatibility.md).
 
 :data:`MODULES` lists moved modules, and :data:`ALIASES` lists moved or renamed names. Importing
 ``cilia`` installs import hooks for both tables, so the modules need no code of their own. Type

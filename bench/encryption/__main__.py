@@ -1,4 +1,4 @@
-"""Measures the cost of WireGuard encryption. See docs/performance.md for the method.
+"""Measures the cost of WireGuard encryption. See docs/performance/results.md for the method.
 
 ``python -m bench.encryption [PART...] [--quick] [--json]``
 """

@@ -1,7 +1,7 @@
 """Measures the kubernetes component's latency and memory, and its load on the API server.
 
-Run ``python -m bench.kubernetes [PART ...] [--quick] [--json]``. docs/performance.md describes the
-figures.
+Run ``python -m bench.kubernetes [PART ...] [--quick] [--json]``. docs/performance/results.md
+describes the figures.
 """
 
 import sys

@@ -1,6 +1,6 @@
 """Benchmarks a cluster mesh: propagation delay, load on components and agents, and the data path.
 
-Run ``python -m bench.mesh [PART ...] [--quick] [--json]``. docs/mesh/measurements.md describes the
+Run ``python -m bench.mesh [PART ...] [--quick] [--json]``. docs/performance/mesh.md describes the
 figures.
 """
 

@@ -1,1 +1,1 @@
-"""Records one run of the benchmarks, and generates docs/performance.md from it."""
+"""Records one run of the benchmarks, and generates docs/performance/results.md from it."""

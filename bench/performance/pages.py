@@ -1,4 +1,4 @@
-"""Generates docs/performance.md, its chart and the README's figures from the recorded results.
+"""Generates docs/performance/results.md, its chart and the README's figures from recorded results.
 
 Run ``python -m bench.performance.pages``. In a template, ``{BENCHMARK:FIGURE}`` stands for a
 figure's median and unit. ``{BENCHMARK:FIGURE range}`` adds its lowest and highest sample.
@@ -81,8 +81,8 @@ def render() -> dict[Path, str]:
         fill((_TEMPLATES / name).read_text(), results).format_map(facts) for name in ("performance.md", "readme.md")
     )
     return {
-        ROOT / "docs/performance.md": page,
-        ROOT / "docs/datapath.svg": draw(results["datapath"], runs[0].machine),
+        ROOT / "docs/performance/results.md": page,
+        ROOT / "docs/performance/datapath.svg": draw(results["datapath"], runs[0].machine),
         ROOT / "README.md": _README_SECTION.sub(lambda _: section, (ROOT / "README.md").read_text()),
     }
 

@@ -1,6 +1,6 @@
 """Compares Cilia's Service load balancing with kube-proxy's nftables and iptables rules.
 
-Run ``python -m bench.services [PART ...] [--quick] [--json]``. docs/services/measurements.md
+Run ``python -m bench.services [PART ...] [--quick] [--json]``. docs/performance/services.md
 describes the figures.
 """
 

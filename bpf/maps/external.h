@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* External flows: flows of clients that reach a service through an uplink
- * (docs/services/external.md).
+ * (docs/guides/external.md).
  *
  * Each flow is stored under a number, and two keys lead to that number. In both keys, `remote` is
  * the end beyond the uplink:

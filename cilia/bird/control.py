@@ -53,7 +53,7 @@ async def run_command(directory: Path, command: str, seconds: float = ANSWER_SEC
                 return await _read_reply(reader)
     except OSError as error:
         is_absent = isinstance(error, FileNotFoundError | ConnectionRefusedError)
-        reason = "it is not running; see docs/services/bgp.md" if is_absent else str(error) or "it does not respond"
+        reason = "it is not running; see docs/guides/bgp.md" if is_absent else str(error) or "it does not respond"
         raise Unavailable("the BGP speaker", reason) from error
 
 

@@ -26,7 +26,7 @@ async def call_mesh(session: Session, call: str, message: Message, reply: type[R
         try:
             return await session.request("mesh", call, message, reply, timeout=ANSWER_SECONDS)
         except NoResponders:
-            reason = "no replica is running, or none is the leader; see docs/mesh/operation.md to start it"
+            reason = "no replica is running, or none is the leader; see docs/guides/mesh-setup.md to start it"
         except Unavailable as error:
             reason = error.reason
         except Refused as refused:

@@ -191,7 +191,7 @@ def add_allow_unenforced(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--allow-unenforced",
         action="store_true",
-        help="accept policy fields that Cilia does not enforce yet (docs/policy.md)",
+        help="accept policy fields that Cilia does not enforce yet (docs/guides/policy.md)",
     )
 
 

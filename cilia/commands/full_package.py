@@ -16,7 +16,7 @@ class NeedsFullPackage(Failure):
     def __init__(self, command: str) -> None:
         super().__init__(
             f"'cilia {command}' needs the full package for Linux; only the client package cilia-cli is installed "
-            "(see docs/packages.md)"
+            "(see docs/getting-started/packages.md)"
         )
 
 

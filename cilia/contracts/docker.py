@@ -1,4 +1,4 @@
-"""The part of the agent's API that the Docker network driver uses (docs/docker.md).
+"""The part of the agent's API that the Docker network driver uses (docs/getting-started/docker.md).
 
 =====================  =========================  =========================
 call                   arguments                  response

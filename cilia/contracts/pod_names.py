@@ -1,4 +1,4 @@
-"""The DNS names of pods outside Kubernetes (docs/services/names.md).
+"""The DNS names of pods outside Kubernetes (docs/guides/names.md).
 
 Only nodes with ``names.enabled`` publish such names, and only they receive the names of other
 nodes' pods.

@@ -1,4 +1,4 @@
-"""Fills Hubble's GetFlowsResponse from an event; docs/flow-fields.md lists the fields."""
+"""Fills Hubble's GetFlowsResponse from an event; docs/reference/flow-fields.md lists the fields."""
 
 import zlib
 from binascii import hexlify

@@ -1,4 +1,4 @@
-# Overrides compose.yaml to run the control plane in one container (docs/sizing.md).
+# Overrides compose.yaml to run the control plane in one container (docs/operations/sizing.md).
 services:
   control-plane:
     extends: {file: compose.yaml, service: ipam}

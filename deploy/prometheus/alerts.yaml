@@ -1,4 +1,4 @@
-# Alerting rules for one cluster. docs/operations.md explains how to respond to them.
+# Alerting rules for one cluster. docs/operations/running.md explains how to respond to them.
 groups:
   - name: cilia-control-plane
     rules:

@@ -1,4 +1,4 @@
-# Recording rules for the metric names of release 12a859c (docs/compatibility.md).
+# Recording rules for the metric names of release 12a859c (docs/reference/compatibility.md).
 groups:
   - name: cilia-old-names
     rules:

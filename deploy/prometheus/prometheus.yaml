@@ -13,5 +13,5 @@ scrape_configs:
   - {job_name: cilia-operator, static_configs: [targets: ["hub:9104"]]}
   - {job_name: cilia-loadbalancer, static_configs: [targets: ["hub:9105"]]}
   - {job_name: cilia-hubble, static_configs: [targets: ["hub:9966"]]}
-  # With cilia-control-plane, this job can replace those of its components (docs/sizing.md).
+  # With cilia-control-plane, this job can replace those of its components (docs/operations/sizing.md).
   # - {job_name: cilia-control-plane, static_configs: [targets: ["hub:9090"]]}

@@ -36,7 +36,7 @@ table inet ufw {
         ct state established,related accept
         ct state invalid drop
         meta l4proto { icmp, ipv6-icmp } accept
-        udp dport 8472 accept comment "docs/hosts.md says to open this port"
+        udp dport 8472 accept comment "docs/guides/hosts.md says to open this port"
         tcp dport 4240 accept comment "and this one"
     }
     chain forward {

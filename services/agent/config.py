@@ -60,7 +60,7 @@ class RoutingMode(StrEnum):
 
 
 class NativeFallback(StrEnum):
-    """How native routing reaches the pods of nodes outside this node's subnet (docs/hosts.md)."""
+    """How native routing reaches the pods of nodes in other subnets (docs/guides/hosts.md)."""
 
     NONE = "none"
     """All nodes must share a link."""
@@ -80,7 +80,7 @@ class Dispatch(StrEnum):
 
 
 class HostRouting(StrEnum):
-    """Path of the flows between pods and the host's uplinks (docs/hosts.md)."""
+    """Path of the flows between pods and the host's uplinks (docs/guides/hosts.md)."""
 
     AUTO = "auto"
     """Like ``bpf``, except for flows that IPsec policies or the host's own NAT may apply to."""
@@ -239,9 +239,9 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
     ``flow_metrics.source_context``.
     """
     options: tuple[str, ...] = ()
-    """Options of single metrics (docs/metrics.md). The choices are ``dns:query``, ``flow:l7``,
-    ``http:v1``, ``policy:match``, ``flows-to-world:any-drop``, ``flows-to-world:port`` and
-    ``flows-to-world:syn-only``.
+    """Options of single metrics (docs/reference/monitoring.md). The choices are ``dns:query``,
+    ``flow:l7``, ``http:v1``, ``policy:match``, ``flows-to-world:any-drop``, ``flows-to-world:port``
+    and ``flows-to-world:syn-only``.
     """
     most_series: int = 2048
     """Maximum number of series with context labels, 0 to 16,384. Series that also have a port, a
@@ -265,7 +265,7 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
 
 
 class HubbleExportConfig(Struct, frozen=True, kw_only=True):
-    """Export of the node's flows to a rotating file in Hubble's JSON format (docs/export.md)."""
+    """Export of flows to a rotating file in Hubble's JSON format (docs/guides/export.md)."""
 
     file_path: str = ""
     """File to which the agent appends flow events, or ``stdout``. A relative path starts in
@@ -396,7 +396,7 @@ class DnsConfig(Struct, frozen=True, kw_only=True):
 
 
 class NamesConfig(Struct, frozen=True, kw_only=True):
-    """The node's resolver for the names of Services and containers (docs/services/names.md)."""
+    """The node's resolver for the names of Services and containers (docs/guides/names.md)."""
 
     enabled: bool = False
     """Run the resolver at the pods' gateway address, and give it to new containers. It cannot be

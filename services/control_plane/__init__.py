@@ -1,1 +1,1 @@
-"""Runs the control-plane components in one process, for small clusters (docs/sizing.md)."""
+"""Runs the control plane in one process, for small clusters (docs/operations/sizing.md)."""

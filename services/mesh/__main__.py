@@ -1,4 +1,4 @@
-"""The mesh component: exports this cluster's state and imports that of others (docs/mesh.md).
+"""Exports this cluster's state to a mesh and imports that of other clusters (docs/guides/mesh.md).
 
 It publishes the tables ``clusters`` and ``remote-nodes`` on NATS. All state is in etcd, so any
 number of replicas can run, and each can be killed at any time.

@@ -17,8 +17,8 @@ from tools.tree import ROOT
 
 pytestmark = pytest.mark.cluster
 
-GUIDE = (ROOT / "docs" / "getting-started.md").read_text()
-PAGE = (ROOT / "docs" / "integration.md").read_text()
+GUIDE = (ROOT / "docs/getting-started/quickstart.md").read_text()
+PAGE = (ROOT / "docs/reference/integration.md").read_text()
 APART = "timeout --signal=KILL 280 unshare --mount --pid --fork --mount-proc --kill-child bash -eo pipefail -c"
 FRESH = "mount -t tmpfs run /run; mount -t bpf bpf /sys/fs/bpf"
 

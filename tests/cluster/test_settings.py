@@ -77,7 +77,7 @@ async def test_every_replica_of_a_service_is_shown_and_changed(cluster: LocalClu
 
 
 def test_every_command_of_the_page_works(cluster: LocalCluster) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "settings.md").read_text().partition("## Viewing")[2]
+    page = (Path(__file__).parents[2] / "docs/reference/configuration.md").read_text().partition("## Viewing")[2]
     commands = [line.partition("#")[0].split() for line in page.split("```")[1].splitlines() if line]
     assert len(commands) > 5
     for command in commands:

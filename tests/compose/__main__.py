@@ -30,19 +30,27 @@ SERVICES: Final = {"hubble", "identity", "ipam", "loadbalancer", "operator", "po
 RESTARTS: Final = (("etcd",), ("nats",), ("node1", "node2", "node3"), ("frontend", "catalog"))
 """Containers that are restarted together; the others are replaced by other steps."""
 GUIDE_COMMANDS: Final = (
-    (ROOT / "docs/getting-started.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
+    (ROOT / "docs/getting-started/quickstart.md")
+    .read_text()
+    .partition("## With Docker")[2]
+    .split("```")[1]
+    .splitlines()[1:]
 )
 """Commands by which users start a cluster, use it and remove it."""
 PKI_COMMANDS: Final = [
-    line for line in (ROOT / "docs/security.md").read_text().splitlines() if line.startswith("docker compose run")
+    line
+    for line in (ROOT / "docs/operations/security.md").read_text().splitlines()
+    if line.startswith("docker compose run")
 ]
 """Commands that renew all certificates, revoke a node's, and let it in again."""
 MESH_COMMANDS: Final = (
-    (ROOT / "docs/mesh/operation.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
+    (ROOT / "docs/guides/mesh-setup.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
 )
 STRANGER: Final = Path(__file__).with_name("stranger.py").read_text()
 ARCHIVE: Final = next(
-    line for line in (ROOT / "docs/operations.md").read_text().splitlines() if line.startswith("docker compose exec -T")
+    line
+    for line in (ROOT / "docs/operations/running.md").read_text().splitlines()
+    if line.startswith("docker compose exec -T")
 )
 PING: Final = Path(__file__).with_name("ping.yaml").read_text()
 NEW_RELEASE: Final = "FROM cilia\nLABEL release=next\n"
@@ -105,7 +113,7 @@ def observe(cluster: ComposeCluster) -> None:
 
 
 def confine(cluster: ComposeCluster) -> None:
-    """each container may do what docs/security.md says, and nothing else"""
+    """each container may do what docs/operations/security.md says, and nothing else"""
     assert actual(cluster) == documented()
 
 

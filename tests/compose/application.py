@@ -1,10 +1,12 @@
-"""Steps that run examples/compose on the network driver, as docs/docker.md describes."""
+"""Steps that run examples/compose on the network driver (docs/getting-started/docker.md)."""
 
 from laboratory.wait import block_until
 from tests.compose.cluster import COMPOSE
 from tools.tree import ROOT
 
-*EXAMPLE, REMOVE = (ROOT / "docs/docker.md").read_text().partition("## Example")[2].split("```")[1].splitlines()[1:]
+*EXAMPLE, REMOVE = (
+    (ROOT / "docs/getting-started/docker.md").read_text().partition("## Example")[2].split("```")[1].splitlines()[1:]
+)
 APPLICATION = "docker compose -f examples/compose/compose.yaml"
 RUN = "docker run --rm --init --network blog_default"
 NETWORK = "docker network create -d cilia"

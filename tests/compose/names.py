@@ -1,10 +1,10 @@
-"""Steps that use the node's resolver, as docs/services/names.md describes."""
+"""Steps that use the node's resolver, as docs/guides/names.md describes."""
 
 from laboratory.wait import block_until
 from tests.compose.application import NETWORK, RUN, shell, status, succeeds
 from tools.tree import ROOT
 
-POLICY = (ROOT / "docs/services/names.md").read_text().partition("```yaml\n")[2].partition("```")[0]
+POLICY = (ROOT / "docs/guides/names.md").read_text().partition("```yaml\n")[2].partition("```")[0]
 SERVICE = """
 apiVersion: v1
 kind: Service

@@ -1,5 +1,5 @@
-"""Reads the Compose containers' privileges from docs/security.md and from the kernel, for
-comparison.
+"""Reads the Compose containers' privileges from docs/operations/security.md and from the kernel,
+for comparison.
 """
 
 import re
@@ -42,8 +42,8 @@ class Privileges(NamedTuple):
 
 
 def documented() -> dict[str, Privileges]:
-    """Return what the table in docs/security.md says of each container."""
-    table = (ROOT / "docs/security.md").read_text().partition(HEADING)[2].partition("\n#")[0]
+    """Return what the table in docs/operations/security.md says of each container."""
+    table = (ROOT / "docs/operations/security.md").read_text().partition(HEADING)[2].partition("\n#")[0]
     found = {}
     for row in re.findall(r"^\| (`.*) \|$", table, re.MULTILINE):
         services, user, capabilities = row.split(" | ")[:3]

@@ -45,5 +45,5 @@ class Environment:
         return done.stdout
 
     def install_nats(self) -> None:
-        """Add nats-server as docs/packages.md describes."""
+        """Add nats-server as docs/getting-started/packages.md describes."""
         subprocess.run((ROOT / "tools/fetch-nats", self.prefix / "bin"), check=True, stdout=subprocess.DEVNULL)

@@ -1,4 +1,4 @@
-"""The six machines of docs/systemd.md, with the wheel in /opt/cilia and nothing else prepared."""
+"""The machines of docs/getting-started/systemd.md, prepared with only the wheel in /opt/cilia."""
 
 import os
 import re
@@ -64,7 +64,7 @@ def install(directory):
     """Run the page's first block once for all machines, where pip can reach its index."""
     shutil.copy(build_packages(directory / "dist").wheel, directory)
     (directory / "opt").mkdir()
-    script = f"umask 022; mount --bind {directory}/opt /opt\n{blocks('systemd.md')[0][1]}"
+    script = f"umask 022; mount --bind {directory}/opt /opt\n{blocks('getting-started/systemd.md')[0][1]}"
     command = ("unshare", "--mount", "bash", "-ec", script)
     subprocess.run(command, cwd=directory, env=os.environ | {"PATH": PATH}, check=True)
     return directory / "opt/cilia"

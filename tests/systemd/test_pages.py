@@ -1,4 +1,4 @@
-"""docs/systemd.md and docs/operations.md work as printed. Each test builds on those before it."""
+"""The manual's steps for systemd work as printed. Each test builds on those before it."""
 
 import re
 import time
@@ -10,7 +10,7 @@ from tests.systemd.conftest import blocks
 pytestmark = pytest.mark.timeout(1200)
 
 HEALTHY = "cilia status --wait --timeout 2m"
-SEND = [step for step in blocks("systemd.md") if step[1].startswith("send()")]
+SEND = [step for step in blocks("getting-started/systemd.md") if step[1].startswith("send()")]
 POLICY = """cilia apply --wait --timeout 10s -f - <<END
 {apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: %s},
  spec: {endpointSelector: {}, ingress: [{fromEndpoints: [{}]}]}}
@@ -25,7 +25,7 @@ def create_pod(site, node, name):
 
 
 def test_the_installation_ends_with_a_healthy_cluster(site):
-    site.follow(blocks("systemd.md")[1:])
+    site.follow(blocks("getting-started/systemd.md")[1:])
     status = site.run("admin", HEALTHY)
     assert "2 of 2 ready" in status
     assert "3 of 3 members" in status
@@ -84,7 +84,7 @@ def test_the_members_authorities_can_be_replaced(site):
 
 
 def test_the_control_plane_switches_to_one_process_and_back(site):
-    merge, add_hubble, separate, separate_hubble = (step for step in blocks("sizing.md") if "cp1" in step[0])
+    merge, add_hubble, separate, separate_hubble = (step for step in blocks("operations/sizing.md") if "cp1" in step[0])
     site.follow([merge, add_hubble])
     assert site.run("admin", HEALTHY).count("3 of 3 replicas") == 6
     assert not site.run("cp1", "systemctl list-units --state=running --no-legend 'cilia@*'")
@@ -96,7 +96,7 @@ def test_the_control_plane_switches_to_one_process_and_back(site):
 
 def test_upgrade_backup_restore_and_removal_work(site):
     site.run("admin", POLICY % "saved")
-    for step in blocks("operations.md"):
+    for step in blocks("operations/running.md"):
         site.follow([step])
         if "cilia backup" in step[1]:
             site.run("admin", f"{HEALTHY}\n{POLICY % 'unsaved'}")

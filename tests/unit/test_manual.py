@@ -78,7 +78,7 @@ def test_every_command_in_a_code_block_parses() -> None:
 
 
 def test_troubleshooting_names_only_drop_reasons_of_the_data_plane() -> None:
-    tables = (ROOT / "docs/troubleshooting.md").read_text().partition("## Drop reasons")[2]
+    tables = (ROOT / "docs/operations/troubleshooting.md").read_text().partition("## Drop reasons")[2]
     cells = " ".join(re.findall(r"^\| (`[^|]+) \|", tables, re.MULTILINE))
     assert cells
     assert set(re.findall(r"`([\w-]+)`", cells)) <= {reason_name(reason) for reason in DropReason}

@@ -1,4 +1,4 @@
-"""The metrics and commands that docs/operations.md names exist. tests/systemd runs its examples."""
+"""The metrics and commands that docs/operations/running.md names exist."""
 
 import re
 
@@ -7,7 +7,7 @@ import pytest
 from cilia.commands.cli import build_parser
 from tools.tree import ROOT
 
-PAGE = (ROOT / "docs" / "operations.md").read_text()
+PAGE = (ROOT / "docs/operations/running.md").read_text()
 METRICS = (ROOT / "docs" / "reference" / "metrics.md").read_text()
 
 

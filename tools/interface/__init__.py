@@ -1,4 +1,4 @@
-"""Checks that Cilia still has the public interface of earlier releases (docs/compatibility.md).
+"""Checks that Cilia keeps the interface of earlier releases (docs/reference/compatibility.md).
 
 Each release has an *inventory*, which lists its public names and their types. For example, the
 entry ``command policy apply`` lists that command's flags. The modules that collect an inventory

@@ -11,7 +11,7 @@ from tools.reference.markdown import escape, links, sentence, table
 _INTRODUCTION: Final = """\
 # Command reference
 
-[The command line](../cli.md) explains the grammar, the output formats and the exit codes. Each command's
+[The command line](cli.md) explains the grammar, the output formats and the exit codes. Each command's
 `--help` has examples. All commands accept these options:"""
 
 

@@ -15,7 +15,7 @@ _INTRODUCTION: Final = """\
 # Drop reasons
 
 `cilia monitor --drops` shows why the data plane dropped a packet. Numbers below 240 match Cilium's, and the
-others exist only in Cilia. [Troubleshooting](../troubleshooting.md#drop-reasons) says what to do."""
+others exist only in Cilia. [Troubleshooting](../operations/troubleshooting.md#drop-reasons) says what to do."""
 
 
 def render() -> Iterator[str]:

@@ -23,7 +23,7 @@ _INTRODUCTION: Final = """\
 # Helm values
 
 Pass these values with `--set` or `-f` to `cilia install`, `cilia upgrade` or Helm.
-[The Helm chart](../kubernetes/chart.md) explains what the chart installs.
+[The Helm chart](chart.md) explains what the chart installs.
 
 ## General"""
 

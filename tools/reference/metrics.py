@@ -22,9 +22,9 @@ _REGISTRATION: Final = re.compile(r"\.(count|counters|gauges?|histograms?)\(")
 _INTRODUCTION: Final = """\
 # Metrics reference
 
-This page lists the Prometheus metrics of each component. [Metrics](../metrics.md) explains how to collect them,
+This page lists the Prometheus metrics of each component. [Metrics](monitoring.md) explains how to collect them,
 and how they differ from Cilium's. In the labels, *context* stands for the optional
-[labels that identify a flow's source and destination](../metrics.md#labels-and-options)."""
+[labels that identify a flow's source and destination](monitoring.md#labels-and-options)."""
 
 
 class Metric(NamedTuple):

@@ -17,9 +17,9 @@ _INTRODUCTION: Final = """\
 # Settings reference
 
 The setting `nats.urls` is the flag `--nats-urls` and the variable `CILIA_NATS_URLS`.
-[Settings](../settings.md) explains how to set, view and change values.
+[Settings](configuration.md) explains how to set, view and change values.
 
-The column *value* gives the unit, or the choices in braces. `,...` marks a [list](../settings.md#lists-and-special-characters).
+The column *value* gives the unit, or the choices in braces. `,...` marks a [list](configuration.md#lists-and-special-characters).
 A number may have decimals only if its default has them. The defaults are those of the
 programs; the [Helm chart](helm-values.md) overrides some."""
 

@@ -62,7 +62,7 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     if not any(each.has_leader for each in answering):
         return Check("etcd", Level.ERROR, f"no quorum; {quorum}")
     alarms = sorted({alarm for each in answering for alarm in each.alarms})
-    faults = [f"alarm {name_some(alarms)}: etcd rejects writes; see docs/operations.md"] if alarms else []
+    faults = [f"alarm {name_some(alarms)}: etcd rejects writes; see docs/operations/running.md"] if alarms else []
     if apart := [each.endpoint for each in members.values() if not each.has_leader]:
         faults.append(f"members outside the quorum: {name_some(apart)}")
     if faults:
@@ -99,7 +99,9 @@ def check_recovery(replicas: Sequence[ReplicaStatus]) -> Iterator[Check]:
 def check_stored_values(replicas: Iterable[ReplicaStatus]) -> Iterator[Check]:
     """Yield an error if a replica has found values in etcd that it cannot read."""
     if keys := sorted({key for each in replicas for key in each.unreadable}):
-        yield Check("stored values", Level.ERROR, f"cannot read {name_some(keys)} in etcd; see docs/operations.md")
+        yield Check(
+            "stored values", Level.ERROR, f"cannot read {name_some(keys)} in etcd; see docs/operations/running.md"
+        )
 
 
 def check_policies(summary: PolicySummary | None) -> Iterator[Check]:

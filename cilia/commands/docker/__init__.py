@@ -1,4 +1,4 @@
-"""``cilia docker serve``: the Docker network driver (docs/docker.md).
+"""``cilia docker serve``: the Docker network driver (docs/getting-started/docker.md).
 
 Docker calls :mod:`.plugin` while a container starts and stops. :mod:`.reconciler` repairs whatever
 those calls missed, so the driver stores nothing. :mod:`.host` manages the containers' routes and

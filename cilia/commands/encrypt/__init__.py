@@ -1,4 +1,4 @@
-"""``cilia encrypt``: WireGuard encryption between nodes (docs/encryption.md)."""
+"""``cilia encrypt``: WireGuard encryption between nodes (docs/guides/encryption.md)."""
 
 from cilia.commands.arguments import Nouns, noun
 from cilia.commands.encrypt import changes, status

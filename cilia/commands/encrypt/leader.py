@@ -26,7 +26,7 @@ class OldIpam(Failure):
 
     def __init__(self) -> None:
         super().__init__(
-            "this cluster's ipam component does not support encryption; upgrade Cilia first (docs/upgrade.md)"
+            "this cluster's ipam component does not support encryption; upgrade Cilia first (docs/operations/upgrade.md)"
         )
 
 

@@ -1,4 +1,4 @@
-"""``cilia mesh``: connections with other clusters (docs/mesh/operation.md)."""
+"""``cilia mesh``: connections with other clusters (docs/guides/mesh-setup.md)."""
 
 from cilia.commands.arguments import Nouns, noun
 from cilia.commands.mesh import check, connect, disconnect, invitations, status

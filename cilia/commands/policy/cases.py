@@ -36,7 +36,7 @@ def add_verbs(verbs: Nouns) -> None:
         "exit codes: 0 all cases pass, 1 a case fails or coverage is too low, 2 invalid input\n",
     )
     parser.add_argument(
-        "file", help="file that describes a cluster and its test cases (docs/policy.md), or - for standard input"
+        "file", help="file that describes a cluster and its test cases (docs/guides/policy.md), or - for standard input"
     )
     add_policies(parser)
     parser.add_argument(

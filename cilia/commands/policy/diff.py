@@ -133,7 +133,7 @@ def print_diff(output: Output, found: PolicyDiff) -> None:
         note(
             f"{count(len(found.uncertain), 'flow')} uncertain: "
             "the verdict depends on HTTP requests, which are recorded only while a port is proxied, "
-            "and without host, headers and query (docs/http-tools.md)"
+            "and without host, headers and query (docs/guides/http-tools.md)"
         )
 
 

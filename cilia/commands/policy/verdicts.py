@@ -47,7 +47,7 @@ def add_description(parser: argparse.ArgumentParser, *, required: bool = True) -
         "-f",
         "--file",
         required=required,
-        help="file that describes a cluster's pods and policies (docs/policy.md), or - for standard input",
+        help="file that describes a cluster's pods and policies (docs/guides/policy.md), or - for standard input",
     )
     add_policies(parser)
 

@@ -22,7 +22,7 @@ from cilia.net.spans import family_of
 
 
 class Cause(StrEnum):
-    """Why remote backends are missing; see docs/mesh/services.md."""
+    """Why remote backends are missing; see docs/guides/mesh-services.md."""
 
     PORT_MISMATCH = "port-mismatch"
     PORT_MISSING = "port-missing"
@@ -103,7 +103,7 @@ def _of_service(sharing: Sharing, mesh: MeshReport | None) -> Iterator[Reason]:
             yield Cause.NOT_GLOBAL, f"the Service is not global; set {GLOBAL}: 'true' to use the backends of {names}"
         return
     if mesh is None:
-        yield Cause.UNREACHABLE, "the mesh component does not respond; see docs/mesh/operation.md to start it"
+        yield Cause.UNREACHABLE, "the mesh component does not respond; see docs/guides/mesh-setup.md to start it"
     elif not mesh.remotes and not choices.clusters:
         yield Cause.NOT_CONNECTED, "no remote cluster is connected; 'cilia mesh connect' adds one"
     elif set(choices.clusters) == {mesh.membership.name}:

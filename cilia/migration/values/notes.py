@@ -84,7 +84,7 @@ _LACKING: Final = (
     ),
     _lacking(
         "hubble.export.dynamic.enabled hubble-flowlogs-config-path",
-        "Cilia has one flow export for each node; move one entry to hubbleExport, see docs/export.md",
+        "Cilia has one flow export for each node; move one entry to hubbleExport, see docs/guides/export.md",
     ),
     _lacking(
         "hubble.export.static.fieldAggregate hubble-export-fieldaggregate",
@@ -92,7 +92,7 @@ _LACKING: Final = (
     ),
     _lacking(
         "hubble.metrics.dynamic.enabled hubble-dynamic-metrics-config-path",
-        "flow metrics have no filters; set their labels in the agent's flow_metrics, see docs/metrics.md",
+        "flow metrics have no filters; set their labels in the agent's flow_metrics, see docs/reference/monitoring.md",
     ),
     _lacking(
         "agentNotReadyTaintKey agent-not-ready-taint-key",
@@ -152,7 +152,7 @@ _DIFFERENT: Final = (
     ),
     _different(
         "clustermesh.policyDefaultLocalCluster policy-default-local-cluster",
-        "in a mesh, a selector without a cluster matches only local pods; see docs/mesh/policy.md",
+        "in a mesh, a selector without a cluster matches only local pods; see docs/guides/mesh-policy.md",
         "true",
     ),
     _different(
@@ -166,7 +166,7 @@ _DIFFERENT: Final = (
     ),
     _different(
         "prometheus.enabled operator.prometheus.enabled *prometheus-serve-addr hubble-metrics-server",
-        "metrics are always served, but names and ports differ; see docs/metrics.md",
+        "metrics are always served, but names and ports differ; see docs/reference/monitoring.md",
     ),
     _different(
         "*.serviceMonitor.enabled *prometheus.serviceMonitor.enabled *dashboards.enabled "

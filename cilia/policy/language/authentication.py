@@ -1,4 +1,4 @@
-"""Parses a rule's ``authentication`` (docs/authentication.md)."""
+"""Parses a rule's ``authentication`` (docs/guides/authentication.md)."""
 
 from dataclasses import replace
 

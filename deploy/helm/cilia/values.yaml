@@ -1,4 +1,4 @@
-# Values of Cilia's Helm chart. docs/kubernetes/chart.md explains what the chart installs.
+# Values of Cilia's Helm chart. docs/reference/chart.md explains what the chart installs.
 # `make reference` generates docs/reference/helm-values.md from the comment above each value.
 
 # Name of the cluster, as used in NATS subjects and etcd keys. It cannot change after the
@@ -22,7 +22,7 @@ images:
 # Required. Nodes that run the control plane and store its private keys, each with its InternalIP:
 # `[{name: node1, address: 192.0.2.1}]`. `cilia install` fills this in. NATS runs on all of these
 # nodes. etcd runs on the first three, or only on the first if there are fewer than three. To change
-# the list, see docs/kubernetes/maintenance.md.
+# the list, see docs/operations/kubernetes.md.
 controlPlane: []
 
 # Required. URLs of the Kubernetes API servers, tried in order. `cilia install` fills this in. The
@@ -77,7 +77,7 @@ ports:
   # Port of etcd's metrics and health check, which listens only on the loopback address.
   etcdMetrics: 4381
 
-# WireGuard encryption between nodes (docs/encryption.md). Cilium's `strictMode.*` and `wireguard.*`
+# WireGuard encryption between nodes (docs/guides/encryption.md). Cilium's `strictMode.*` and `wireguard.*`
 # are accepted if they match Cilia's behaviour, and refused otherwise.
 encryption:
   # Turn encryption on or off. With `null`, the cluster keeps its current state, and `cilia encrypt`
@@ -135,14 +135,14 @@ agent:
     namespaces: /var/run/netns
 
 # Defaults for Services that are reachable from outside the cluster. A Service's annotations
-# override them (docs/services/external.md).
+# override them (docs/guides/external.md).
 loadBalancer:
   # Forwarding mode: `snat`, `dsr`, or `hybrid`, which uses DSR for TCP and SNAT for UDP.
   mode: snat
   # Algorithm that selects a backend: `random`, `maglev` or `least-loaded`.
   algorithm: random
 
-# DNS rules and `toFQDNs` (docs/dns.md).
+# DNS rules and `toFQDNs` (docs/guides/dns.md).
 dns:
   # Response to a query that policy denies: `nxdomain` or `refused`.
   denial: nxdomain
@@ -165,7 +165,7 @@ dns:
     # Resource requests and limits of the DNS proxy.
     resources: {requests: {cpu: 1m, memory: 8Mi}}
 
-# Envoy, which runs on the nodes that have HTTP or TLS rules (docs/kubernetes/chart.md).
+# Envoy, which runs on the nodes that have HTTP or TLS rules (docs/reference/chart.md).
 envoy:
   # Install Envoy's DaemonSet. With `false`, new policies with HTTP or TLS rules are refused, and
   # existing rules of these kinds allow nothing.
@@ -178,7 +178,7 @@ envoy:
   # Resource requests and limits of the Envoy pod. Raise them if you use HTTP or TLS rules.
   resources: {requests: {cpu: 10m, memory: 8Mi}}
 
-# Export of flows as JSON lines to a file on each node (docs/export.md). The keys match Cilium's
+# Export of flows as JSON lines to a file on each node (docs/guides/export.md). The keys match Cilium's
 # `hubble.export.static`.
 hubbleExport:
   # Turn on the export.
@@ -202,10 +202,10 @@ hubbleExport:
   fieldMask: []
 
 # Secrets that HTTP and TLS rules may refer to, each as `namespace/name` or `namespace/*`. The
-# authors of policies in those namespaces can then read these Secrets (docs/secrets.md).
+# authors of policies in those namespaces can then read these Secrets (docs/guides/secrets.md).
 policySecrets: []
 
-# Advertisement of routes through BGP (docs/services/bgp.md).
+# Advertisement of routes through BGP (docs/guides/bgp.md).
 bgp:
   # Run the BGP speaker on every node.
   enabled: false
@@ -224,7 +224,7 @@ bgp:
 # so a larger number is reduced to the number of these nodes.
 replicas: 2
 
-# A combined control plane, which saves memory in small clusters (docs/sizing.md).
+# A combined control plane, which saves memory in small clusters (docs/operations/sizing.md).
 singleProcess:
   # Run all enabled control-plane components in one process and one Deployment.
   enabled: false
@@ -243,7 +243,7 @@ tolerations:
   - {key: node.kubernetes.io/network-unavailable, operator: Exists}
   - {key: node.cloudprovider.kubernetes.io/uninitialized, operator: Exists}
 
-# Cilia's control-plane components (docs/concepts.md). These are not Kubernetes Services.
+# Cilia's control-plane components (docs/concepts/overview.md). These are not Kubernetes Services.
 services:
   identity:
     # Port of the identity component's `/healthz` and `/metrics`.
@@ -299,7 +299,7 @@ services:
     resources: *small
   hubble:
     # Serve Hubble's API at `ports.hubble` and through the Service `hubble-relay`. Clients need a
-    # certificate (docs/kubernetes/hubble.md).
+    # certificate (docs/guides/kubernetes-hubble.md).
     enabled: false
     # Port of the hubble component's `/healthz` and `/metrics`.
     port: 9978
@@ -309,7 +309,7 @@ services:
     resources: *small
   mesh:
     # Exchange state with other clusters through `ports.mesh`. Also set `cluster_id` in
-    # `services.identity.settings` (docs/mesh/operation.md).
+    # `services.identity.settings` (docs/guides/mesh-setup.md).
     enabled: false
     # Port of the mesh component's `/healthz` and `/metrics`.
     port: 9980
@@ -323,7 +323,7 @@ etcd:
   # Directory on the node in which etcd stores its data.
   path: /var/lib/cilia-etcd
   # Maximum size of the database. 0 keeps etcd's default of 2 GiB. A large mesh needs more
-  # (docs/etcd.md).
+  # (docs/operations/etcd.md).
   quotaBytes: 0
   # Resource requests and limits of etcd.
   resources: {requests: {cpu: 100m, memory: 64Mi}}

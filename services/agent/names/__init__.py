@@ -1,1 +1,1 @@
-"""Passes the DNS names of Services and containers to ``cilia-dns`` (docs/services/names.md)."""
+"""Passes the DNS names of Services and containers to ``cilia-dns`` (docs/guides/names.md)."""

@@ -36,7 +36,7 @@ def check_runtimes() -> Iterator[HostFinding]:
     """Check the versions of the installed container runtimes."""
     outputs = {program: output_of(program, "--version") for program in ("containerd", "crio", "podman")}
     findings = [judge_runtime(program, output) for program, output in outputs.items() if output is not None]
-    advice = "install one of them, or use Docker (docs/docker.md)"
+    advice = "install one of them, or use Docker (docs/getting-started/docker.md)"
     yield from findings or [HostFinding.skipped("runtime", "containerd, CRI-O and podman are not on the PATH", advice)]
 
 
@@ -51,7 +51,7 @@ def judge_runtime(program: str, output: str) -> HostFinding:
     if program == "containerd" and version < OLDEST_CONTAINERD:
         return HostFinding.warning("runtime", f"Cilia is not tested with {name}", "use containerd 1.6 or later")
     if program == "podman" and version >= PODMAN_WITHOUT_CNI:
-        advice = "start containers with --network none and Cilia's annotations (docs/containers.md)"
+        advice = "start containers with --network none and Cilia's annotations (docs/getting-started/containers.md)"
         return HostFinding.warning("runtime", f"{name} does not support CNI plugins", advice)
     return HostFinding.ok("runtime", name)
 

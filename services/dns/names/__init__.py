@@ -1,1 +1,1 @@
-"""The node's resolver for the names of Services and containers (docs/services/names.md)."""
+"""The node's resolver for the names of Services and containers (docs/guides/names.md)."""

@@ -1,1 +1,1 @@
-"""Serves the web page built from web/, and its HTTP API (docs/web.md)."""
+"""Serves the web page built from web/, and its HTTP API (docs/guides/web.md)."""

@@ -58,7 +58,7 @@ class Dialler:
         try:
             found = msgspec.json.decode(self.decrypt(self.secret), type=PeerCredentials)
         except Locked as error:
-            advice = "restore the key (docs/secrets.md), or reconnect the cluster"
+            advice = "restore the key (docs/guides/secrets.md), or reconnect the cluster"
             raise BadInput("stored credentials", f"they cannot be decrypted: {error}; {advice}") from None
         except ValueError:
             raise BadInput(

@@ -97,7 +97,7 @@ class SecretRequests:
                 rows = (await self._store.read()).rows
                 return {
                     key: tuple(
-                        f"secret {name} is missing{suggest(name, rows) or '; see docs/secrets.md'}"
+                        f"secret {name} is missing{suggest(name, rows) or '; see docs/guides/secrets.md'}"
                         for name in sorted(names - rows.keys())
                     )
                     + tuple(text for name in sorted(names & rows.keys()) for text in describe_locked(rows[name]))

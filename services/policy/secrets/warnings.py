@@ -23,7 +23,7 @@ def describe_locked(row: StoredSecret) -> Iterator[str]:
     if row.locked:
         yield (
             f"secret {row.secret.name} cannot be decrypted, so rules that need it allow nothing: {row.locked}; "
-            "restore the key (docs/secrets.md), or apply the secret again"
+            "restore the key (docs/guides/secrets.md), or apply the secret again"
         )
 
 

@@ -53,7 +53,7 @@ def test_the_nodes_sockets_have_ended_when_their_backends_removal_is_acknowledge
 
 
 def test_a_cache_on_the_node_serves_it_asks_upstream_and_is_replaced_when_it_dies(site: Site) -> None:
-    """A node-local DNS cache works with the two services described in docs/services/sockets.md."""
+    """A node-local DNS cache works with the two services described in docs/guides/sockets.md."""
     upstream = site.targets(site.expose("upstream", selector={"name": "web2"}), Kind.CLUSTER_IP)
     check = {"": "tcp", "-interval": "1s", "-timeout": "1s", "-fall": "1"}
     annotations = {f"service.cilia.io/health-check{name}": value for name, value in check.items()}

@@ -57,7 +57,7 @@ def check(network, address, nodes=NODES):
 def test_the_manuals_example(network):
     network.router.configure("remote-as external", peers=network.fabric.ipv4)
     network.apply(address_pool())
-    check(network, expose(network, (ROOT / "docs/services/bgp.md").read_text().split("```")[1].removeprefix("yaml")))
+    check(network, expose(network, (ROOT / "docs/guides/bgp.md").read_text().split("```")[1].removeprefix("yaml")))
 
 
 @pytest.mark.parametrize("name", ["argo-l2", "flux-l2"])

@@ -51,7 +51,7 @@ spec:
 """
 
 
-BLOCKS = re.findall(r"```(\w+)\n(.*?)```", (ROOT / "docs/containers.md").read_text(), re.DOTALL)
+BLOCKS = re.findall(r"```(\w+)\n(.*?)```", (ROOT / "docs/getting-started/containers.md").read_text(), re.DOTALL)
 AGENT, PODMAN = (text for language, text in BLOCKS if language == "toml")
 """Settings as the documentation has them."""
 (NETWORK,) = (json.loads(text) for language, text in BLOCKS if language == "json")

@@ -1,4 +1,4 @@
-"""Under a rule that allows it, an application behaves as it does with no rule (docs/testing.md)."""
+"""Under a rule that allows it, an application behaves as it does with no rule."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""The example of docs/authentication.md, with and without encryption and the control plane."""
+"""The example of docs/guides/authentication.md, with and without encryption and control plane."""
 
 import re
 from contextlib import ExitStack
@@ -17,7 +17,7 @@ from tests.cluster.encryption.traffic import PORT, Datagrams, marked_traffic, po
 pytestmark = pytest.mark.cluster
 CLUSTER_CONFIGS = in_both_modes(CLUSTER_CONFIG)
 
-PAGE = (Path(__file__).parents[3] / "docs" / "authentication.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/authentication.md").read_text()
 (POLICY,) = re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)
 WEB = "fromEndpoints: [{matchLabels: {app: web}}]"
 

@@ -50,7 +50,7 @@ def test_both_status_commands_follow_the_switch(unencrypted):
 
 
 def test_the_commands_of_the_manual_succeed(unencrypted):
-    page = (Path(__file__).parents[3] / "docs" / "encryption.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/guides/encryption.md").read_text()
     for line in re.findall(r"^cilia (.*)", page, re.MULTILINE):
         done = run(unencrypted, *line.split())
         assert done.returncode == 0, done.stdout + done.stderr

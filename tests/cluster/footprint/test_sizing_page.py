@@ -1,4 +1,4 @@
-"""The example of docs/sizing.md works as printed."""
+"""The example of docs/operations/sizing.md works as printed."""
 
 import os
 
@@ -12,7 +12,7 @@ from tools.tree import ROOT
 
 @pytest.mark.cluster
 def test_the_local_example_runs():
-    section = (ROOT / "docs/sizing.md").read_text().partition("### On a local cluster")[2]
+    section = (ROOT / "docs/operations/sizing.md").read_text().partition("### On a local cluster")[2]
     name, printed = f"small-{os.getpid()}", ""
     try:
         for line in section.split("```")[1].replace("small", name).splitlines()[1:]:

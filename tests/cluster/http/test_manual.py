@@ -6,7 +6,7 @@ from tests.cluster.test_documentation import blocks, paste
 from tools.tree import ROOT
 
 pytestmark = pytest.mark.cluster
-EXAMPLE = blocks((ROOT / "docs/http.md").read_text(), "sh")[0]
+EXAMPLE = blocks((ROOT / "docs/guides/http.md").read_text(), "sh")[0]
 
 
 def test_the_example_allows_one_request_and_denies_the_other(envoy, tmp_path):

@@ -52,8 +52,8 @@ class Shell:
 
     def run_on_demo(self, *scripts: str) -> str:
         """Run the scripts on the demo's cluster. The result omits the demo's own output."""
-        start = example("getting-started.md", "The demo").splitlines()[0]
-        stop = example("getting-started.md", "The demo", 1).strip()
+        start = example("getting-started/quickstart.md", "The demo").splitlines()[0]
+        stop = example("getting-started/quickstart.md", "The demo", 1).strip()
         return self.run(start, "echo END-OF-DEMO", *scripts, stop).partition("END-OF-DEMO")[2]
 
     @property
@@ -68,10 +68,13 @@ def shell(tmp_path: Path) -> Shell:
 
 
 def test_the_policy_opens_the_database_until_it_is_undone(shell):
-    shell.save("batch.yaml", example("policy.md", "Write a policy"))
+    shell.save("batch.yaml", example("guides/policy.md", "Write a policy"))
     attempt = f"{request('shop/batch', 'shop/db')} || echo denied >>responses"
     shown = shell.run_on_demo(
-        attempt, example("policy.md", "Write a policy", 1), attempt, example("policy.md", "Explain a verdict")
+        attempt,
+        example("guides/policy.md", "Write a policy", 1),
+        attempt,
+        example("guides/policy.md", "Explain a verdict"),
     )
     assert shell.responses.split() == ["denied", "shop/db", "denied"]
     assert "shop/batch -> shop/db 5432/TCP: DENIED" in shown
@@ -80,7 +83,7 @@ def test_the_policy_opens_the_database_until_it_is_undone(shell):
 def test_the_troubleshooting_steps_find_a_drop_and_allow_the_flow(shell):
     shown = shell.run_on_demo(
         "cilia status --wait --timeout 1m",
-        example("troubleshooting.md", "Debug a drop"),
+        example("operations/troubleshooting.md", "Debug a drop"),
         request("shop/batch", "shop/catalog-2"),
     )
     assert "DROPPED at egress of shop/batch" in shown
@@ -88,18 +91,18 @@ def test_the_troubleshooting_steps_find_a_drop_and_allow_the_flow(shell):
 
 
 def test_a_service_is_created_traced_drained_and_deleted(shell):
-    printed = yaml.safe_load(example("services.md", "Create a Service"))
+    printed = yaml.safe_load(example("guides/services.md", "Create a Service"))
     assert printed == yaml.safe_load((ROOT / "examples/services/catalog.yaml").read_text())
-    create = example("services.md", "Create a Service", 1)
-    drain, restore = example("services.md", "Drain a backend").splitlines()
+    create = example("guides/services.md", "Create a Service", 1)
+    drain, restore = example("guides/services.md", "Drain a backend").splitlines()
     shown = shell.run_on_demo(
         "cilia service delete shop/catalog --wait",  # the demo has created it already
         create,
-        example("services.md", "Trace a client"),
+        example("guides/services.md", "Trace a client"),
         drain,
         *[create.splitlines()[-1]] * 10,
         restore,
-        example("services.md", "Inspect and delete"),
+        example("guides/services.md", "Inspect and delete"),
         "cilia service list -o name >remaining",
     )
     first, *drained = shell.responses.split()
@@ -111,19 +114,19 @@ def test_a_service_is_created_traced_drained_and_deleted(shell):
 
 @pytest.mark.parametrize("announced_by", ["pool", "L2 policy"])
 def test_an_external_host_reaches_the_exposed_service(shell, announced_by):
-    objects = example("services/external.md", "Example")
+    objects = example("guides/external.md", "Example")
     if announced_by == "L2 policy":
         assert "announce: true" in objects
-        policy = example("services/announcements.md", "L2 announcements")
+        policy = example("guides/announcements.md", "L2 announcements")
         objects = f"{objects.replace('announce: true', 'announce: false')}---\n{policy}"
     shell.save("public.yaml", objects)
-    shown = shell.run_on_demo(example("services/external.md", "Example", 1))
+    shown = shell.run_on_demo(example("guides/external.md", "Example", 1))
     assert "80/TCP: ALLOWED" in shown
     assert re.fullmatch(r"shop/frontend-\d\n", shell.responses)
 
 
 def test_observe_shows_the_denied_request_and_its_policies(shell):
-    *send, drops, latest = example("hubble.md", "Hubble").splitlines()
+    *send, drops, latest = example("guides/hubble.md", "Hubble").splitlines()
     shown = shell.run_on_demo(*send, f"{drops} >drops", f"{latest} >latest")
     assert "no response" in shown
     for expected in ("edge/gateway-2", "DROPPED", "shop/default-deny"):
@@ -132,8 +135,8 @@ def test_observe_shows_the_denied_request_and_its_policies(shell):
 
 
 def test_the_dns_tools_list_and_explain_the_lookup_of_the_demo(shell):
-    listing = example("dns-tools.md", "List learnt names").splitlines()[0].removeprefix("$ ")
-    shown = shell.run_on_demo(listing, example("dns-tools.md", "Explain a connection or a query"))
+    listing = example("guides/dns-tools.md", "List learnt names").splitlines()[0].removeprefix("$ ")
+    shown = shell.run_on_demo(listing, example("guides/dns-tools.md", "Explain a connection or a query"))
     assert "pay.example.test 198.51.100.10 shop/cart-1" in shown
     assert shown.count("ALLOWED") >= 4
     assert "DENIED" not in shown
@@ -141,37 +144,37 @@ def test_the_dns_tools_list_and_explain_the_lookup_of_the_demo(shell):
 
 def test_envoy_terminates_tls_with_the_stored_secret(shell, monkeypatch):
     monkeypatch.setenv("PATH", str(envoy_path().parent), prepend=":")
-    shell.save("tls.yaml", example("secrets.md", "Example"))
-    shell.run_on_demo(example("secrets.md", "Example", 1))
+    shell.save("tls.yaml", example("guides/secrets.md", "Example"))
+    shell.run_on_demo(example("guides/secrets.md", "Example", 1))
     assert shell.responses.endswith("edge/gateway-1\n")
 
 
 def test_a_pod_has_the_tunnels_mtu_and_is_masqueraded(shell):
-    shell.run(example("hosts.md", "Example"))
+    shell.run(example("guides/hosts.md", "Example"))
     assert "mtu 1450 " in shell.responses
     assert "bytes from 198.51.100.10" in shell.responses
 
 
 def test_the_host_check_passes_before_the_installation():
-    command = example("hosts.md", "Check a host").splitlines()[0]
+    command = example("guides/hosts.md", "Check a host").splitlines()[0]
     assert complaints(on_host("", *command.removeprefix("cilia node check").split(), "-o", "json")) == []
 
 
 def test_a_pod_gets_its_addresses_from_the_pool_that_selects_its_namespace(shell):
-    shell.save("green.yaml", example("addresses.md", "Example"))
-    shell.run(example("addresses.md", "Example", 1))
+    shell.save("green.yaml", example("guides/addresses.md", "Example"))
+    shell.run(example("guides/addresses.md", "Example", 1))
     assert " 10.50." in shell.responses
     assert " fd00:50::" in shell.responses
 
 
 def test_a_pod_reaches_a_pod_of_the_other_cluster(shell):
-    shown = shell.run(example("mesh.md", "Try it"))
+    shown = shell.run(example("guides/mesh.md", "Try it"))
     assert "bytes from 10.244." in shell.responses
     assert "5432/TCP: ALLOWED" in shown
 
 
 def test_the_migration_check_reports_one_difference_and_converts_the_values(shell):
-    shown = shell.run(example("migration.md", "Example"))
+    shown = shell.run(example("guides/migration.md", "Example"))
     assert "0 unsupported, 0 unknown, 1 different" in shown
     values = yaml.safe_load(shell.read("converted.yaml"))
     assert values["agent"]["settings"]["routing"] == "native"

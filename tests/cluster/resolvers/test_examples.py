@@ -43,7 +43,7 @@ def test_an_example_of_cilium(site, example):
 
 
 def test_the_example_of_the_manual(site):
-    policy = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/dns.md").read_text(), re.DOTALL)[1]
+    policy = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/guides/dns.md").read_text(), re.DOTALL)[1]
     names = ["api.example.com", "eu.storage.example.com", "www.example.com", "db.shop.svc.cluster.local", "example.org"]
     assert open_ports(site, policy, {"app": "billing"}, names) == [[443], [443], [], [], None]
 

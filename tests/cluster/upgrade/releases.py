@@ -53,7 +53,7 @@ class Release:
 
 
 def upgrade_services(cluster: LocalCluster, old: Release) -> None:
-    """Replace the services with this tree's, as docs/upgrade.md describes."""
+    """Replace the services with this tree's, as docs/operations/upgrade.md describes."""
     names = [name for name in cluster.state.processes if name.startswith("service/")]
     if old.format_version > 1:
         for name in names:

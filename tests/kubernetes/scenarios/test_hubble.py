@@ -69,7 +69,7 @@ def test_a_port_forward_to_hubble_relay_serves_flows_only_with_a_certificate(
 def test_the_hubble_client_works_with_the_manuals_commands(
     installation: Installation, shop: Shop, tmp_path: Path
 ) -> None:
-    section = (ROOT / "docs/kubernetes/hubble.md").read_text().partition("## The hubble client")[2]
+    section = (ROOT / "docs/guides/kubernetes-hubble.md").read_text().partition("## The hubble client")[2]
     try:
         for script in section.split("```")[1::2]:
             printed = installation.cluster.run("env", f"--chdir={tmp_path}", "sh", "-ec", script)

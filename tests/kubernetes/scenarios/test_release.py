@@ -75,7 +75,7 @@ def test_uninstalling_leaves_only_the_users_objects(cluster: KubernetesCluster, 
 
 def test_the_installation_pages_commands_give_a_working_network(cluster: KubernetesCluster) -> None:
     """The chart has its default values, and node1 has the label and the taint that kubeadm sets."""
-    page = (ROOT / "docs/kubernetes/installation.md").read_text()
+    page = (ROOT / "docs/getting-started/kubernetes.md").read_text()
     script = page.partition("## 5. Install and check")[2].split("```")[1]
     cluster.kubectl("label", "node", "node1", f"{CONTROL_PLANE}=")
     cluster.kubectl("taint", "node", "node1", f"{CONTROL_PLANE}:NoSchedule")
@@ -143,7 +143,7 @@ def test_the_release_with_etcd_3_4_is_upgraded_and_rolled_back_without_losing_a_
             block_until(lambda: nodes_with_health_endpoint() == len(cluster.nodes))
             cluster.cilia("restore", str(tmp_path / "backup"), "--yes")
             check_new_pod(installation, shop, "restored")
-            # etcd 3.4 cannot open data that 3.5 has written, so docs/upgrade.md keeps that image.
+            # etcd 3.4 cannot open data that 3.5 has written, so the manual keeps that image.
             old_images = "--set=images.cilia=cilia:release,images.nats=cilia-nats:release"
             installation.cilia_of(release, "upgrade", "--wait", old_images)
             assert etcd_version().startswith("3.5.")

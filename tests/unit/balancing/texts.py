@@ -6,7 +6,7 @@ from typing import Any
 
 from cilia.balancing.parse import parse_objects
 
-PAGE = (Path(__file__).parents[3] / "docs" / "services.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/services.md").read_text()
 REFERENCE = re.findall(r"```yaml\n(.*?)```", PAGE.partition("## Reference")[2], re.S)
 """A service, a slice and a pool with every field."""
 

@@ -133,10 +133,10 @@ def test_the_examples_in_help_parse() -> None:
                     whole.parse_args(arrange(shlex.split(part)[1:]).words)
 
 
-@pytest.mark.parametrize("page", ["cli.md", "services.md"])
+@pytest.mark.parametrize("page", ["reference/cli.md", "guides/services.md"])
 def test_the_examples_of_the_page_parse(page: str) -> None:
     whole = build_parser()
-    for line in re.findall(r"^cilia ([^|\n]*)", schema.PATH.with_name(page).read_text(), re.MULTILINE):
+    for line in re.findall(r"^cilia ([^|\n]*)", (schema.PATH.parent / page).read_text(), re.MULTILINE):
         whole.parse_args(arrange(shlex.split(line)).words)
 
 

@@ -15,7 +15,9 @@ def configs(flags, **environment):
 
 
 def test_the_manuals_command_gives_each_component_its_own_certificate():
-    command = (ROOT / "docs/sizing.md").read_text().partition("```sh\ncilia-control-plane")[2].partition("```")[0]
+    command = (
+        (ROOT / "docs/operations/sizing.md").read_text().partition("```sh\ncilia-control-plane")[2].partition("```")[0]
+    )
     found = configs(command.replace("\\\n", ""))
     assert [str(each.etcd.tls) for each in found.values()] == [f"/etc/cilia/pki/{name}" for name in REQUIRED]
     assert found["ipam"].pools == ("default=10.200.0.0/16/26",)

@@ -14,7 +14,7 @@ from cilia.configuration.config import groups_of, load, old_settings_of, setting
 from cilia.configuration.descriptions import describe_field
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from services.agent.config import FlowMetricsConfig, MapSizes
-from tools.reference.__main__ import DIRECTORY
+from tools.reference.__main__ import DIRECTORY, NOTICE
 from tools.reference.helm_values import read_comments
 from tools.reference.limits import SECTIONS
 from tools.reference.metrics import CATALOG, read_metrics
@@ -29,7 +29,7 @@ def test_the_pages_are_current() -> None:
     # A new process, as for `make reference`: other tests import and patch the commands' modules.
     code = "import json, tools.reference.__main__ as tool; print(json.dumps(tool.render_pages()))"
     pages = json.loads(subprocess.check_output((sys.executable, "-c", code), cwd=ROOT))
-    assert {path.name for path in DIRECTORY.iterdir()} == pages.keys()
+    assert {path.name for path in DIRECTORY.iterdir() if path.read_text().startswith(NOTICE)} == pages.keys()
     for name, text in pages.items():
         assert (DIRECTORY / name).read_text().splitlines() == text.splitlines(), "run `make reference`"
 

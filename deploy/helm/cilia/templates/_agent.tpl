@@ -58,7 +58,7 @@ automountServiceAccountToken: false
 securityContext: {runAsUser: 0, runAsGroup: 0, seccompProfile: {type: RuntimeDefault}}
 {{- end }}
 
-{{/* Security context of the agent; docs/security.md explains it. Root owns the credentials, so DAC_OVERRIDE is not needed. */}}
+{{/* Security context of the agent; docs/operations/security.md explains it. Root owns the credentials, so DAC_OVERRIDE is not needed. */}}
 {{- define "cilia.agentContext" -}}
 {{ include "cilia.confined" (list "BPF" "NET_ADMIN" "NET_BIND_SERVICE" "NET_RAW" "PERFMON" "SYS_ADMIN") }}
 appArmorProfile: {type: Unconfined}

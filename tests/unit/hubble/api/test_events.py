@@ -104,7 +104,7 @@ def test_the_encoder_writes_what_protobuf_would(sample, numbers, paths):
 
 
 def test_the_manual_says_of_every_field_whether_it_is_filled():
-    _, *sections, _ = (ROOT / "docs/flow-fields.md").read_text().split("\n## ")
+    _, *sections, _ = (ROOT / "docs/reference/flow-fields.md").read_text().split("\n## ")
     filled, empty = ({*re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", each, re.M)))} for each in sections)
     flows = [replace(each, sequence=1, service="a/b", policy="K/a/b", match=PolicyMatch.ALL) for each in SAMPLES]
     shown = [response_of(event, "east", ["zone=1"]).flow for flow in flows for event in events_of(flow)]

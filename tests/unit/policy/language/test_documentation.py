@@ -1,4 +1,4 @@
-"""Tests that the examples in docs/policy.md work as printed."""
+"""Tests that the examples in docs/guides/policy.md work as printed."""
 
 import re
 from pathlib import Path
@@ -10,12 +10,12 @@ from cilia.policy.simulate.description import Description, read_description
 from cilia.policy.simulate.verdicts import judge_all
 from laboratory.command_line import cilia
 
-PAGE = (Path(__file__).parents[4] / "docs" / "policy.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs/guides/policy.md").read_text()
 EXAMPLE = re.findall(r"```yaml\n(.*?)```", PAGE.partition("## Policies as code")[2], re.DOTALL)[0]
 
 
 def test_the_example_of_policies_as_code_holds_and_covers_every_rule() -> None:
-    world = build_cluster(read_description(EXAMPLE, "docs/policy.md"))
+    world = build_cluster(read_description(EXAMPLE, "docs/guides/policy.md"))
     results = run_cases(world)
     assert (results.broken, results.coverage_percent) == ((), 100.0)
     assert len(list(judge_all(world, world.description.probes))) == 3 * 2 * 3

@@ -29,7 +29,12 @@ def runs_for_every_hash(ages):
 @pytest.mark.parametrize("age", [1, LATEST_COMMITS])
 @pytest.mark.parametrize("path", FEATURES)
 def test_a_changed_feature_is_tested_despite_older_features_and_newer_shared_files(path, age):
-    shared = ("docs/mesh.md", "cilia/contracts/messages.py", "tests/unit/mesh/test_cache.py", "bpf/lib/base/copy.h")
+    shared = (
+        "docs/guides/mesh.md",
+        "cilia/contracts/messages.py",
+        "tests/unit/mesh/test_cache.py",
+        "bpf/lib/base/copy.h",
+    )
     runs = runs_for_every_hash(dict.fromkeys(FEATURES, OLD) | dict.fromkeys(shared, 0) | {path: age})
     assert set.intersection(*runs) >= {"test", "check", "verifier", "cluster", FEATURES[path]}
 
@@ -40,7 +45,7 @@ def test_among_older_changes_the_feature_with_the_most_files_is_tested():
 
 
 def test_a_related_file_puts_a_suite_ahead_of_the_rotation():
-    assert all("manual" in run for run in runs_for_every_hash({"docs/hosts.md": 1}))
+    assert all("manual" in run for run in runs_for_every_hash({"docs/guides/hosts.md": 1}))
 
 
 def test_without_changes_the_rotation_reaches_every_suite_that_fits():
