@@ -6,6 +6,7 @@ Notifications carry no data. They only prompt readers to check the shared state 
 import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 
 
 class Wakeup:
@@ -56,6 +57,13 @@ class Broadcast:
         """Wait, without a timeout, until ``holds()`` is true. Check it after each notification."""
         while not holds():
             await self._event.wait()
+
+    async def wait_at_most(self, seconds: float, holds: Callable[[], bool]) -> bool:
+        """Wait until ``holds()`` is true or the time is up, and return its last value."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.wait_until(holds)
+        return holds()
 
 
 async def wait_readable(opened: socket.socket) -> None:

@@ -34,6 +34,11 @@ class Reset:
     records: Iterable[Record]
     """Records in the order of the prefixes. Each iteration decodes them, so do not collect them."""
 
+    @property
+    def events(self) -> Iterator[Event]:
+        """The records as the writes that would fill an empty cache."""
+        return (Event(record, removed=False) for record in self.records)
+
     def below(self, prefix: str) -> Iterator[Record]:
         """Return the records whose keys begin with ``prefix``, without a pass over all others."""
         if isinstance(self.records, Listing):

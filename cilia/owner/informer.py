@@ -5,14 +5,17 @@ advances to the new revision, even if none of its rows changed.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
+from cilia.concurrency.notify import Broadcast
 from cilia.concurrency.pace import Steps, at_once, drain, in_steps
 from cilia.contracts.ids import Revision
-from cilia.kvstore import Changes, Record, Reset
+from cilia.errors import Unavailable
+from cilia.kvstore import Changes, Reset
 from cilia.owner.cache import Cache, ReplaceableCache, RowChange
 from cilia.owner.mirror import Mirror
 from cilia.owner.survivors import Survivors
@@ -23,8 +26,52 @@ from cilia.table.reload import Reload
 EVENTS_AT_ONCE: Final = 100
 
 
-@dataclass(frozen=True, slots=True)
-class Informer:
+@dataclass(kw_only=True, eq=False)
+class BaseInformer(ABC):
+    """Applies a snapshot of etcd and then each change, and lets other tasks wait for a revision.
+
+    A new snapshot follows after etcd was compacted or restored. Use :class:`Informer` if each key
+    can be turned into rows separately. Subclass this class if several keys are computed together.
+    """
+
+    subject: ClassVar[str] = "etcd"
+    """The component that is reported as unavailable after a wait of ``reach_seconds``."""
+    reach_seconds: ClassVar[float] = 30.0
+    ready: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when the initial load from etcd is complete."""
+    progressed: Broadcast = field(default_factory=Broadcast)
+    """Notified whenever revisions have been applied."""
+    revision: Revision = field(default=Revision(0), init=False)
+    """The etcd revision up to which all changes are applied."""
+
+    @abstractmethod
+    def _watch(self) -> AsyncIterator[Reset | Changes]:
+        """Open the stream of snapshots and changes."""
+
+    @abstractmethod
+    async def _apply(self, step: Reset | Changes) -> None:
+        """Apply one snapshot, or one batch of changes."""
+
+    async def run(self) -> None:
+        """Watch etcd until cancelled."""
+        async for step in self._watch():
+            await self._apply(step)
+            self.revision = Revision(step.revision)
+            self.ready.set()
+            self.progressed.notify()
+
+    async def reach(self, revision: int) -> None:
+        """Wait until ``revision`` is applied. The caller must set a timeout."""
+        await self.progressed.wait_until(lambda: self.revision >= revision)
+
+    async def reach_in_time(self, revision: int) -> None:
+        """Wait until ``revision`` is applied, and raise Unavailable after ``reach_seconds``."""
+        if not await self.progressed.wait_at_most(self.reach_seconds, lambda: self.revision >= revision):
+            raise Unavailable(self.subject, f"this replica has not processed etcd revision {revision} yet")
+
+
+@dataclass(eq=False)
+class Informer(BaseInformer):
     """Applies etcd's changes to a cache, and commits the resulting rows to the tables."""
 
     mirror: Mirror
@@ -35,14 +82,12 @@ class Informer:
     survivors: Survivors | None = None
     """The watched keys that describe live state, and are rewritten after an etcd restore."""
     unreadable: Unreadable = field(default_factory=Unreadable)
-    ready: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when the initial load from etcd is complete."""
 
-    async def run(self) -> None:
-        """Watch etcd until cancelled."""
-        async for step in self.mirror.follow(self.prefixes, self.survivors):
-            await in_steps(self._take(step))
-            self.ready.set()
+    def _watch(self) -> AsyncIterator[Reset | Changes]:
+        return self.mirror.follow(self.prefixes, self.survivors)
+
+    async def _apply(self, step: Reset | Changes) -> None:
+        await in_steps(self._take(step))
 
     def take(self, step: Reset | Changes) -> None:
         """Apply a step to the cache and all tables, without yielding to the event loop."""
@@ -113,17 +158,15 @@ def fold(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> list[Ro
 
 
 def _fold_each(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> Iterator[Iterable[RowChange[Any, Any]]]:
-    def put(record: Record) -> Iterable[RowChange[Any, Any]]:
-        revision = Revision(record.mod_revision)
-        return unreadable.guard(record.key, partial(cache.put, record.key, record.value, revision), ())
-
     if isinstance(step, Reset):
         cache.clear()
         unreadable.clear()
-        yield from map(put, step.records)
-        return
     for event in step.events:
-        yield unreadable.guard(event.key, partial(cache.delete, event.key), ()) if event.removed else put(event.record)
+        key, record = event.key, event.record
+        if event.removed:
+            yield unreadable.guard(key, partial(cache.delete, key), ())
+        else:
+            yield unreadable.guard(key, partial(cache.put, key, record.value, Revision(record.mod_revision)), ())
 
 
 def commit_step(publisher: TablePublisher[Any, Any], rows: dict[Any, Any], step: Reset | Changes, epoch: int) -> None:

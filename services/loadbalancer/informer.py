@@ -7,18 +7,16 @@ half-updated cache.
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast
 from cilia.concurrency.pace import in_steps
 from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
 from cilia.contracts.services import BACKENDS, SERVICES
-from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Event, Reset
-from cilia.owner.informer import commit_step, install
+from cilia.kvstore import Changes, Etcd, Reset
+from cilia.owner.informer import BaseInformer, commit_step, install
 from cilia.owner.mirror import Mirror
 from cilia.table.churn import ChurnPublisher
 from cilia.table.publisher import TablePublisher
@@ -29,17 +27,19 @@ from services.loadbalancer.tables.cache import Cache
 
 WATCH_SECONDS: Final = 0.01
 """Time within which a watch usually delivers a write."""
-REACH_SECONDS: Final = 30.0
 
 
-class Informer:
+class Informer(BaseInformer):
     """Applies etcd's changes to the cache and the tables.
 
     Attributes:
         turn: The lock that a task holds while it needs the cache to stay at one revision.
     """
 
+    subject = Role.LOADBALANCER
+
     def __init__(self, bus: Bus, etcd: Etcd, keys: OwnKeys, mirror: Mirror) -> None:
+        super().__init__()
         self.etcd, self.keys, self._mirror = etcd, keys, mirror
         self.cache = Cache(keys)
         self.publishers: tuple[TablePublisher[Any, Any], ...] = (
@@ -50,21 +50,6 @@ class Informer:
         self.barrier = mirror.barrier
         self.publication.guard(self.barrier)
         self.turn = asyncio.Lock()
-        self.ready = asyncio.Event()
-        self.advanced = Broadcast()
-
-    @property
-    def revision(self) -> Revision:
-        """The etcd revision that the tables have reached."""
-        return Revision(self.publishers[0].changelog.sequence)
-
-    async def run(self) -> None:
-        """Watch etcd until cancelled."""
-        async for step in self._mirror.follow(self.cache.prefixes):
-            async with self.turn:
-                await self._take(step)
-            self.ready.set()
-            self.advanced.notify()
 
     async def catch_up(self) -> Revision:
         """Wait until the tables have reached etcd's current revision, and return their revision.
@@ -77,27 +62,26 @@ class Informer:
             Unavailable: etcd does not respond, or was restored and has not been reloaded yet.
         """
         now = await self._mirror.confirm()
-        if now <= self.publishers[0].changelog.heads.start or not await self._reaches(now, WATCH_SECONDS):
-            now = await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b"")
-            if not await self._reaches(now, REACH_SECONDS):
-                raise Unavailable(Role.LOADBALANCER, f"this replica has not received etcd revision {now} yet")
+        is_watched = now > self.publishers[0].changelog.heads.start
+        if not (is_watched and await self.progressed.wait_at_most(WATCH_SECONDS, lambda: self.revision >= now)):
+            await self.reach_in_time(await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b""))
         return self.revision
 
-    async def _reaches(self, revision: int, seconds: float) -> bool:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.advanced.wait_until(lambda: self.revision >= revision)
-        return self.revision >= revision
+    def _watch(self) -> AsyncIterator[Reset | Changes]:
+        return self._mirror.follow(self.cache.prefixes)
+
+    async def _apply(self, step: Reset | Changes) -> None:
+        async with self.turn:
+            await self._take(step)
 
     async def _take(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset):
             await in_steps(self.cache.pods.drain())
             await in_steps(self.cache.tables.drain())
             self.cache.clear()
-            difference = await in_steps(self.cache.fold(Event(record, removed=False) for record in step.records))
         else:
             self.cache.heard_ns = time.time_ns()
-            difference = await in_steps(self.cache.fold(step.events))
+        difference = await in_steps(self.cache.fold(step.events))
         advertised = await in_steps(self.cache.advertising.settle(difference.services))
         advertised.conditions.update(self.cache.tables.conditions.take_changes())
         self.publication.commit(advertised, step, self._mirror.epoch)

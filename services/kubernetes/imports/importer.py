@@ -114,7 +114,7 @@ class Importer:
             TermOver: This replica is no longer the leader.
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
-        await self._inventory.reach(1)
+        await self._inventory.reach_in_time(1)
         while True:
             keys = await self._next_round()
             try:

@@ -5,15 +5,13 @@ remembering what it sent. A new leader therefore resends nothing, and changes lo
 restore are sent again.
 """
 
-import asyncio
 import logging
-from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple, TypeVar
+from collections.abc import AsyncIterator, Callable
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
 
-from cilia.concurrency.notify import Broadcast
 from cilia.concurrency.pace import Pace
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
@@ -23,7 +21,8 @@ from cilia.contracts.service_objects import PoolSpec, ServiceSpec
 from cilia.contracts.services import Service
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Event, Reset, replicate
+from cilia.kvstore import Changes, Etcd, Event, Reset, replicate
+from cilia.owner.informer import BaseInformer
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT
 from cilia.policy.language.left_out import ORIGINAL_NAME, read_mark
 from cilia.policy.reduction.second_names import second_key
@@ -31,7 +30,6 @@ from cilia.policy.reduction.second_names import second_key
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-REACH_SECONDS: Final = 30.0
 
 
 class Stored(NamedTuple):
@@ -60,8 +58,10 @@ class _Allocation(Struct):
     service: Service
 
 
-class Inventory:
+class Inventory(BaseInformer):
     """Watches the stored policies and load balancer objects, by ``<kind>/<namespace>/<name>``.
+
+    :meth:`run` raises Unavailable if etcd does not respond at first, or the watch cannot resume.
 
     Args:
         changed: Called with each changed key, imported or not, once its entire revision is applied.
@@ -74,13 +74,12 @@ class Inventory:
     """
 
     def __init__(self, etcd: Etcd, keys: Keys, changed: Callable[[str], None]) -> None:
+        super().__init__()
         self.stored: dict[str, Stored] = {}
         self.addresses: dict[str, Addresses] = {}
         self.pools: set[str] = set()
-        self.revision = 0
         self.enforcement = Revision(0)
         self._etcd, self._keys, self._changed = etcd, keys, changed
-        self._advanced = Broadcast()
 
     def has(self, key: str, document: str) -> bool:
         """Return True if an object is stored with this document, or is absent for an empty one."""
@@ -109,41 +108,15 @@ class Inventory:
         original = f"{key.rpartition('/')[0]}/{name}"
         return original if original not in self.stored and second_key(original, KUBERNETES) == key else ""
 
-    async def reach(self, revision: int) -> None:
-        """Wait until the watch has reached a revision.
+    def _watch(self) -> AsyncIterator[Reset | Changes]:
+        keys = self._keys
+        return replicate(self._etcd, keys.root, (keys.policies, keys.services, keys.allocations))
 
-        Raises:
-            Unavailable: The wait timed out.
-        """
-        try:
-            async with asyncio.timeout(REACH_SECONDS):
-                await self._advanced.wait_until(lambda: self.revision >= revision)
-        except TimeoutError:
-            raise Unavailable(
-                "etcd", f"timed out waiting for the watch of imported Kubernetes objects to reach revision {revision}"
-            ) from None
-
-    async def run(self) -> None:
-        """Watch etcd until cancelled.
-
-        Raises:
-            Unavailable: etcd does not respond at first, or was restored.
-        """
-        keys, is_first = self._keys, True
-        async for step in replicate(self._etcd, keys.root, (keys.policies, keys.services, keys.allocations)):
-            if isinstance(step, Reset) and not is_first:
-                raise Unavailable(
-                    "etcd", "the watch of imported Kubernetes objects cannot resume from its last revision"
-                )
-            await self._take(
-                (Event(each, removed=False) for each in step.records) if isinstance(step, Reset) else step.events
-            )
-            self.revision, is_first = step.revision, False
-            self._advanced.notify()
-
-    async def _take(self, events: Iterable[Event]) -> None:
+    async def _apply(self, step: Reset | Changes) -> None:
+        if isinstance(step, Reset) and self.ready.is_set():
+            raise Unavailable("etcd", "the watch of imported Kubernetes objects cannot resume from its last revision")
         pace, found = Pace(), []
-        for event in events:
+        for event in step.events:
             if self.revision:
                 found.append((event, self._read(event)))
             else:  # importers wait for the first revision, so the initial list may pause

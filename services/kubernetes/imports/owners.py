@@ -102,7 +102,7 @@ class Client:
         outcome = await term.etcd.txn(Txn([leads], [put(keys.fence(self.owner.role), b"")]))
         if not outcome.succeeded:
             raise TermOver(term.revision)
-        await self._inventory.reach(outcome.revision)
+        await self._inventory.reach_in_time(outcome.revision)
         self._fence = Fence(term.revision, Revision(outcome.revision))
 
     async def apply(self, texts: Sequence[str], **options: bool) -> None:
@@ -139,7 +139,7 @@ class Client:
             self._fence = fence
             raise
         if not (isinstance(message, ApplyPolicies) and message.dry_run):
-            await self._inventory.reach(answer.revision)
+            await self._inventory.reach_in_time(answer.revision)
         self._fence = fence
         return answer
 

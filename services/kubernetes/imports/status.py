@@ -60,7 +60,7 @@ class StatusWriter:
 
     async def run(self) -> None:
         """Reconcile the status of queued objects until cancelled."""
-        await self._inventory.reach(1)
+        await self._inventory.reach_in_time(1)
         try:
             await self.queue.run(WRITTEN_AT_ONCE)
         finally:

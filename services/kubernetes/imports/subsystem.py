@@ -155,7 +155,7 @@ class _Parts:
 
     async def wait_for_policies(self) -> None:
         """Wait until every existing pod pool and policy is stored or rejected."""
-        await self._inventory.reach(1)
+        await self._inventory.reach_in_time(1)
         for kind in (PodPoolSpec.kind, *POLICY.kinds):
             for key in await self._sources.listed(kind):
                 while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110

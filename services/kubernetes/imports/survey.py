@@ -74,7 +74,7 @@ class Survey:
 
     async def run(self) -> None:
         """Poll the state of the queued policies until cancelled."""
-        await self._inventory.reach(1)
+        await self._inventory.reach_in_time(1)
         while True:
             keys = await self._rounds.take()
             for first in range(0, len(keys), BATCH_SIZE):

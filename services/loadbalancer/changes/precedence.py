@@ -35,7 +35,7 @@ class Precedence:
         if (theirs := cache.precedence) not in (0, self._own):
             try:
                 async with asyncio.timeout(PRECEDENCE_SECONDS):
-                    await self._informer.advanced.wait_until(lambda: cache.precedence != theirs)
+                    await self._informer.progressed.wait_until(lambda: cache.precedence != theirs)
             except TimeoutError:
                 await self._end(theirs)
 

@@ -9,10 +9,9 @@ rule can match. Remote pod churn therefore costs nothing, and a policy change ne
 nodes.
 """
 
-import asyncio
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import filterfalse, groupby, islice
@@ -20,7 +19,6 @@ from typing import Final, Protocol
 
 import msgspec
 
-from cilia.concurrency.notify import Broadcast
 from cilia.concurrency.pace import Pace
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.identities import PREFIX_SCOPE
@@ -32,8 +30,8 @@ from cilia.contracts.principals import Role
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
 from cilia.diagnostics.metrics import Counters
-from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Reset
+from cilia.owner.informer import BaseInformer
 from cilia.owner.marks import Step
 from cilia.owner.mirror import Mirror
 from cilia.owner.unreadable import Unreadable
@@ -64,7 +62,6 @@ from services.policy.resolution.subject_changes import ResolvedChanges
 from services.policy.resolution.trial import DesiredPolicies, Trials
 from services.policy.resolution.turns import Turns
 
-REACH_SECONDS: Final = 5.0
 _NODE: Final = msgspec.json.Decoder(Node)
 
 MAX_REPLACED: Final = 256
@@ -117,10 +114,12 @@ class Resolver(Trials, Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PolicyInformer:
+@dataclass(kw_only=True, eq=False)
+class PolicyInformer(BaseInformer):
     """Feeds etcd's changes to the engine, and the engine's results to the tables and the ledger."""
 
+    subject = Role.POLICY
+    reach_seconds = 5.0
     etcd: Etcd
     keys: Keys
     mirror: Mirror
@@ -131,19 +130,14 @@ class PolicyInformer:
     ledger: RealisationLedger
     policies: TablePublisher[str, PolicyObject]
     resolved: TablePublisher[SubjectKey, PolicyEntry]
-    progressed: Broadcast
-    """Notified whenever revisions have been resolved."""
     stored: dict[str, StoredPolicy] = field(default_factory=dict)
     """The policies received from etcd, by key. The dictionary is updated in place."""
     replaced: deque[PolicyObject] = field(default_factory=lambda: deque(maxlen=MAX_REPLACED))
     """The latest policies that were replaced or deleted. ``turns`` guards them."""
     journal: Journal = field(default_factory=Journal)
     unreadable: Unreadable = field(default_factory=Unreadable)
-    ready: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set once the complete state has been loaded."""
 
-    async def run(self) -> None:
-        """Follow etcd until cancelled."""
+    def _watch(self) -> AsyncIterator[Reset | Changes]:
         keys = self.keys
         prefixes = (
             keys.policies,
@@ -155,39 +149,21 @@ class PolicyInformer:
             address_keys(keys),
             layout_key(keys),
         )
-        released = f"{keys.history(Role.IPAM)}/{Step.RELEASED}"
-        async for step in self.mirror.follow(prefixes):
-            if isinstance(step, Reset):
-                await self._restart(step)
-                self.progressed.notify()
-            else:
-                await self._advance(step)
-                if any(event.key == released for event in step.events):  # no node has the recovered policy yet
-                    self.ledger.start(Revision(step.revision), newest=self.ledger.newest, nodes=self.nodes.nodes)
-            self.ready.set()
+        return self.mirror.follow(prefixes)
+
+    async def _apply(self, step: Reset | Changes) -> None:
+        if isinstance(step, Reset):
+            await self._restart(step)
+            return
+        await self._advance(step)
+        released = f"{self.keys.history(Role.IPAM)}/{Step.RELEASED}"
+        if any(event.key == released for event in step.events):  # no node has the recovered policy yet
+            self.ledger.start(Revision(step.revision), newest=self.ledger.newest, nodes=self.nodes.nodes)
 
     def named_prefixes(self) -> frozenset[str]:
         """Return the prefixes that stored policies name."""
         rows = self.policies.changelog.rows.get(ONE_SHARD, {}).values()
         return frozenset(prefix for row in rows for prefix in row.prefixes)
-
-    async def reach(self, revision: Revision) -> None:
-        """Wait until ``revision`` is resolved. The caller must set a timeout."""
-        await self.progressed.wait_until(lambda: self.resolved.changelog.sequence >= revision)
-
-    async def reach_in_time(self, revision: Revision) -> None:
-        """Wait until ``revision`` is resolved.
-
-        Raises:
-            Unavailable: The wait timed out.
-        """
-        try:
-            async with asyncio.timeout(REACH_SECONDS):
-                await self.reach(revision)
-        except TimeoutError:
-            raise Unavailable(
-                "policy", f"this replica has not computed the policy map entries for revision {revision} yet"
-            ) from None
 
     async def explain(self, request: ExplainFlow) -> Explained:
         """Handle ``policy.explain``.
@@ -266,11 +242,11 @@ class PolicyInformer:
                 resolved = await self.turns.work(partial(self._resolve, [events for _, events in batch]))
                 for (revision, events), changes in zip(batch, resolved, strict=True):
                     await self._commit(revision, events, changes, stored_ns)
+                    self.revision = revision
                     await pace.keep()
             self.progressed.notify()
         self.policies.commit(step.revision, {})
         self.resolved.commit(step.revision, {})
-        self.progressed.notify()
 
     def _read(self, key: str, value: bytes | None) -> Event | None:
         event = self.unreadable.guard(key, partial(read_event, self.keys, key, value), None)

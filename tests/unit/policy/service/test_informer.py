@@ -221,7 +221,5 @@ async def test_an_explanation_waits_for_its_revision_and_no_longer_than_it_may()
         explained = await one.informer.explain(ExplainFlow(*ends, "80/TCP", changed.revision))
         assert not explained.allowed
         assert explained.revision >= changed.revision
-        with pytest.raises(
-            Unavailable, match=f"not computed the policy map entries for revision {changed.revision + 99} yet"
-        ):
+        with pytest.raises(Unavailable, match=f"not processed etcd revision {changed.revision + 99} yet"):
             await one.informer.explain(ExplainFlow(*ends, "80/TCP", Revision(changed.revision + 99)))
