@@ -1,8 +1,9 @@
-"""Re-exports ``LocalCluster``, so that imports written for earlier releases keep working.
+"""``LocalCluster`` for tests. Importing this module enables its option ``forks``."""
 
-The class is defined in :mod:`cilia.localcluster.cluster`.
-"""
+from cilia.localcluster import processes
+from cilia.localcluster.cluster import LocalCluster
+from laboratory.programs.forked import fork_module
 
-from cilia.aliases import keep_old_names
+__all__ = ["LocalCluster"]
 
-keep_old_names(__name__)
+processes.fork_module = fork_module

@@ -6,9 +6,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from itertools import count
 
-from cilia.localcluster.cluster import STARTUP_SECONDS, LocalCluster
+from cilia.localcluster.cluster import STARTUP_SECONDS
 from cilia.localcluster.health import NotHealthy, wait_until_acquainted, wait_until_healthy
 from cilia.localcluster.procfs import is_running
+from laboratory.cluster import LocalCluster
 from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.policies import Policies
 

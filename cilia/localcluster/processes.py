@@ -55,6 +55,9 @@ PING_SECONDS: Final = 2.0
 ServiceSettings = Mapping[str, Mapping[str, str]]
 """Component -> flag name without the leading dashes -> value."""
 
+fork_module: Callable[[tuple[str, ...], Mapping[str, str], Path, int], tuple[int, Callable[[], int]]] | None = None
+"""Takes a command, environment, namespace and output; returns the PID and its wait function."""
+
 
 class EtcdOpen(Failure):
     """etcd's users could not be created."""
@@ -160,7 +163,7 @@ def start(
     Args:
         forks: Fork Python components from a process that has already imported them. This is faster,
             but /proc then shows the parent's command and environment. It is meant for tests, and
-            needs a source checkout.
+            has no effect unless they have set :data:`fork_module`.
     """
     log = layout.log(name)
     log.parent.mkdir(parents=True, exist_ok=True)
@@ -169,12 +172,10 @@ def start(
     if name.startswith("agent/"):
         environment = wireguard_environment() | environment
     with log.open("ab") as output:
-        if forks and command[:2] == (sys.executable, "-m"):
-            from laboratory.programs.forked import fork_module
-
-            forked = fork_module(command[2:], environment, netns_path(namespace), output.fileno())
-            _waiters[forked.pid] = forked.wait
-            return StartedProcess(command, namespace, forked.pid, start_time(forked.pid) or 0)
+        if forks and fork_module and command[:2] == (sys.executable, "-m"):
+            pid, wait = fork_module(command[2:], environment, netns_path(namespace), output.fileno())
+            _waiters[pid] = wait
+            return StartedProcess(command, namespace, pid, start_time(pid) or 0)
         process = subprocess.Popen(
             ["nsenter", f"--net={netns_path(namespace)}", *command],
             stdin=subprocess.DEVNULL,

@@ -13,9 +13,9 @@ from typing import Final
 
 from cilia.contracts.names import workload_name
 from cilia.files.resources import EXAMPLES
-from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.demo.shop import HTTP, PODS, REQUESTS
 from cilia.localcluster.pod import Pod
+from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.traffic.echo_servers import echoing
 

@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from select import select
@@ -116,16 +116,19 @@ def fork(
     return Forked(program, reading)
 
 
-def fork_module(command: Sequence[str], environment: Mapping[str, str], network: Path, output: int) -> Forked:
-    """Run a process of a local cluster, given the arguments that follow ``python -m``."""
+def fork_module(
+    command: Sequence[str], environment: Mapping[str, str], network: Path, output: int
+) -> tuple[int, Callable[[], int]]:
+    """Run the arguments that follow ``python -m``, and return the PID and its wait function."""
     program, *arguments = command
     if program.startswith("services."):
         program += ".__main__"
     with open(os.devnull, "rb") as nothing:
         standard = (nothing.fileno(), output, output)
-        return fork(
+        forked = fork(
             program, arguments, environment=environment, directory=Path("/"), network=network, standard=standard
         )
+    return forked.pid, forked.wait
 
 
 class _Server:

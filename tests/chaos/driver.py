@@ -11,9 +11,9 @@ from functools import partial
 from typing import Final
 
 from cilia.localcluster import processes
-from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.processes import SERVICES
 from cilia.localcluster.traffic import Tally, steady_udp
+from laboratory.cluster import LocalCluster
 from laboratory.encryption import encrypt
 from laboratory.faults.disks import Disk
 from laboratory.policies import Policies
