@@ -26,6 +26,7 @@ def _grouped(package: str, modules: str) -> dict[str, str]:
     return {f"{package.rpartition('.')[0]}.{name}": f"{package}.{name}" for name in modules.split()}
 
 
+_DOCKER_DRIVER: Final = "desired host inventory plugin proxy reconciler resolver restarts routes server"
 MODULES: Final[Mapping[str, str]] = {
     **_grouped("cilia.concurrency", "backoff cancellation deadline mailbox notify pace"),
     **_grouped("cilia.diagnostics", "health logs metrics otlp redaction telemetry"),
@@ -41,7 +42,12 @@ MODULES: Final[Mapping[str, str]] = {
     ),
     **_grouped("cilia.commands.network", "identity ip ipam map map_entries node"),
     **_grouped("cilia.commands.observe", "at events flows monitor ui"),
-    **_grouped("cilia.commands.local", "cluster containers engine"),
+    **_grouped("cilia.commands.local", "cluster"),
+    **{
+        f"cilia.commands.{package}{name}": f"cilia.docker.{name}"
+        for package, names in (("", "containers engine"), ("local.", "containers engine"), ("docker.", _DOCKER_DRIVER))
+        for name in names.split()
+    },
     **{
         f"cilia.commands.status.{name}": f"cilia.client.status.{name}"
         for name in ("agents", "checks", "connectivity", "mesh", "report", "survey")
@@ -57,7 +63,6 @@ MODULES: Final[Mapping[str, str]] = {
 
 ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     "cilia.cluster.local": {"LocalCluster": "cilia.localcluster.cluster:LocalCluster"},
-    "laboratory.cluster": {"LocalCluster": "cilia.localcluster.cluster:LocalCluster"},
     "cilia.contracts.explanations": {
         "Party": "cilia.contracts.explanations:PeerSelector",
         "RulePlace": "cilia.contracts.explanations:RulePath",
@@ -189,10 +194,7 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
 
 
 def keep_old_names(module: str) -> None:
-    """Make a module resolve its old names on first use (PEP 562).
-
-    A module outside ``cilia`` must call this itself, because it may be imported before the hooks.
-    """
+    """Make a module resolve its old names on first use (PEP 562)."""
 
     def resolve(name: str) -> object:
         if name not in ALIASES[module]:

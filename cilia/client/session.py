@@ -89,12 +89,12 @@ class Session:
         self.cluster = cluster
         self.person = person
         self.credentials = credentials
-        self._reporter = reporter or LogReporter()
+        self.reporter = reporter or LogReporter()
         self._endpoint_count = 0
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
         """Send a request to any replica of the component ``service``."""
-        with self._reporter.waiting(f"waiting for the {service} component"):
+        with self.reporter.waiting(f"waiting for the {service} component"):
             return await self.bus.request(self.bus.subjects.request(service, call), message, reply, timeout=timeout)
 
     async def change(self, call: str, message: Message) -> PoliciesChanged:
@@ -103,7 +103,7 @@ class Session:
 
     async def ask_node(self, node: NodeName, call: str, message: Message, reply: type[R], timeout: float = 15.0) -> R:
         """Send a request to a node's agent."""
-        with self._reporter.waiting(f"waiting for {node}"):
+        with self.reporter.waiting(f"waiting for {node}"):
             return await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
 
     async def ask_named_node(self, name: str, call: str, message: Message, reply: type[R]) -> R:
@@ -137,7 +137,7 @@ class Session:
         self, nodes: Iterable[NodeName], call: str, message: Message, reply: type[R], timeout: float
     ) -> dict[NodeName, R | Failure]:
         """Send a request to several agents concurrently, and return each response or failure."""
-        with self._reporter.waiting("waiting for the agents"):
+        with self.reporter.waiting("waiting for the agents"):
             return await Fanout(self.bus, call, message, reply).ask(nodes, timeout)
 
     async def ask_replicas(
@@ -200,19 +200,19 @@ class Session:
 
         await self.bus.subscribe(subject, deliver)
         await self.bus.flush()
-        self._reporter.listening()
+        self.reporter.listening()
         async with meanwhile(self.watch_bus()):
             while True:
                 yield await arrived.get()
 
     async def watch_bus(self, outcome: str = "events during the outage were not shown") -> None:
         """Report each loss and recovery of the NATS connection, until cancelled."""
-        self.bus.on_reconnect(lambda: self._reporter.note(f"reconnected to the bus; {outcome}"))
+        self.bus.on_reconnect(lambda: self.reporter.note(f"reconnected to the bus; {outcome}"))
         was_connected = True
         while True:
             await asyncio.sleep(SILENCE_SECONDS)
             if was_connected and not self.bus.connected:
-                self._reporter.warn("lost the connection to the bus (NATS): nothing is shown until it is restored")
+                self.reporter.warn("lost the connection to the bus (NATS): nothing is shown until it is restored")
             was_connected = self.bus.connected
 
     async def observe(
@@ -230,7 +230,7 @@ class Session:
             if listening:
                 await listening()
             else:
-                self._reporter.listening()
+                self.reporter.listening()
             while True:
                 if (batch := await backlog.get()) is not None:
                     yield batch
@@ -246,7 +246,7 @@ class Session:
         subscriber = TableSubscriber(self.bus, table, shards or ALL, clock=asyncio.get_running_loop().time)
         running = asyncio.create_task(subscriber.run(), name=f"read {table.name}")
         try:
-            with self._reporter.waiting(f"waiting for the {table.name} table"):
+            with self.reporter.waiting(f"waiting for the {table.name} table"):
                 await _wait_for_snapshot(subscriber, timeout)
         except TimeoutError:
             raise Unavailable(table.owner, f"failed to read the {table.name} table within {timeout:g} s") from None

@@ -29,8 +29,7 @@ def refuse(event, arguments):
 sys.addaudithook(refuse)
 import cilia.commands
 for module in pkgutil.walk_packages(cilia.commands.__path__, "cilia.commands."):
-    if not module.name.startswith("cilia.commands.docker."):  # needs the full package
-        print(importlib.import_module(module.name).__name__)
+    print(importlib.import_module(module.name).__name__)
 """
 
 

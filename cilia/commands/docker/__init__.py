@@ -1,15 +1,12 @@
-"""``cilia docker serve``: the Docker network driver (docs/getting-started/docker.md).
-
-Docker calls :mod:`.plugin` while a container starts and stops. :mod:`.reconciler` repairs whatever
-those calls missed, so the driver stores nothing. :mod:`.host` manages the containers' routes and
-published ports.
-"""
+"""``cilia docker serve``: the Docker network driver (docs/getting-started/docker.md)."""
 
 import argparse
 import socket
 from pathlib import Path
 
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, command, noun
+from cilia.commands.output import disable_slow_notes
 from cilia.commands.session import from_environment, with_session
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
@@ -56,8 +53,6 @@ def _parse_nodes(text: str) -> list[NodeName]:
 
 def run(arguments: argparse.Namespace) -> int:
     """Serve until the process is stopped."""
-    from cilia.commands.docker.server import serve
-
     if not arguments.nats:
         raise BadInput("docker serve", "specify the URL of the NATS server with --nats or $CILIA_NATS_URLS")
     if credentials := arguments.tls or from_environment(arguments, "CILIA_TLS"):
@@ -68,4 +63,11 @@ def run(arguments: argparse.Namespace) -> int:
             )
             raise BadInput(f"--nodes {','.join(arguments.nodes)}", reason)
     require_root("the Docker network driver")
-    return with_session(serve)(arguments)
+    return with_session(_serve)(arguments)
+
+
+async def _serve(arguments: argparse.Namespace, session: Session) -> None:
+    from cilia.docker.server import serve  # needs the full package
+
+    disable_slow_notes()
+    await serve(session, arguments.nodes, arguments.socket, unfiltered_ports=arguments.unfiltered_ports)

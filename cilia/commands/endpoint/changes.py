@@ -18,13 +18,13 @@ from cilia.commands.arguments import (
     qualify,
 )
 from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
-from cilia.commands.local.containers import CLUSTER, NODE, join_containers
-from cilia.commands.local.engine import find_container
 from cilia.commands.output import note
 from cilia.commands.session import with_session
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, LocalEndpoint
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Endpoint
+from cilia.docker.containers import CLUSTER, NODE, join_containers
+from cilia.docker.engine import find_container
 from cilia.errors import BadInput, Failure
 
 JOIN_CONNECT_SECONDS: Final = 86_400.0
@@ -60,7 +60,7 @@ def add_verbs(verbs: Nouns) -> None:
     """Add the subcommands."""
     _add_create(verbs)
     summary = f"connect all running and future containers that have the label {NODE}"
-    join = command(verbs, "join", with_session(join_containers), summary, "  cilia endpoint join\n")
+    join = command(verbs, "join", with_session(_join), summary, "  cilia endpoint join\n")
     join.add_argument(
         "--only-named", action="store_true", help=f"connect only containers whose label {CLUSTER} names this cluster"
     )
@@ -186,3 +186,7 @@ async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> N
     for each in found:
         await session.ask_node(each.node, "endpoint-delete", EndpointReference(id=each.id), Empty)
         note(f"endpoint {each.namespace}/{each.name} deleted")
+
+
+async def _join(arguments: argparse.Namespace, session: Session) -> None:
+    await join_containers(session, only_named=arguments.only_named)

@@ -5,10 +5,10 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.local.containers import COMPOSE, aliases_of
 from cilia.contracts.pod_names import POD_NAMES, PodNames
 from cilia.contracts.tables import Endpoint
 from cilia.dns.resolv_conf import ResolvConf, parse_resolv_conf
+from cilia.docker.containers import COMPOSE, aliases_of
 from cilia.errors import BadConfig
 from services.agent.cni.resolver import set_resolver
 from services.agent.config import Config, KubernetesConfig, NamesConfig

@@ -13,7 +13,7 @@ FEATURES = {
     "services/agent/bgp/subsystem.py": "bgp",
     "bpf/lib/dns/recall.h": "dns",
     "services/mesh/config.py": "mesh",
-    "cilia/commands/docker/desired.py": "compose",
+    "cilia/docker/desired.py": "compose",
     "cilia/files/formats.py": "upgrade",
     "deploy/helm/cilia/values.yaml": "kubernetes-api",
 }

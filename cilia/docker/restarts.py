@@ -9,9 +9,9 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from cilia.commands.docker.inventory import read_containers, read_networks
-from cilia.commands.local.engine import call_engine, find_container
-from cilia.commands.output import note
+from cilia.client.reporter import Reporter
+from cilia.docker.engine import call_engine, find_container
+from cilia.docker.inventory import read_containers, read_networks
 from cilia.errors import Failure
 
 WINDOW_SECONDS: Final = 300.0
@@ -20,18 +20,18 @@ ON_NODE_LABEL: Final = "io.cilia.shares-node-network"
 """Label of the agents and BGP speakers in compose.yaml."""
 
 
-async def restart_stranded(driver: str) -> None:
+async def restart_stranded(driver: str, reporter: Reporter) -> None:
     """Retry those containers until they run, for five minutes: the agents may be starting too."""
     with suppress(TimeoutError):
         async with asyncio.timeout(WINDOW_SECONDS):
             while True:
                 with suppress(Failure):
-                    if not await _start_all(driver):
+                    if not await _start_all(driver, reporter):
                         return
                 await asyncio.sleep(PAUSE_SECONDS)
 
 
-async def _start_all(driver: str) -> int:
+async def _start_all(driver: str, reporter: Reporter) -> int:
     """Try each stranded container once, and return how many there were."""
     networks = {each.name for each in await read_networks(driver)}
     count = 0
@@ -47,7 +47,7 @@ async def _start_all(driver: str) -> int:
             count += 1
             async with call_engine(f"/containers/{each.id}/start", "POST") as (status, _):
                 if status == "204":
-                    note(
+                    reporter.note(
                         f"started container {each.name!r}, which Docker had tried to start before its network was ready"
                     )
     return count

@@ -17,7 +17,11 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cilia.client.session import Session
-from cilia.commands.docker.desired import (
+from cilia.contracts.agent import AgentStatus, EndpointReference, LocalEndpoint, staged_interface
+from cilia.contracts.docker import FreeAddresses
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.docker.desired import (
     Port,
     attachment_of,
     check_placement,
@@ -26,14 +30,10 @@ from cilia.commands.docker.desired import (
     select_node,
     uses_resolver,
 )
-from cilia.commands.docker.host import Host
-from cilia.commands.docker.inventory import Member, Network, Summary, read_containers, read_network
-from cilia.commands.docker.resolver import set_resolver
-from cilia.commands.local.engine import read_image_labels
-from cilia.contracts.agent import AgentStatus, EndpointReference, LocalEndpoint, staged_interface
-from cilia.contracts.docker import FreeAddresses
-from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty
+from cilia.docker.engine import read_image_labels
+from cilia.docker.host import Host
+from cilia.docker.inventory import Member, Network, Summary, read_containers, read_network
+from cilia.docker.resolver import set_resolver
 from cilia.errors import BadInput, Failure, Unavailable
 
 DELETE_SECONDS: Final = 3.0

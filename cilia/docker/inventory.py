@@ -11,7 +11,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Struct, field
 
-from cilia.commands.local.engine import call_engine
+from cilia.docker.engine import call_engine
 from cilia.errors import Unavailable
 
 TIMEOUT_SECONDS: Final = 5.0

@@ -7,9 +7,9 @@ each start, before it calls the driver's ``Join``, and leaves a modified file al
 from pathlib import Path
 
 from cilia.client.session import Session
-from cilia.commands.docker.inventory import read_root_directory
 from cilia.contracts.agent import EndpointReference, LocalEndpoint
 from cilia.dns.resolv_conf import ResolvConf, overwrite, parse_resolv_conf, read_text
+from cilia.docker.inventory import read_root_directory
 from cilia.errors import BadInput
 
 

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from cilia.commands.docker import proxy
-from cilia.commands.docker.desired import Port
-from cilia.commands.docker.host import Host
+from cilia.docker import proxy
+from cilia.docker.desired import Port
+from cilia.docker.host import Host
 from cilia.errors import BadInput
 from cilia.reach.echo import UdpEcho
 from laboratory.programs.servers import free_port

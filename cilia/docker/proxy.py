@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any, Final
 
-from cilia.commands.docker.desired import Port
+from cilia.docker.desired import Port
 
 CONNECT_SECONDS: Final = 5.0
 READ_BYTES: Final = 1 << 18

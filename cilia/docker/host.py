@@ -7,9 +7,9 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
-from cilia.commands.docker.desired import Port
-from cilia.commands.docker.proxy import forward_port
-from cilia.commands.docker.routes import sync_routes
+from cilia.docker.desired import Port
+from cilia.docker.proxy import forward_port
+from cilia.docker.routes import sync_routes
 from cilia.errors import BadInput
 
 

@@ -5,8 +5,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.commands.docker.inventory import Member, Network, Summary
-from cilia.commands.local.containers import (
+from cilia.contracts.agent import CreateEndpoint
+from cilia.contracts.ids import NodeName
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.docker.containers import (
     CLUSTER,
     COMPOSE,
     DNS,
@@ -20,10 +22,8 @@ from cilia.commands.local.containers import (
     is_from_compose,
     refuse_inherited,
 )
-from cilia.commands.local.engine import Container
-from cilia.contracts.agent import CreateEndpoint
-from cilia.contracts.ids import NodeName
-from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.docker.engine import Container
+from cilia.docker.inventory import Member, Network, Summary
 from cilia.errors import BadInput
 
 ATTACHMENTS: Final = "docker:driver/"

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from cilia.commands.docker.desired import endpoint_of, parse_port
-from cilia.commands.docker.inventory import Member, Network, Summary
-from cilia.commands.local.containers import describe_endpoint
+from cilia.docker.containers import describe_endpoint
+from cilia.docker.desired import endpoint_of, parse_port
+from cilia.docker.inventory import Member, Network, Summary
 from cilia.errors import BadInput
 
 BUILT = {"com.docker.compose.project": "my_blog", "com.docker.compose.service": "web"}

@@ -4,19 +4,17 @@ Connecting is idempotent, so it is simply repeated for all running containers. N
 because the agent deletes an endpoint when its network namespace disappears.
 """
 
-import argparse
 import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
 from cilia.client.session import Session
-from cilia.commands.local.engine import NotConnectable, find_container, list_containers, read_image_labels, watch_starts
-from cilia.commands.output import note
 from cilia.contracts.agent import CreateEndpoint, LocalEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_owner
 from cilia.contracts.pod_names import select_dns_names
+from cilia.docker.engine import NotConnectable, find_container, list_containers, read_image_labels, watch_starts
 from cilia.errors import Failure, Unavailable
 
 OURS: Final = "cilia."
@@ -36,10 +34,10 @@ down.
 """
 
 
-async def join_containers(arguments: argparse.Namespace, session: Session) -> None:
-    """Connect running and newly started containers that have the label. Print each outcome once."""
+async def join_containers(session: Session, *, only_named: bool) -> None:
+    """Connect running and new containers that have the label. Report each outcome once."""
     reported: dict[str, str] = {}
-    clusters = {session.cluster} if arguments.only_named else {session.cluster, None}
+    clusters = {session.cluster} if only_named else {session.cluster, None}
     async with watch_starts(NODE) as starts:
         while not starts.at_eof():
             ids = await list_containers(NODE)
@@ -47,7 +45,7 @@ async def join_containers(arguments: argparse.Namespace, session: Session) -> No
                 zip(ids, await asyncio.gather(*(_join(session, each, clusters) for each in ids)), strict=True)
             )
             for text in (text for container_id, text in states.items() if text and reported.get(container_id) != text):
-                note(text)
+                session.reporter.note(text)
             reported = states
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPEAT_SECONDS):

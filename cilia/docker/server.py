@@ -1,32 +1,31 @@
 """Runs the Docker network driver: serves its socket, and reconciles after each Docker event."""
 
-import argparse
 import asyncio
 import resource
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from aiohttp import web
 
 from cilia.client.session import Session
-from cilia.commands.docker.host import Host
-from cilia.commands.docker.plugin import Plugin
-from cilia.commands.docker.reconciler import Reconciler
-from cilia.commands.docker.restarts import restart_stranded
-from cilia.commands.local.engine import call_engine
-from cilia.commands.output import disable_slow_notes, note
 from cilia.contracts.docker import REPORT_SECONDS
+from cilia.contracts.ids import NodeName
+from cilia.docker.engine import call_engine
+from cilia.docker.host import Host
+from cilia.docker.plugin import Plugin
+from cilia.docker.reconciler import Reconciler
+from cilia.docker.restarts import restart_stranded
 from cilia.errors import BadInput, Unavailable
 
 
-async def serve(arguments: argparse.Namespace, session: Session) -> None:
-    """Serve until cancelled."""
+async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfiltered_ports: bool) -> None:
+    """Serve on the Unix socket ``path`` until cancelled."""
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # a published connection needs two
-    disable_slow_notes()
-    host, driver = Host(unfiltered_ports=arguments.unfiltered_ports), arguments.socket.stem
-    plugin = Plugin(session, arguments.nodes, host)
+    host, driver = Host(unfiltered_ports=unfiltered_ports), path.stem
+    plugin = Plugin(session, nodes, host)
 
     async def handle(request: web.BaseRequest) -> web.Response:
         response = await plugin.respond(request.path.rpartition(".")[2], await request.read())
@@ -34,12 +33,12 @@ async def serve(arguments: argparse.Namespace, session: Session) -> None:
 
     runner = web.ServerRunner(web.Server(handle, access_log=None), shutdown_timeout=1)
     await runner.setup()
-    await web.SockSite(runner, _listen(arguments.socket)).start()
-    note(f"serving the network driver {driver!r} for {', '.join(arguments.nodes)}")
+    await web.SockSite(runner, _listen(path)).start()
+    session.reporter.note(f"serving the network driver {driver!r} for {', '.join(nodes)}")
     try:
-        await _follow_events(Reconciler(session, arguments.nodes, host, driver=driver), driver)
+        await _follow_events(session, Reconciler(session, nodes, host, driver=driver), driver)
     finally:
-        arguments.socket.unlink(missing_ok=True)
+        path.unlink(missing_ok=True)  # noqa: ASYNC240
         await runner.cleanup()
 
 
@@ -56,11 +55,11 @@ def _listen(path: Path) -> socket.socket:
     return listener
 
 
-async def _follow_events(reconciler: Reconciler, driver: str) -> None:
+async def _follow_events(session: Session, reconciler: Reconciler, driver: str) -> None:
     while True:
         with suppress(Unavailable):  # the reconciler reports it
             async with call_engine("/events", event=["start", "die", "connect", "disconnect"]) as (_, events):
-                restarting = asyncio.create_task(restart_stranded(driver))
+                restarting = asyncio.create_task(restart_stranded(driver, session.reporter))
                 try:
                     await _reconcile_on(events, reconciler)
                 finally:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from argparse import Namespace
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, cast
@@ -11,10 +10,11 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from cilia.client.session import Session
-from cilia.commands.local import containers
-from cilia.commands.local.containers import join_containers
-from cilia.commands.local.engine import NotConnectable, find_container
+from cilia.commands.output import TerminalReporter
 from cilia.contracts.agent import CreateEndpoint
+from cilia.docker import containers
+from cilia.docker.containers import join_containers
+from cilia.docker.engine import NotConnectable, find_container
 from cilia.errors import Unavailable
 from tests.fakes.clock import end
 
@@ -84,6 +84,7 @@ class FakeSession:
 
     def __init__(self) -> None:
         self.cluster = "east"
+        self.reporter = TerminalReporter()
         self.is_away = False
         self.created: asyncio.Queue[tuple[str, CreateEndpoint]] = asyncio.Queue()
 
@@ -133,7 +134,7 @@ async def test_labelled_containers_join_their_node_now_and_as_they_start(
     monkeypatch.setattr(containers, "REPEAT_SECONDS", 3600.0)
     session = FakeSession()
     engine.run("one")
-    joining = asyncio.create_task(join_containers(Namespace(only_named=False), cast(Session, session)))
+    joining = asyncio.create_task(join_containers(cast(Session, session), only_named=False))
     async with asyncio.timeout(30):
         node, request = await session.created.get()
         assert (node, request.namespace, request.name, request.labels) == ("node1", "shop", "one", {"app": "web"})
@@ -165,7 +166,7 @@ async def test_a_node_that_was_away_is_asked_again(
     session = FakeSession()
     session.is_away = True
     engine.run("My_shop-web-1")
-    joining = asyncio.create_task(join_containers(Namespace(only_named=False), cast(Session, session)))
+    joining = asyncio.create_task(join_containers(cast(Session, session), only_named=False))
     async with asyncio.timeout(30):
         for _ in range(3):
             assert (await session.created.get())[1].name == "my-shop-web-1"
@@ -187,5 +188,5 @@ async def test_containers_of_another_cluster_are_left_to_it(
             engine.containers[name]["Config"] = {"Labels": {**LABELS, "cilia.cluster": name}}
     engine.starts.put_nowait(b"")
     with pytest.raises(Unavailable, match="it closed the connection"):
-        await join_containers(Namespace(only_named=only_named), cast(Session, session))
+        await join_containers(cast(Session, session), only_named=only_named)
     assert {session.created.get_nowait()[1].name for _ in range(session.created.qsize())} == joined

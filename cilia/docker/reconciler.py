@@ -13,21 +13,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cilia.client.session import Session
-from cilia.commands.docker.desired import (
-    ATTACHMENTS,
-    attachment_of,
-    check_placement,
-    endpoint_of,
-    ports_of,
-    select_node,
-    uses_resolver,
-)
-from cilia.commands.docker.host import Host
-from cilia.commands.docker.inventory import Member, Network, Summary, read_containers, read_networks
-from cilia.commands.docker.resolver import set_resolver
-from cilia.commands.local.containers import CLUSTER, DNS, NODE, OURS, describe_endpoint, refuse_inherited
-from cilia.commands.local.engine import Container, NotConnectable, find_container, read_image_labels
-from cilia.commands.output import note
 from cilia.contracts.agent import (
     AgentStatus,
     CreateEndpoint,
@@ -40,6 +25,20 @@ from cilia.contracts.docker import DockerReport
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
+from cilia.docker.containers import CLUSTER, DNS, NODE, OURS, describe_endpoint, refuse_inherited
+from cilia.docker.desired import (
+    ATTACHMENTS,
+    attachment_of,
+    check_placement,
+    endpoint_of,
+    ports_of,
+    select_node,
+    uses_resolver,
+)
+from cilia.docker.engine import Container, NotConnectable, find_container, read_image_labels
+from cilia.docker.host import Host
+from cilia.docker.inventory import Member, Network, Summary, read_containers, read_networks
+from cilia.docker.resolver import set_resolver
 from cilia.errors import Failure, Refused, Unavailable
 
 AGENT_SECONDS: Final = 3.0
@@ -76,7 +75,7 @@ class Reconciler:
         except Unavailable as error:
             report = DockerReport(self._report.containers, (str(error),))
         for problem in sorted(set(report.problems) - set(self._report.problems)):
-            note(problem)
+            self._session.reporter.note(problem)
         self._report = report
         await self._session.ask_nodes(self._nodes[:1], "docker-report", report, Empty, AGENT_SECONDS)
 

@@ -1,0 +1,6 @@
+"""Connects Docker and Podman containers to Cilia. :mod:`.server` runs the Docker network driver.
+
+Docker calls :mod:`.plugin` while a container starts and stops. :mod:`.reconciler` repairs whatever
+those calls missed, so the driver stores nothing. :mod:`.host` manages the containers' routes and
+published ports.
+"""
