@@ -19,7 +19,7 @@ from cilia.datapath.programs import Program
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.pod import Pod
 from cilia.net.netns import inside
-from services.agent.loader.devices import VXLAN
+from services.agent.datapath.loader.devices import VXLAN
 
 UPLINK: Final = "eth0"
 

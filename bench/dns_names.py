@@ -25,9 +25,9 @@ from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.net.netns import inside
 from laboratory.dns.servers import find_coredns
 from laboratory.wait import block_until
-from services.agent.balancer.directory import ServiceView
-from services.agent.names.records import service_records
-from services.agent.names.writer import ZoneWriter
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.names.records import service_records
+from services.agent.lb.names.writer import ZoneWriter
 
 SERVICES, NAMESPACES, LOOKUPS = 10_000, 100, 50_000
 DOMAIN, ADDRESS = "cluster.local", "127.0.0.1"

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
 from cilia.datapath.objects import LoadedObject
-from services.agent.balancer.desired import entries_of
-from services.agent.balancer.directory import ServiceView
-from services.agent.balancer.eligibility import Place
-from services.agent.balancer.maps import ServiceMaps
+from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.balancer.eligibility import Place
+from services.agent.lb.balancer.maps import ServiceMaps
 
 HERE: Final = Place("here", "north")
 WEB: Final = Service(

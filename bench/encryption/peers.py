@@ -15,7 +15,7 @@ from typing import Final
 
 from bench.report import Figure, summarize
 from cilia.contracts.encryption import DEFAULT_PORT, DEVICES
-from services.agent.wireguard.driver import Peer
+from services.agent.security.wireguard.driver import Peer
 from tests.bpf.wireguard.hosts import linked_hosts
 
 PEERS: Final = 5000

@@ -20,8 +20,8 @@ from cilia.localcluster.layout import Layout, netns_path
 from cilia.net.netns import inside
 from laboratory.policies import Policies
 from laboratory.turns import Turns, ratios
-from services.agent.wireguard.driver import Peer
-from services.agent.wireguard.host import delete_link
+from services.agent.security.wireguard.driver import Peer
+from services.agent.security.wireguard.host import delete_link
 from tests.bpf.wireguard.hosts import count_packets, make_driver
 
 SECONDS: Final = 0.3

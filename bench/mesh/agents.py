@@ -37,8 +37,8 @@ from cilia.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
 from services.agent.config import Config, HealthConfig
-from services.agent.endpoint.subsystem import EndpointSubsystem
-from services.agent.node.subsystem import NodeSubsystem
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.subsystem import Subsystem, join_loops
 
 T = TypeVar("T", bound=Subsystem)

@@ -12,10 +12,10 @@ from cilia.contracts.ids import EndpointId, Incarnation
 from cilia.net.netns import netns_cookie
 from laboratory.simulation.kernel.devices import MTU_BYTES
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.endpoint.records import PodRecords
-from services.agent.endpoint.stages import link_of
-from services.agent.endpoint.store import Pod
-from services.agent.node.registration import MEMBERSHIP_FILE, Kept, write_membership
+from services.agent.network.node.registration import MEMBERSHIP_FILE, Kept, write_membership
+from services.agent.pods.endpoint.records import PodRecords
+from services.agent.pods.endpoint.stages import link_of
+from services.agent.pods.endpoint.store import Pod
 
 NETNS: Final = Path("/proc/self/ns/net")
 

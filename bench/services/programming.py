@@ -19,9 +19,9 @@ from cilia.datapath.objects import LoadedObject
 from cilia.localcluster.layout import Layout
 from laboratory.service_maps import HERE
 from laboratory.turns import Turns
-from services.agent.balancer.directory import ServiceDirectory
-from services.agent.balancer.maps import ServiceMaps
-from services.agent.balancer.reconciler import ServiceReconciler
+from services.agent.lb.balancer.directory import ServiceDirectory
+from services.agent.lb.balancer.maps import ServiceMaps
+from services.agent.lb.balancer.reconciler import ServiceReconciler
 from tests.bpf.datapath.rig import empty, node
 
 SERVICES, BACKENDS = 1000, 10

@@ -19,10 +19,10 @@ from cilia.localcluster.namespaces import ip
 from cilia.net.netns import inside
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
 from laboratory.balancing.site import Site
-from services.agent.address import parse_packed
-from services.agent.announcer.neighbours import ARP, BROADCAST, ETH_P_ARP, ETHERNET, IPV4_ON_ETHERNET, REPLY, REQUEST
-from services.agent.announcer.rank import Candidate, candidate_id
-from services.agent.netlink.queries import mac_of
+from services.agent.base.address import parse_packed
+from services.agent.datapath.netlink.queries import mac_of
+from services.agent.lb.l2.neighbours import ARP, BROADCAST, ETH_P_ARP, ETHERNET, IPV4_ON_ETHERNET, REPLY, REQUEST
+from services.agent.lb.l2.rank import Candidate, candidate_id
 
 BRIDGE: Final = "br0"
 LISTEN_SECONDS: Final = 0.15

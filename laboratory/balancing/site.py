@@ -16,7 +16,7 @@ from laboratory.balancing.backends import Backends
 from laboratory.balancing.clients import Target, Way
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 
 
 class Site:

@@ -15,7 +15,7 @@ from cilia.localcluster.procfs import is_running
 from cilia.localcluster.state import StartedProcess
 from laboratory.bgp.router import Router
 from laboratory.wait import block_until
-from services.agent.bgp.speaker import DIRECTORY
+from services.agent.lb.bgp.speaker import DIRECTORY
 
 _CONFINED: Final = ("setpriv", "--inh-caps=-all", "--bounding-set=-all,+net_raw,+net_bind_service")
 """The capabilities that the chart and the unit give the speaker."""

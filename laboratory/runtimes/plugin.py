@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.net.netns import inside
-from services.agent.cni.installation import PROGRAM
+from services.agent.pods.cni.installation import PROGRAM
 
 DEBIANS: Final = Path("/usr/lib/cni")
 """Directory of Debian's containernetworking-plugins."""

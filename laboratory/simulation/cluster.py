@@ -110,7 +110,7 @@ class Cluster:
         with (
             taken_over(self),
             patch.object(grpc.aio, "insecure_channel", self._channel),
-            patch("services.agent.encryption.subsystem.Notices", NoNotices),
+            patch("services.agent.security.encryption.subsystem.Notices", NoNotices),
             wireguard_in_memory(self._wireguard),
         ):
             yield

@@ -16,58 +16,58 @@ from cilia.diagnostics.metrics import Metrics
 from cilia.diagnostics.telemetry import open_telemetry
 from cilia.process.lifecycle import run_service, stop_on_signals, supervise
 from cilia.rpc.settings import RunningSettings
-from services.agent.allocator import use_one_arena
-from services.agent.announcements import AnnouncementsSubsystem
-from services.agent.announcer.subsystem import AnnouncerSubsystem
 from services.agent.api.docker import DockerSubsystem
 from services.agent.api.status import Status
 from services.agent.api.subsystem import ApiSubsystem
-from services.agent.balancer.subsystem import BalancerSubsystem
-from services.agent.bgp.subsystem import BgpSubsystem
-from services.agent.checks.subsystem import CheckSubsystem
-from services.agent.cni.deletions import Deletions
-from services.agent.cni.subsystem import CniSubsystem
+from services.agent.base.malloc import use_one_arena
 from services.agent.config import OWN_SETTINGS, Config
-from services.agent.conntrack.subsystem import ConntrackSubsystem
-from services.agent.dns.listing import FqdnSubsystem
-from services.agent.dns.process import DnsProcessSubsystem
-from services.agent.dns.subsystem import DnsSubsystem
-from services.agent.drift.loop import Look
-from services.agent.drift.reporter import DriftReporter
-from services.agent.drift.subsystem import DriftSubsystem, LookGroup
-from services.agent.encryption.datapath import Datapath
-from services.agent.encryption.subsystem import EncryptionSubsystem
-from services.agent.endpoint.rejoining import RejoiningSubsystem
-from services.agent.endpoint.subsystem import EndpointSubsystem, PodStore
-from services.agent.events.sources import note_drift, note_endpoint, note_peer, note_policy
-from services.agent.events.subsystem import EventSubsystem
-from services.agent.flows.http.subsystem import HttpFlowSubsystem
-from services.agent.flows.subsystem import FlowSubsystem
-from services.agent.health.endpoint import HealthEndpoint
-from services.agent.health.link import HealthLink
-from services.agent.health.node_port import HealthPort
-from services.agent.health.subsystem import HealthSubsystem
-from services.agent.host.subsystem import HostSubsystem
-from services.agent.ipcache.maps import read_ipcache
-from services.agent.ipcache.subsystem import IpcacheSubsystem
-from services.agent.kernel import Kernel, open_kernel
-from services.agent.lock import lock_node
-from services.agent.mesh.subsystem import MeshSubsystem
-from services.agent.metrics.pressure import Pressure
-from services.agent.names.subsystem import open_names
-from services.agent.nat.subsystem import NatSubsystem
-from services.agent.node.memory import MemorySubsystem
-from services.agent.node.subsystem import NodeSubsystem
-from services.agent.policy.subsystem import PolicySubsystem
-from services.agent.probes.subsystem import ProbeSubsystem
-from services.agent.proxy.subsystem import ProxySubsystem
-from services.agent.routes.entry_nodes import EntryNodeSubsystem
-from services.agent.routes.subsystem import RouteSubsystem
-from services.agent.sockets.subsystem import SocketSubsystem
-from services.agent.state_owner import has_state
+from services.agent.datapath.conntrack.subsystem import ConntrackSubsystem
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.drift.reporter import DriftReporter
+from services.agent.datapath.drift.subsystem import DriftSubsystem, LookGroup
+from services.agent.datapath.kernel import Kernel, open_kernel
+from services.agent.lb.announced_addresses import AnnouncementsSubsystem
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.lb.bgp.subsystem import BgpSubsystem
+from services.agent.lb.l2.subsystem import AnnouncerSubsystem
+from services.agent.lb.names.subsystem import open_names
+from services.agent.lb.service_health.subsystem import CheckSubsystem
+from services.agent.lb.sockets.subsystem import SocketSubsystem
+from services.agent.monitoring.connectivity_pods.subsystem import ProbeSubsystem
+from services.agent.monitoring.events.sources import note_drift, note_endpoint, note_peer, note_policy
+from services.agent.monitoring.events.subsystem import EventSubsystem
+from services.agent.monitoring.flows.http.subsystem import HttpFlowSubsystem
+from services.agent.monitoring.flows.subsystem import FlowSubsystem
+from services.agent.monitoring.metrics.pressure import Pressure
+from services.agent.monitoring.node_health.endpoint import HealthEndpoint
+from services.agent.monitoring.node_health.link import HealthLink
+from services.agent.monitoring.node_health.node_port import HealthPort
+from services.agent.monitoring.node_health.subsystem import HealthSubsystem
+from services.agent.network.host.subsystem import HostSubsystem
+from services.agent.network.ipcache.maps import read_ipcache
+from services.agent.network.ipcache.subsystem import IpcacheSubsystem
+from services.agent.network.mesh.subsystem import MeshSubsystem
+from services.agent.network.nat.subsystem import NatSubsystem
+from services.agent.network.node.memory import MemorySubsystem
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.network.routes.entry_nodes import EntryNodeSubsystem
+from services.agent.network.routes.subsystem import RouteSubsystem
+from services.agent.pods.cni.deletions import Deletions
+from services.agent.pods.cni.subsystem import CniSubsystem
+from services.agent.pods.endpoint.rejoining import RejoiningSubsystem
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem, PodStore
+from services.agent.pods.workloads.redirects import Redirects
+from services.agent.pods.workloads.subsystem import WorkloadSubsystem
+from services.agent.security.dns.listing import FqdnSubsystem
+from services.agent.security.dns.process import DnsProcessSubsystem
+from services.agent.security.dns.subsystem import DnsSubsystem
+from services.agent.security.encryption.datapath import Datapath
+from services.agent.security.encryption.subsystem import EncryptionSubsystem
+from services.agent.security.policy.subsystem import PolicySubsystem
+from services.agent.security.proxy.subsystem import ProxySubsystem
+from services.agent.state.lock import lock_node
+from services.agent.state.owner import has_state
 from services.agent.subsystem import Subsystem, join_loops
-from services.agent.workloads.redirects import Redirects
-from services.agent.workloads.subsystem import WorkloadSubsystem
 
 R = TypeVar("R", bound=Subsystem)
 
@@ -302,11 +302,11 @@ def _optional_subsystems(config: Config, flows: FlowSubsystem, events: EventSubs
     cost.
     """
     if config.hubble_socket:
-        from services.agent.hubble.subsystem import HubbleSubsystem
+        from services.agent.monitoring.hubble.subsystem import HubbleSubsystem
 
         yield HubbleSubsystem(config, flows, events)
     if config.hubble_export.file_path:
-        from services.agent.hubble.export.subsystem import ExportSubsystem
+        from services.agent.monitoring.hubble.export.subsystem import ExportSubsystem
 
         unshown = flows.observers.unshown_with_layer7
         yield ExportSubsystem(config, flows.sinks, unshown=unshown, node_labels=flows.node_labels)

@@ -28,30 +28,30 @@ from cilia.netlink.tc import TrafficControl
 from cilia.process.lifecycle import run_service
 from cilia.proxy import files as proxy_files
 from cilia.proxy.processes import LOOKUP_PIN, kill_envoys
-from services.agent.bgp.speaker import remove_bgp
-from services.agent.cni.installation import uninstall
 from services.agent.config import Config
-from services.agent.encryption.coverage import COVERAGE_FILE
-from services.agent.encryption.reverse_path import restore_filters
-from services.agent.encryption.routing import remove_routing
-from services.agent.endpoint.previous_owners import OWNERS_FILE
-from services.agent.endpoint.records import PodRecords
-from services.agent.endpoint.stages import host_interface
-from services.agent.health.link import HEALTH_DEVICE
-from services.agent.loader.attachments import drop_all_links, drop_filters
-from services.agent.loader.devices import HOST, VXLAN
-from services.agent.loader.encryption import PLAN_FILE
-from services.agent.loader.socket_hooks import OWN_MAPS
-from services.agent.lock import lock_node
-from services.agent.netlink.worker import open_worker
-from services.agent.node.memory import CHECKPOINT_FILE, SOURCES_FILE
-from services.agent.node.registration import MEMBERSHIP_FILE, read_membership
-from services.agent.node.releases import RELEASES_FILE
-from services.agent.pin_format import FORMAT_LINK
-from services.agent.routes.table import RouteTable
-from services.agent.state_owner import owner_file, read_owner
-from services.agent.wireguard.kernel import KernelDriver
-from services.agent.workloads.machine import MACHINE_FILE
+from services.agent.datapath.loader.attachments import drop_all_links, drop_filters
+from services.agent.datapath.loader.devices import HOST, VXLAN
+from services.agent.datapath.loader.encryption import PLAN_FILE
+from services.agent.datapath.loader.socket_hooks import OWN_MAPS
+from services.agent.datapath.netlink.worker import open_worker
+from services.agent.lb.bgp.speaker import remove_bgp
+from services.agent.monitoring.node_health.link import HEALTH_DEVICE
+from services.agent.network.node.memory import CHECKPOINT_FILE, SOURCES_FILE
+from services.agent.network.node.registration import MEMBERSHIP_FILE, read_membership
+from services.agent.network.node.releases import RELEASES_FILE
+from services.agent.network.routes.table import RouteTable
+from services.agent.pods.cni.installation import uninstall
+from services.agent.pods.endpoint.previous_owners import OWNERS_FILE
+from services.agent.pods.endpoint.records import PodRecords
+from services.agent.pods.endpoint.stages import host_interface
+from services.agent.pods.workloads.machine import MACHINE_FILE
+from services.agent.security.encryption.coverage import COVERAGE_FILE
+from services.agent.security.encryption.reverse_path import restore_filters
+from services.agent.security.encryption.routing import remove_routing
+from services.agent.security.wireguard.kernel import KernelDriver
+from services.agent.state.lock import lock_node
+from services.agent.state.owner import owner_file, read_owner
+from services.agent.state.pin_format import FORMAT_LINK
 
 log = logging.getLogger(__name__)
 

@@ -23,8 +23,8 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
 from cilia.policy.engine.options import Options
-from services.agent.ipcache.closed_blocks import CLOSED
-from services.agent.policy.peers import peers_told_apart
+from services.agent.network.ipcache.closed_blocks import CLOSED
+from services.agent.security.policy.peers import peers_told_apart
 from services.policy.resolution.events import read_event
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver

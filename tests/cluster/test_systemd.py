@@ -23,7 +23,7 @@ from laboratory.traffic.echo_servers import echoing
 from laboratory.traffic.streams import steady_connections
 from laboratory.wait import block_until, wait_until
 from services.agent.config import Config as AgentConfig
-from services.agent.endpoint.veth import GATEWAY_MAC
+from services.agent.pods.endpoint.veth import GATEWAY_MAC
 from services.policy.config import Config as PolicyConfig
 from tests.cluster.test_dns_over_tcp import POLICY, look_up
 from tests.cluster.test_faults import OTHER

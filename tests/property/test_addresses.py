@@ -29,8 +29,8 @@ from cilia.kvstore import Reset, Txn, put
 from cilia.owner.informer import fold
 from cilia.owner.unreadable import Unreadable
 from services.agent.errors import AgentError, UnknownBlock
-from services.agent.node.pool import SPARE_SECONDS, Addresses, AddressPool, Wish
-from services.agent.node.registration import Registration
+from services.agent.network.node.pool import SPARE_SECONDS, Addresses, AddressPool, Wish
+from services.agent.network.node.registration import Registration
 from services.identity.member import Member
 from services.ipam.cache import IpamCache
 from services.ipam.errors import NotRegistered

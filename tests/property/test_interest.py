@@ -8,7 +8,7 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
 from cilia.policy.engine.events import Event, IdentityPut, IdentityRemoved
 from cilia.policy.engine.verdict import StateLookup
-from services.agent.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import peers_told_apart
 from tests.property.examples import examples
 from tests.property.test_policy import NUMBERING, PODS, REMOTE_PODS, UNKNOWN_PODS, histories, look_up, play
 

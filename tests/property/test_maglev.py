@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from cilia.contracts.services import MAGLEV_SIZES
 from cilia.datapath.maglev import client_hash, maglev_table
-from services.agent.address import parse_packed
-from services.agent.balancer.alias import DRAWS, alias_columns
+from services.agent.base.address import parse_packed
+from services.agent.lb.balancer.alias import DRAWS, alias_columns
 
 WEIGHTS = st.lists(st.integers(1, 0xFFFF), min_size=1, max_size=40)
 

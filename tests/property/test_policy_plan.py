@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import EVERY_POD, PolicyEntry, PolicyKey
-from services.agent.policy.instructions import (
+from services.agent.security.policy.instructions import (
     UNREALISED,
     RealisedPolicy,
     Version,
@@ -17,9 +17,9 @@ from services.agent.policy.instructions import (
     named_only_of,
     shapes_of,
 )
-from services.agent.policy.plan import Change, Plan, is_churn, plan, plan_release
+from services.agent.security.policy.plan import Change, Plan, is_churn, plan, plan_release
 from tests.property.examples import examples
-from tests.unit.agent.policy.policy_model import Kernel, Packet
+from tests.unit.agent.security.policy.policy_model import Kernel, Packet
 
 SET = 1 << 31 | 1
 PEERS = (300, 301)

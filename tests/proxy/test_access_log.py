@@ -13,7 +13,7 @@ from laboratory.wait import block_until
 from tests.proxy.resources.conftest import listening, port, rig, server
 from tests.proxy.resources.peers import accept, ask, read_until, request
 from tests.proxy.resources.rig import CLIENT, SERVER, SETTINGS, allow
-from tests.unit.agent.flows.access_log import Pipeline
+from tests.unit.agent.monitoring.flows.access_log import Pipeline
 
 __all__ = ["listening", "port", "rig", "server"]
 

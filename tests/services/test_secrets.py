@@ -30,7 +30,7 @@ from laboratory.certificates import secret_manifest, self_signed
 from laboratory.command_line import cilia
 from laboratory.programs.secured import as_client_of_etcd
 from laboratory.wait import wait_until
-from services.agent.proxy.secrets import SecretCache
+from services.agent.security.proxy.secrets import SecretCache
 from services.policy.secrets.store import SecretStore, StoredSecret
 from tests.fakes.clock import end
 from tests.services.ask import ask, publish, register

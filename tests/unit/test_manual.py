@@ -15,7 +15,7 @@ from cilia.balancing.parse import KINDS, parse_objects
 from cilia.commands.cli import build_parser
 from cilia.commands.grammar import arrange
 from cilia.policy.language.parse import parse_policies
-from services.agent.flows.naming import reason_name
+from services.agent.monitoring.flows.naming import reason_name
 from tools.papers import PAPERS
 from tools.tree import ROOT
 

@@ -18,7 +18,7 @@
 #include "lib/lookup/locate.h"
 #include "maps/dns_use.h"
 
-/* Time for which a deleted pod's address is not reused (services/agent/node/pool.py). */
+/* Time for which a deleted pod's address is not reused (services/agent/network/node/pool.py). */
 #define ADDRESS_REST_SECONDS 120
 #define ANSWERED_STEP        16
 

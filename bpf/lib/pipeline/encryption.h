@@ -54,7 +54,8 @@ static __always_inline bool is_left_to_tunnel(struct __sk_buff *ctx, __u32 link_
 }
 
 /* Return true if node-to-node encryption covers a packet's protocol and ports. This must agree with
- * the routing rules of services/agent/encryption/routing.py. Routers send ICMP errors in clear. */
+ * the routing rules of services/agent/security/encryption/routing.py. Routers send ICMP errors in
+ * clear. */
 static __always_inline bool is_covered_between_nodes(const struct packet *packet)
 {
 	__be16 source = packet->source_port, destination = packet->destination_port;

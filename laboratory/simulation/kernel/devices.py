@@ -16,17 +16,17 @@ from typing import Any, Final, ParamSpec, TypeVar
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.reconcile.plan import WriteResult
 from laboratory.simulation.kernel.wireguard import MemoryWireguard
-from services.agent.encryption.reverse_path import address_tunnel, loosen_filters, restore_filters
-from services.agent.encryption.routing import remove_routing
-from services.agent.endpoint.mtu import change_pod_mtus
-from services.agent.endpoint.veth import PodLink, PodLinks
-from services.agent.host.subsystem import read_devices
-from services.agent.loader.devices import NodeDevices, ensure_devices, keep_host_ready, set_gateways
-from services.agent.loader.encryption import DatapathEncryption
-from services.agent.netlink.addresses import DeviceAddress
-from services.agent.netlink.worker import Worker
-from services.agent.routes.desired import Network, Route
-from services.agent.routes.table import RouteTable
+from services.agent.datapath.loader.devices import NodeDevices, ensure_devices, keep_host_ready, set_gateways
+from services.agent.datapath.loader.encryption import DatapathEncryption
+from services.agent.datapath.netlink.addresses import DeviceAddress
+from services.agent.datapath.netlink.worker import Worker
+from services.agent.network.host.subsystem import read_devices
+from services.agent.network.routes.desired import Network, Route
+from services.agent.network.routes.table import RouteTable
+from services.agent.pods.endpoint.mtu import change_pod_mtus
+from services.agent.pods.endpoint.veth import PodLink, PodLinks
+from services.agent.security.encryption.reverse_path import address_tunnel, loosen_filters, restore_filters
+from services.agent.security.encryption.routing import remove_routing
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -17,13 +17,13 @@ from cilia.netlink.tc import TcBlocks
 from cilia.process.lifecycle import Loop
 from laboratory.simulation.kernel.devices import MemoryDevices, MemoryWorker, no_pause
 from laboratory.simulation.kernel.maps import MemoryObjects
-from services.agent.change import settle_changes
 from services.agent.config import Config
-from services.agent.kernel import Kernel
-from services.agent.loader.devices import NodeDevices
-from services.agent.loader.encryption import DatapathEncryption, read_plan
-from services.agent.loader.programs import Programs
-from services.agent.netlink.notices import Notices, Subject
+from services.agent.datapath.change import settle_changes
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.datapath.loader.encryption import DatapathEncryption, read_plan
+from services.agent.datapath.loader.programs import Programs
+from services.agent.datapath.netlink.notices import Notices, Subject
 
 FLOW_SHARES: Final = 64
 """Size of cilia_flow_shares. It is small because each sweep reads it all, and there are no
@@ -51,7 +51,7 @@ class MemoryNode:
         self._pause = pause
 
     def open_kernel(self, state_directory: str = "") -> Kernel:
-        """Open the kernel for an agent, as :func:`services.agent.kernel.open_kernel` does."""
+        """Open the kernel for an agent, as :func:`open_kernel` does."""
         settle_changes(self.objects.loaded)
         plan = read_plan(state_directory) if state_directory else Plan()
         self.load(self.devices.configured(DatapathEncryption.of(plan)))

@@ -9,7 +9,7 @@ from typing import Final
 from unittest.mock import patch
 
 from cilia.contracts.encryption import DEVICES
-from services.agent.wireguard.driver import Device, Peer
+from services.agent.security.wireguard.driver import Device, Peer
 
 FIRST_INDEX: Final = 6
 KEY_BYTES: Final = 32
@@ -65,12 +65,12 @@ def wireguard_in_memory(current: Callable[[], MemoryWireguard]) -> Iterator[None
     Args:
         current: Returns the driver of the node whose agent is running.
     """
-    users_of_ifindex = ("encryption.reconciler", "encryption.devices", "loader.encryption")
+    users_of_ifindex = ("security.encryption.reconciler", "security.encryption.devices", "datapath.loader.encryption")
     fakes: dict[str, Callable[..., object]] = {
-        "encryption.reconciler.KernelDriver": current,
-        "encryption.reconciler.write_routing": lambda *_, **__: None,
-        "encryption.devices.WireguardDevices._configure_link": lambda *_: None,
-        "encryption.devices.WireguardDevices.counted": lambda devices: devices.states.values(),
+        "security.encryption.reconciler.KernelDriver": current,
+        "security.encryption.reconciler.write_routing": lambda *_, **__: None,
+        "security.encryption.devices.WireguardDevices._configure_link": lambda *_: None,
+        "security.encryption.devices.WireguardDevices.counted": lambda devices: devices.states.values(),
         **{f"{module}.ifindex": lambda device: current().ifindex(device) for module in users_of_ifindex},
     }
     with ExitStack() as stack:

@@ -17,7 +17,7 @@ from cilia.contracts.tables import Endpoint
 from laboratory.simulation.cluster import CLUSTER, Cluster
 from laboratory.simulation.kernel.node import MemoryNode
 from laboratory.simulation.world.model import Exposure, Model
-from services.agent.address import text, unpacked
+from services.agent.base.address import text, unpacked
 
 KEYS = Keys(CLUSTER)
 Served = tuple[int, list[str], list[str]]

@@ -15,8 +15,8 @@ from cilia.policy.engine.options import Options
 from laboratory.simulation.cluster import CLUSTER, Cluster
 from laboratory.simulation.world.balancing import service_differences
 from laboratory.simulation.world.model import Model
-from services.agent.address import text, unpacked
-from services.agent.policy.maps import PolicyMaps
+from services.agent.base.address import text, unpacked
+from services.agent.security.policy.maps import PolicyMaps
 from services.policy.resolution.events import read_event
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver

@@ -18,9 +18,9 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.shared_sets import REFERENCE_KEYS
 from cilia.policy.engine.verdict import StateLookup
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.address import Prefix, number, packed, unpacked
-from services.agent.endpoint.hold_map import ENDPOINT_BITS, NODE_KEY
-from services.agent.policy.maps import PolicyMaps
+from services.agent.base.address import Prefix, number, packed, unpacked
+from services.agent.pods.endpoint.hold_map import ENDPOINT_BITS, NODE_KEY
+from services.agent.security.policy.maps import PolicyMaps
 
 TCP: Final = 6
 _parse: Final = cache(IPv4Address)

@@ -32,13 +32,13 @@ from services.agent.api.mapview import LAYOUTS, contents, summarise
 from services.agent.api.problems import refusing
 from services.agent.api.status import Status
 from services.agent.api.validation import check_endpoint
-from services.agent.endpoint.stages import state_of
-from services.agent.endpoint.store import Pod
-from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.datapath.netlink.worker import Worker
 from services.agent.errors import RulesNotInEnvoy
-from services.agent.ipcache.subsystem import IpcacheSubsystem
-from services.agent.netlink.worker import Worker
-from services.agent.policy.reconciler import PolicyReconciler
+from services.agent.network.ipcache.subsystem import IpcacheSubsystem
+from services.agent.pods.endpoint.stages import state_of
+from services.agent.pods.endpoint.store import Pod
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
+from services.agent.security.policy.reconciler import PolicyReconciler
 
 
 class Api:

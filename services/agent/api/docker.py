@@ -13,10 +13,10 @@ from cilia.dns.resolv_conf import ResolvConf
 from cilia.rpc.calls import Calls
 from services.agent.api.problems import refusing
 from services.agent.config import NamesConfig
-from services.agent.endpoint.store import Endpoints
 from services.agent.errors import BadField
-from services.agent.names.clients import resolver_of
-from services.agent.node.subsystem import NodeSubsystem
+from services.agent.lb.names.clients import resolver_of
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.store import Endpoints
 from services.agent.subsystem import Subsystem
 
 SILENT_SECONDS: Final = 3 * REPORT_SECONDS

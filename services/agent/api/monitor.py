@@ -11,7 +11,7 @@ import msgspec
 from cilia.abi.structs import Event
 from cilia.contracts.agent import MonitorFilter
 from cilia.contracts.flow_events import DNS, Flow
-from services.agent.flows.reader import Sink
+from services.agent.monitoring.flows.reader import Sink
 
 MAX_UNREAD_BYTES: Final = 1 << 20
 """A caller that has more than this unread misses flows. ``Flow.sequence`` shows the gap."""

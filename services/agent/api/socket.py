@@ -14,7 +14,7 @@ from cilia.errors import Refused, Unavailable
 from cilia.rpc.calls import BUSY, Calls, invalid
 from services.agent.api.listener import Listener
 from services.agent.api.monitor import stream_flows
-from services.agent.flows.reader import Sink
+from services.agent.monitoring.flows.reader import Sink
 
 log = logging.getLogger(__name__)
 

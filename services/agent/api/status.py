@@ -14,9 +14,9 @@ from cilia.diagnostics.metrics import Metrics, measure_process, rss_bytes
 from cilia.net.tls import own_certificate
 from cilia.rpc.settings import RunningSettings
 from services.agent.config import Config
-from services.agent.endpoint.subsystem import EndpointSubsystem
-from services.agent.metrics.version import measure_version
-from services.agent.node.subsystem import NodeSubsystem
+from services.agent.monitoring.metrics.version import measure_version
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.subsystem import Subsystem
 
 MAX_NAMED: Final = 50

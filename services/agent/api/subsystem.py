@@ -16,12 +16,12 @@ from services.agent.api.socket import Socket
 from services.agent.api.status import Status
 from services.agent.api.summaries import summarize
 from services.agent.config import Config
-from services.agent.endpoint.subsystem import EndpointSubsystem
-from services.agent.flows.reader import Sink
-from services.agent.ipcache.subsystem import IpcacheSubsystem
-from services.agent.kernel import Kernel
-from services.agent.node.subsystem import NodeSubsystem
-from services.agent.policy.subsystem import PolicySubsystem
+from services.agent.datapath.kernel import Kernel
+from services.agent.monitoring.flows.reader import Sink
+from services.agent.network.ipcache.subsystem import IpcacheSubsystem
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
+from services.agent.security.policy.subsystem import PolicySubsystem
 from services.agent.subsystem import Subsystem
 
 

@@ -17,7 +17,7 @@ from typing import Final
 from cilia.netlink.requests import RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_OIF, delete_link
 from cilia.netlink.rtnetlink import NLM_F_CREATE, RtNetlink, attribute, attributes
 from services.agent.cilium_cleanup.leftover import Leftover
-from services.agent.netlink.queries import Link, read_links
+from services.agent.datapath.netlink.queries import Link, read_links
 
 _HOST_DEVICE: Final = re.compile(r"cilium_(host|net|vxlan|geneve|wg0|ipip4|ipip6)")
 _POD_DEVICE: Final = re.compile(r"lxc(_health|[0-9a-f]{12})")

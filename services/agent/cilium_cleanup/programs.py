@@ -19,7 +19,7 @@ from cilia.netlink import tc
 from cilia.netlink.rtnetlink import RtNetlink, attribute, attributes
 from services.agent.cilium_cleanup.leftover import Leftover
 from services.agent.cilium_cleanup.network import is_ciliums
-from services.agent.netlink.queries import read_links
+from services.agent.datapath.netlink.queries import read_links
 
 _PREFIX: Final = "cil_"
 _BIND_HOOKS: Final = (8, 9, 12, 13)

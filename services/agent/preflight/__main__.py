@@ -18,6 +18,7 @@ from cilia.configuration.config import load
 from cilia.contracts.host_checks import HostFinding
 from cilia.errors import BadConfig, Failure
 from services.agent.config import Config, NativeFallback
+from services.agent.network.routes.desired import Network
 from services.agent.preflight.bus import check_bus
 from services.agent.preflight.encryption import check_encryption
 from services.agent.preflight.firewall import check_firewall
@@ -25,7 +26,6 @@ from services.agent.preflight.kernel import check_cgroups, check_kernel, check_s
 from services.agent.preflight.network import check_devices, check_networks, check_ports, default_address
 from services.agent.preflight.routing import check_routing
 from services.agent.preflight.software import check_cni, check_networkd, check_runtimes
-from services.agent.routes.desired import Network
 
 
 def load_settings(flags: Sequence[str]) -> Config:

@@ -11,9 +11,9 @@ from cilia.contracts.host_checks import HostFinding
 from cilia.contracts.tables import Node
 from cilia.netlink.generic import kernel_has_wireguard
 from services.agent.config import Config
-from services.agent.loader.encryption import read_plan
+from services.agent.datapath.loader.encryption import read_plan
 from services.agent.preflight.firewall import Table, read_tables
-from services.agent.wireguard.host import is_port_bound, link_exists
+from services.agent.security.wireguard.host import is_port_bound, link_exists
 
 CHECK: Final = "encryption"
 

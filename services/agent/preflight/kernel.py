@@ -15,12 +15,12 @@ from cilia.netlink.requests import new_local_veth, new_vxlan
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
 from services.agent.config import Config, SocketScope
-from services.agent.loader.datapath import OBJECT, defences_off, variables
-from services.agent.loader.devices import NodeDevices
-from services.agent.loader.nat_ports import local_ports
-from services.agent.loader.socket_hooks import ROOT_CGROUP, top_cgroup
-from services.agent.loader.sysctls import NET
-from services.agent.netlink.queries import ifindex
+from services.agent.datapath.loader.datapath import OBJECT, defences_off, variables
+from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.datapath.loader.nat_ports import local_ports
+from services.agent.datapath.loader.socket_hooks import ROOT_CGROUP, top_cgroup
+from services.agent.datapath.loader.sysctls import NET
+from services.agent.datapath.netlink.queries import ifindex
 
 OLDEST_KERNEL: Final = (6, 1)
 

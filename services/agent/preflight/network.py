@@ -10,12 +10,12 @@ from cilia.contracts.encryption import DEVICES
 from cilia.contracts.host_checks import HostFinding
 from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.config import Config
-from services.agent.loader.devices import HOST, VXLAN, pod_mtu
-from services.agent.loader.uplinks import POD_DEVICE, carries_traffic, select_uplinks, underlay_of
-from services.agent.netlink.addresses import read_addresses
-from services.agent.netlink.queries import Link, ifindex, read_links
-from services.agent.routes.desired import Network, Route
-from services.agent.routes.table import read_foreign_routes
+from services.agent.datapath.loader.devices import HOST, VXLAN, pod_mtu
+from services.agent.datapath.loader.uplinks import POD_DEVICE, carries_traffic, select_uplinks, underlay_of
+from services.agent.datapath.netlink.addresses import read_addresses
+from services.agent.datapath.netlink.queries import Link, ifindex, read_links
+from services.agent.network.routes.desired import Network, Route
+from services.agent.network.routes.table import read_foreign_routes
 
 _OTHER_NETWORKS: Final = {"flannel": "Flannel", "vxlan.calico": "Calico", "cilium_host": "Cilium", "weave": "Weave Net"}
 """Start of a device's name -> the container network that creates it."""

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from cilia.contracts.host_checks import HostFinding
 from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.config import Config, NativeFallback, RoutingMode
-from services.agent.loader.devices import subnets_of
-from services.agent.netlink.addresses import read_addresses
-from services.agent.netlink.queries import read_links
-from services.agent.routes.desired import Network
+from services.agent.datapath.loader.devices import subnets_of
+from services.agent.datapath.netlink.addresses import read_addresses
+from services.agent.datapath.netlink.queries import read_links
+from services.agent.network.routes.desired import Network
 
 
 def check_routing(config: Config) -> Iterator[HostFinding]:

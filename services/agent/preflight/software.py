@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from cilia.contracts.host_checks import HostFinding
-from services.agent.cni.installation import is_ours
 from services.agent.config import Config
+from services.agent.pods.cni.installation import is_ours
 from services.agent.preflight.programs import output_of
 
 _NETWORKD_SETTINGS: Final = (

@@ -1,8 +1,8 @@
 """Lists the nodes that must confirm a new pod's identity before the pod may talk to their pods.
 
-The pod's own agent requests the confirmations (services/agent/endpoint/holds.py). A node that lags
-still enforces policies that were replaced or deleted, so those count for it too. If this replica
-does not have those policies, the lagging node must confirm every pod.
+The pod's own agent requests the confirmations (services/agent/pods/endpoint/holds.py). A node that
+lags still enforces policies that were replaced or deleted, so those count for it too. If this
+replica does not have those policies, the lagging node must confirm every pod.
 """
 
 import asyncio

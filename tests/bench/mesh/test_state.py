@@ -11,10 +11,10 @@ from cilia.abi.structs import HostAddressKey
 from cilia.contracts.ids import Incarnation
 from cilia.net.netns import boot_id
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.endpoint.publication import row_of
-from services.agent.endpoint.records import PodRecords
-from services.agent.endpoint.stages import Restoration, restoration
-from services.agent.node.registration import MEMBERSHIP_FILE, read_membership
+from services.agent.network.node.registration import MEMBERSHIP_FILE, read_membership
+from services.agent.pods.endpoint.publication import row_of
+from services.agent.pods.endpoint.records import PodRecords
+from services.agent.pods.endpoint.stages import Restoration, restoration
 
 
 def test_a_started_agent_keeps_its_pods_and_finds_their_rows_as_they_should_be(tmp_path: Path) -> None:

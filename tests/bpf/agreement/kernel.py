@@ -11,14 +11,14 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.policy.engine.rules import Prefix as Network
 from cilia.policy.simulate.cluster import DescribedCluster
-from services.agent.address import Prefix, prefix
-from services.agent.ipcache.location import Location
-from services.agent.ipcache.maps import IpcacheMap
-from services.agent.ipcache.revisions import AddressRevisions
-from services.agent.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
-from services.agent.policy.maps import PolicyMaps
-from services.agent.policy.peers import peers_told_apart
-from services.agent.policy.plan import Change, plan, plan_release
+from services.agent.base.address import Prefix, prefix
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.maps import IpcacheMap
+from services.agent.network.ipcache.revisions import AddressRevisions
+from services.agent.security.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
+from services.agent.security.policy.maps import PolicyMaps
+from services.agent.security.policy.peers import peers_told_apart
+from services.agent.security.policy.plan import Change, plan, plan_release
 from tests.bpf.agreement.draw import LOCAL_PODS, STRANGER
 from tests.bpf.datapath.rig import HOST, NODE, OTHER_NODE, WORLD, Node, Pod, empty
 

@@ -9,7 +9,7 @@ import pytest
 from cilia.abi.enums import DropReason, Hook
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.policy.simulate.cluster import build_cluster
-from services.agent.address import ipv4_number
+from services.agent.base.address import ipv4_number
 from tests.bpf.agreement.campaign import Trial
 from tests.bpf.agreement.draw import STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel

@@ -22,8 +22,14 @@ from cilia.datapath.objects import LoadedObject
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.net.netns import inside
 from cilia.netlink.tc import Side, TcBlocks, TrafficControl
-from services.agent.loader import attachments
-from services.agent.loader.attachments import AttachPoint, attach_all, drop_filters, drop_former_links, drop_links
+from services.agent.datapath.loader import attachments
+from services.agent.datapath.loader.attachments import (
+    AttachPoint,
+    attach_all,
+    drop_filters,
+    drop_former_links,
+    drop_links,
+)
 
 SYS_BPF = 321 if os.uname().machine == "x86_64" else 280
 BPF_PROG_QUERY = 16

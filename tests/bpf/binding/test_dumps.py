@@ -7,7 +7,7 @@ import pytest
 
 from cilia.netlink.requests import delete_link, new_local_veth
 from cilia.netlink.rtnetlink import Message, RtNetlink
-from services.agent.netlink.queries import read_links
+from services.agent.datapath.netlink.queries import read_links
 from tests.bpf.datapath.namespace import Namespace
 
 PAIRS = 150

@@ -20,12 +20,12 @@ from cilia.datapath.objects import LoadedObject, LoadOptions, load
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.errors import Refused
 from laboratory.service_maps import HERE, WEB, service_view, set_services
-from services.agent.address import parse_packed, text, unpacked
-from services.agent.balancer.desired import entries_of
-from services.agent.balancer.directory import ServiceView
-from services.agent.balancer.lookup import FrontendLookup
-from services.agent.balancer.maps import ServiceMaps
-from services.agent.balancer.tracer import Tracer
+from services.agent.base.address import parse_packed, text, unpacked
+from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.balancer.lookup import FrontendLookup
+from services.agent.lb.balancer.maps import ServiceMaps
+from services.agent.lb.balancer.tracer import Tracer
 from tools.build import ROOT, compile_bpf
 
 VIP, VIP6 = WEB.cluster_ips

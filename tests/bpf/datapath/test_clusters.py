@@ -21,9 +21,9 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Node as NodeRow
 from cilia.datapath.links import AttachType
-from services.agent.address import packed
-from services.agent.mesh.claims import Claims
-from services.agent.mesh.desired import location_of
+from services.agent.base.address import packed
+from services.agent.network.mesh.claims import Claims
+from services.agent.network.mesh.desired import location_of
 from tests.bpf.datapath.packets import tcp, udp
 from tests.bpf.datapath.rig import (
     A6,

@@ -7,7 +7,7 @@ import pytest
 from cilia.abi.enums import CtState
 from cilia.abi.structs import CtEntry
 from services.agent.config import TimeoutConfig
-from services.agent.conntrack.gc import lifetime_seconds
+from services.agent.datapath.conntrack.gc import lifetime_seconds
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, A, B, Node, Pod
 

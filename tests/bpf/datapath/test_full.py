@@ -8,7 +8,7 @@ import pytest
 from cilia.abi.enums import DropReason, EventKind, Hook
 from cilia.abi.structs import Ct4Key
 from cilia.datapath.clock import CoarseClock
-from services.agent.conntrack.quota import FlowQuota
+from services.agent.datapath.conntrack.quota import FlowQuota
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import (
     EGRESS,

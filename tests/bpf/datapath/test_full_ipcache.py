@@ -4,10 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from services.agent.address import Prefix, ipv4_number, number
-from services.agent.ipcache.location import Location
-from services.agent.ipcache.maps import IpcacheMap
-from services.agent.ipcache.revisions import AddressRevisions
+from services.agent.base.address import Prefix, ipv4_number, number
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.maps import IpcacheMap
+from services.agent.network.ipcache.revisions import AddressRevisions
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import (
     EGRESS,

@@ -8,7 +8,7 @@ import pytest
 from cilia.abi.structs import CtEntry
 from cilia.datapath.clock import CoarseClock
 from cilia.datapath.maps import Map
-from services.agent.nat.gc import NatGc
+from services.agent.network.nat.gc import NatGc
 from tests.bpf.datapath.packets import echo, tcp, udp
 from tests.bpf.datapath.rig import A6, EGRESS, W6, A, B, Node, Pod, W, node, populate, reset
 

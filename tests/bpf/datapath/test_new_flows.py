@@ -7,7 +7,7 @@ import pytest
 
 from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.datapath.clock import CoarseClock
-from services.agent.conntrack.quota import FlowQuota
+from services.agent.datapath.conntrack.quota import FlowQuota
 from tests.bpf.datapath.packets import echo, tcp, udp
 from tests.bpf.datapath.rig import (
     A6,

@@ -11,8 +11,8 @@ from cilia.abi.offsets import FlowAccountOffset
 from cilia.datapath.array_memory import ArrayMemory
 from cilia.datapath.clock import CoarseClock
 from services.agent.config import TimeoutConfig
-from services.agent.conntrack.gc import Conntrack
-from services.agent.conntrack.quota import FlowQuota
+from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.conntrack.quota import FlowQuota
 from tests.bpf.datapath.packets import tcp, udp
 from tests.bpf.datapath.rig import (
     A6,

@@ -10,7 +10,7 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason, EndpointFlag, Hook, NextHopKind
 from cilia.datapath.clock import TICKS_PER_SECOND, CoarseClock
 from cilia.datapath.programs import skb_context
-from services.agent.conntrack.quota import FlowQuota
+from services.agent.datapath.conntrack.quota import FlowQuota
 from tests.bpf.datapath.packets import sent, tcp, udp
 from tests.bpf.datapath.rig import (
     A6,

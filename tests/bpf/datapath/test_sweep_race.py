@@ -2,7 +2,7 @@
 
 from cilia.abi import maps
 from cilia.abi.structs import Ct4Key
-from services.agent.conntrack.gc import FlowTable
+from services.agent.datapath.conntrack.gc import FlowTable
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import EGRESS, A, W
 

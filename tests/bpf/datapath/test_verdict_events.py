@@ -4,7 +4,7 @@ import pytest
 
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, R, W, node, populate
-from tests.unit.agent.flows.test_naming import named
+from tests.unit.agent.monitoring.flows.test_naming import named
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
 

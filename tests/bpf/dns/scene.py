@@ -19,16 +19,16 @@ from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKe
 from cilia.datapath.clock import CoarseClock
 from cilia.datapath.dns_cache import DnsCaches
 from cilia.datapath.ring import RingBuffer
-from services.agent.address import number as address_number
+from services.agent.base.address import number as address_number
 from services.agent.config import TimeoutConfig
-from services.agent.conntrack.gc import Conntrack
-from services.agent.conntrack.quota import FlowQuota
-from services.agent.dns.listing import FqdnSubsystem
-from services.agent.dns.subsystem import DnsSubsystem
-from services.agent.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
-from services.agent.policy.instructions import AwaitGracePeriod
-from services.agent.policy.maps import PolicyMaps
-from services.agent.policy.plan import Change, plan
+from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.conntrack.quota import FlowQuota
+from services.agent.security.dns.listing import FqdnSubsystem
+from services.agent.security.dns.subsystem import DnsSubsystem
+from services.agent.security.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
+from services.agent.security.policy.instructions import AwaitGracePeriod
+from services.agent.security.policy.maps import PolicyMaps
+from services.agent.security.policy.plan import Change, plan
 from tests.bpf.datapath import rig
 from tests.bpf.datapath.packets import sent, tcp
 from tests.bpf.datapath.rig import TC_ACT_SHOT, WORLD, Pod

@@ -5,7 +5,7 @@ from dns.message import make_query
 
 from cilia.abi import maps
 from cilia.abi.enums import Identity
-from services.agent.node.pool import REST_SECONDS
+from services.agent.network.node.pool import REST_SECONDS
 from tests.bpf.datapath import rig
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import INGRESS, WORLD, Pod

@@ -15,10 +15,10 @@ from cilia.abi.structs import HandshakeKey, HttpProxy, ProxyUser
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, SecretRef, TlsContext, Unmatched
 from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
 from cilia.datapath.programs import skb_context
-from services.agent.policy.automaton_maps import AutomatonMaps
-from services.agent.proxy.listeners import ListenerTable
-from services.agent.proxy.names import find_combinations, name_lists
-from services.agent.proxy.overlaps import Twins
+from services.agent.security.policy.automaton_maps import AutomatonMaps
+from services.agent.security.proxy.listeners import ListenerTable
+from services.agent.security.proxy.names import find_combinations, name_lists
+from services.agent.security.proxy.overlaps import Twins
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import TC_ACT_SHOT, WORLD, Pod, mapped
 from tests.bpf.dns.scene import ALLOW, DENY, dns_rule, plain, to_fqdns

@@ -10,7 +10,7 @@ from cilia.abi.enums import Way
 from cilia.contracts.services import Algorithm, Forwarding
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from services.agent.config import TimeoutConfig
-from services.agent.conntrack.external import ExternalFlows
+from services.agent.datapath.conntrack.external import ExternalFlows
 from tests.bpf.external.edge import Edge
 from tests.bpf.external.talk import TCPS, UDPS
 

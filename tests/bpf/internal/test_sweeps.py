@@ -14,11 +14,11 @@ from cilia.abi.structs import Backend, Event
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.services import Algorithm, ServicePort
 from laboratory.service_maps import service_view, set_services
-from services.agent.address import number
 from services.agent.api.mapview import contents
-from services.agent.conntrack.gc import FlowTable
-from services.agent.flows.records.meter import Meter, Reading
-from services.agent.flows.records.naming import name_records
+from services.agent.base.address import number
+from services.agent.datapath.conntrack.gc import FlowTable
+from services.agent.monitoring.flows.records.meter import Meter, Reading
+from services.agent.monitoring.flows.records.naming import name_records
 from tests.bpf.datapath.masquerading import idle
 from tests.bpf.datapath.packets import sent
 from tests.bpf.datapath.rig import mapped

@@ -12,9 +12,9 @@ from cilia.abi.codec import U64
 from cilia.abi.structs import Backend
 from cilia.datapath.raw_map import RawMap
 from cilia.net.netns import inside
-from services.agent.address import parse_packed
-from services.agent.netlink.sock_diag import MAX_FILTERED, Connected, Peer, SockDiag
-from services.agent.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale
+from services.agent.base.address import parse_packed
+from services.agent.datapath.netlink.sock_diag import MAX_FILTERED, Connected, Peer, SockDiag
+from services.agent.lb.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale
 from tests.bpf.sockets.node import KINDS, ONE, TWO, VIP4, VIPS, Node
 
 

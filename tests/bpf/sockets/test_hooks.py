@@ -17,16 +17,16 @@ from laboratory.runtimes.cgroups import remove_empty
 from laboratory.service_maps import service_view, set_services
 from services.agent import teardown
 from services.agent.config import SocketScope
-from services.agent.loader import socket_hooks
-from services.agent.loader.attachments import SOCKET_LINKS, drop_all_links
-from services.agent.loader.socket_hooks import HOOKS, is_hooked, top_cgroup
+from services.agent.datapath.loader import socket_hooks
+from services.agent.datapath.loader.attachments import SOCKET_LINKS, drop_all_links
+from services.agent.datapath.loader.socket_hooks import HOOKS, is_hooked, top_cgroup
 from tests.bpf.sockets.node import ONE, VIP4, Node
 
 AGENT = """
 import sys
 from services.agent.config import Config
-from services.agent.loader.devices import NodeDevices
-from services.agent.loader.socket_hooks import SocketHooks
+from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.datapath.loader.socket_hooks import SocketHooks
 hooks = SocketHooks(Config(node="here", ipv4="192.0.2.1", pin_directory=sys.argv[1]), NodeDevices(0, 0, 0, (), 1500))
 hooks.demand()
 print(hooks.status().last_error, end="")

@@ -15,7 +15,7 @@ from cilia.abi.structs import HostAddressKey, IpcacheKey
 from cilia.contracts.services import Algorithm, Backend, BackendState
 from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.raw_map import RawMap
-from services.agent.address import parse_packed
+from services.agent.base.address import parse_packed
 from tests.bpf.sockets.node import KINDS, NODE, ONE, POD, TWO, VIP4, VIP6, VIPS, Namespace, Node
 
 BOTH = (*ONE, *TWO)

@@ -22,7 +22,7 @@ from cilia.datapath.programs import skb_context
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import IdentityPut, PolicyPut
 from cilia.policy.language.parse import parse_policies
-from services.agent.policy.maps import PolicyMaps
+from services.agent.security.policy.maps import PolicyMaps
 from tests.bpf.datapath import rig
 from tests.bpf.datapath.packets import udp
 from tests.bpf.datapath.rig import A, B, Node

@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 
 from cilia.contracts.ids import Identity
 from cilia.datapath.rcu import synchronize_rcu
-from services.agent.policy.cleanup import split_at_grace_periods
-from services.agent.policy.instructions import (
+from services.agent.security.policy.cleanup import split_at_grace_periods
+from services.agent.security.policy.instructions import (
     UNREALISED,
     DeleteEntries,
     Instruction,
@@ -15,8 +15,8 @@ from services.agent.policy.instructions import (
     Version,
     shapes_of,
 )
-from services.agent.policy.maps import PolicyMaps
-from services.agent.policy.plan import Change, plan
+from services.agent.security.policy.maps import PolicyMaps
+from services.agent.security.policy.plan import Change, plan
 from tests.bpf.swaps.arena import States
 
 Writer = Callable[[PolicyMaps, dict[int, RealisedPolicy], States], None]

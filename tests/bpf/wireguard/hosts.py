@@ -8,9 +8,9 @@ from pathlib import Path
 
 from cilia.contracts.encryption import DEVICES
 from cilia.net.netns import inside, new_netns
-from services.agent.wireguard.driver import Driver
-from services.agent.wireguard.kernel import KernelDriver
-from services.agent.wireguard.userspace import UserspaceDriver
+from services.agent.security.wireguard.driver import Driver
+from services.agent.security.wireguard.kernel import KernelDriver
+from services.agent.security.wireguard.userspace import UserspaceDriver
 
 
 def make_driver(program: str, directory: Path) -> Driver:

@@ -17,9 +17,9 @@ from cilia.contracts.tables import Node
 from cilia.datapath.links import AttachType
 from cilia.netlink.rtnetlink import RtNetlink
 from laboratory.wait import block_until
-from services.agent.encryption.desired import Members
-from services.agent.encryption.devices import WireguardDevices
-from services.agent.encryption.routing import read_routing, remove_routing, tunnel_routing, write_routing
+from services.agent.security.encryption.desired import Members
+from services.agent.security.encryption.devices import WireguardDevices
+from services.agent.security.encryption.routing import read_routing, remove_routing, tunnel_routing, write_routing
 from services.agent.teardown import remove_encryption
 from tests.bpf.datapath.rig import EGRESS, GATEWAY, INGRESS, NODE, OTHER_NODE, A
 from tests.bpf.datapath.test_traffic import FAR, FAR_GATEWAY, attach, exchanged, plug, wired

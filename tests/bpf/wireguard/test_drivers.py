@@ -15,9 +15,9 @@ import pytest
 from cilia.netlink.requests import set_up
 from cilia.netlink.rtnetlink import RtNetlink
 from laboratory.wait import block_until
-from services.agent.wireguard import kernel
-from services.agent.wireguard.driver import Peer
-from services.agent.wireguard.userspace import UserspaceDriver
+from services.agent.security.wireguard import kernel
+from services.agent.security.wireguard.driver import Peer
+from services.agent.security.wireguard.userspace import UserspaceDriver
 from tests.bpf.wireguard.hosts import count_packets
 
 DEVICE, PORT = "cilia_wg0", 51871
@@ -134,7 +134,7 @@ def test_the_daemon_survives_its_creators_process_group_and_ends_on_delete(hosts
     host = hosts[0]
     script = f"""
 import os, pathlib
-from services.agent.wireguard.userspace import UserspaceDriver
+from services.agent.security.wireguard.userspace import UserspaceDriver
 UserspaceDriver("{shutil.which("wireguard-go")}", pathlib.Path("{host.directory}")).create("{DEVICE}")
 os.killpg(0, 9)
 """

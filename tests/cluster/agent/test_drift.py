@@ -21,7 +21,7 @@ from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.maps import Map
 from laboratory.wait import wait_until
-from services.agent.address import number, packed
+from services.agent.base.address import number, packed
 from tests.cluster.agent.node import Node, command, until
 from tests.cluster.agent.owners import ALLOW_ALL
 from tests.cluster.agent.test_agent import answered, ping

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from laboratory.wait import wait_until
-from services.agent.address import MAPPED_BITS
+from services.agent.base.address import MAPPED_BITS
 from tests.cluster.agent.node import Node
 from tests.cluster.agent.test_routes import A, publish, row
 

@@ -10,9 +10,9 @@ import pytest
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load
-from services.agent.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
-from services.agent.policy.maps import PolicyMaps
-from services.agent.policy.plan import Change, plan
+from services.agent.security.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
+from services.agent.security.policy.maps import PolicyMaps
+from services.agent.security.policy.plan import Change, plan
 
 pytestmark = pytest.mark.cluster
 

@@ -10,7 +10,7 @@ import pytest
 
 from laboratory.command_line import cilia
 from laboratory.wait import wait_until
-from services.agent.health.link import HEALTH_DEVICE
+from services.agent.monitoring.node_health.link import HEALTH_DEVICE
 from tests.cluster.agent.node import Node, command
 from tests.cluster.agent.test_agent import devices
 from tests.cluster.agent.test_routes import A, publish, routes, row

@@ -14,7 +14,7 @@ from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.net.netns import inside
 from cilia.netlink.tc import TcBlocks
-from services.agent.endpoint.veth import PodLink, PodLinks
+from services.agent.pods.endpoint.veth import PodLink, PodLinks
 
 pytestmark = pytest.mark.cluster
 

@@ -24,9 +24,9 @@ from laboratory.pool import Configuration
 from laboratory.traffic.echo_servers import echoing
 from laboratory.traffic.flood import flooding
 from laboratory.wait import wait_until
-from services.agent.address import number as address_number
-from services.agent.address import packed
-from services.agent.loader.nat_ports import LOCAL_PORTS, masquerade_ports
+from services.agent.base.address import number as address_number
+from services.agent.base.address import packed
+from services.agent.datapath.loader.nat_ports import LOCAL_PORTS, masquerade_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 ALTERS_CLUSTER = True

@@ -12,7 +12,7 @@ from laboratory.balancing.clients import Flow, Target, ask
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 
 pytestmark = pytest.mark.cluster
 CHECKED = {"service.cilia.io/health-check": "tcp", "service.cilia.io/health-check-interval": "100ms"}

@@ -14,7 +14,7 @@ from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, Flow, Target, 
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of
 
 IP_MTU_DISCOVER, IP_MTU, IPV6_MTU = 10, 14, 24

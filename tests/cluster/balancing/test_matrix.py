@@ -29,7 +29,7 @@ from laboratory.balancing.clients import (
 from laboratory.balancing.manifests import EXTERNAL_IPS, TARGET_PORT
 from laboratory.balancing.site import Site
 from laboratory.pool import Configuration
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of, ways_of
 
 pytestmark = pytest.mark.cluster

@@ -7,7 +7,7 @@ from laboratory.balancing.clients import SILENT, Target, ask, outcome
 from laboratory.balancing.site import Site
 from laboratory.policies import Policies
 from laboratory.wait import wait_until
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 from tests.unit.policy.services import ANYBODY, by_name, of_clients
 
 

@@ -14,7 +14,7 @@ from laboratory.balancing.site import Site
 from laboratory.command_line import cilia
 from laboratory.pool import Configuration
 from laboratory.wait import block_until
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of
 from tests.cluster.balancing.test_matrix import forwarded_by_xdp
 

@@ -10,7 +10,7 @@ from cilia.localcluster.layout import netns_path
 from cilia.net.netns import inside
 from laboratory.programs.systemd import boot
 from laboratory.wait import block_until
-from services.agent.bgp.speaker import remove_bgp
+from services.agent.lb.bgp.speaker import remove_bgp
 from tests.cluster.bgp.network import NODES
 
 pytestmark = pytest.mark.cluster

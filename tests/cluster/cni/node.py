@@ -8,7 +8,7 @@ from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
 from cilia.net.netns import inside
 from cilia.netlink.rtnetlink import RtNetlink
-from services.agent.netlink.queries import read_links
+from services.agent.datapath.netlink.queries import read_links
 
 COUNTED: Final = frozenset({"cilia_endpoints", "cilia_gateways"})
 Holdings = dict[str, object]

@@ -21,7 +21,7 @@ from laboratory.runtimes.plugin import Plugin
 from laboratory.traffic.attempts import reaches_icmp
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
-from services.agent.netlink.rates import BURST_SECONDS
+from services.agent.datapath.netlink.rates import BURST_SECONDS
 from tests.cluster.cni.conftest import NODE
 from tests.cluster.cni.node import endpoints, holdings
 from tests.cluster.convergence import converge

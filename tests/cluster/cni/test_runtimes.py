@@ -29,7 +29,7 @@ from laboratory.traffic.attempts import reaches_icmp, reaches_tcp
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.traffic.echo_servers import echoing
 from laboratory.wait import block_until, wait_until
-from services.agent.netlink.rates import BURST_SECONDS
+from services.agent.datapath.netlink.rates import BURST_SECONDS
 from tests.cluster.cni.conftest import NODE
 from tests.cluster.cni.node import endpoints, holdings
 from tests.cluster.lookups import look_up

@@ -14,8 +14,8 @@ from cilia.net.netns import inside
 from laboratory.encryption import encrypt
 from laboratory.faults.firewalls import USUAL, set_firewall
 from laboratory.wait import block_until
-from services.agent.wireguard.kernel import KernelDriver
-from services.agent.wireguard.userspace import UserspaceDriver
+from services.agent.security.wireguard.kernel import KernelDriver
+from services.agent.security.wireguard.userspace import UserspaceDriver
 from tests.cluster.agent.test_node_life import date_back
 
 NODES = ("node1", "node2", "node3")

@@ -9,7 +9,7 @@ from cilia.kvstore import EtcdConfig, connect_kvstore
 from laboratory.encryption import encrypt
 from laboratory.faults.etcd_backups import data_directory, restore_snapshot, save_snapshot
 from laboratory.wait import block_until
-from services.agent.loader.encryption import LOST_PLAN, PLAN_FILE, read_plan
+from services.agent.datapath.loader.encryption import LOST_PLAN, PLAN_FILE, read_plan
 from tests.cluster import encryption
 from tests.cluster.encryption.nodes import NODES, are_peers, devices_of, public_keys, reboot, status_of, stopped
 from tests.cluster.encryption.traffic import lossless_traffic, lossy_traffic, no_clear_text, pods_on

@@ -15,7 +15,7 @@ from cilia.netlink.rtnetlink import RtNetlink, attributes
 from laboratory.encryption import encrypt
 from laboratory.faults.etcd_backups import save_snapshot
 from laboratory.traffic.capture import capture
-from services.agent.wireguard import messages
+from services.agent.security.wireguard import messages
 from tests.cluster.encryption.nodes import NODES, control_socket, device_of, devices_of, reconfigured
 from tests.cluster.encryption.traffic import lossless_traffic, pods_on
 

@@ -9,7 +9,7 @@ from laboratory.balancing.manifests import PORT, PUBLIC_NETWORKS, address_pool, 
 from laboratory.encryption import encrypt
 from laboratory.pool import Configuration
 from laboratory.traffic.capture import capture
-from services.agent.encryption.reverse_path import TUNNEL_ADDRESS
+from services.agent.security.encryption.reverse_path import TUNNEL_ADDRESS
 from tests.cluster.encryption.nodes import devices_of, mtu_of, show
 from tests.cluster.encryption.traffic import marked_traffic, pods_on
 

@@ -15,7 +15,7 @@ from cilia.localcluster.machine import Machine
 from cilia.localcluster.namespaces import NetworkFailed, create_namespace, delete_namespace, ip
 from cilia.net.netns import inside
 from laboratory.wait import block_until
-from services.agent.netlink.queries import ifindex
+from services.agent.datapath.netlink.queries import ifindex
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 

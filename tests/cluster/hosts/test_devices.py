@@ -16,7 +16,7 @@ from cilia.localcluster.underlay import plug_device
 from cilia.net.netns import inside
 from laboratory.balancing.clients import Way, distinct_flow
 from laboratory.wait import block_until
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.hosts.checks import (
     ailment,
     connectivity_test,

@@ -19,8 +19,8 @@ from cilia.localcluster.cluster import LocalCluster
 from laboratory.faults import firewalls
 from laboratory.partitions import partition
 from laboratory.wait import block_until
-from services.agent.health.link import HEALTH_DEVICE
-from services.agent.health.listeners import BACKLOG
+from services.agent.monitoring.node_health.link import HEALTH_DEVICE
+from services.agent.monitoring.node_health.listeners import BACKLOG
 from tests.cluster.commands.shell import Shell, pings
 
 pytestmark = pytest.mark.cluster

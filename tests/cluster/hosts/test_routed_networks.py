@@ -18,7 +18,7 @@ from laboratory.faults.firewalls import set_firewall
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.wait import block_until
-from services.agent.balancer.frontends import Kind
+from services.agent.lb.balancer.frontends import Kind
 from tests.cluster.balancing.flows import frames_of
 from tests.cluster.hosts.checks import (
     ailment,

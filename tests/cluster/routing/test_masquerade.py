@@ -14,7 +14,7 @@ from cilia.localcluster.external_host import PORT
 from cilia.localcluster.machine import Machine
 from laboratory.traffic.bulk_transfer import transfer
 from laboratory.wait import wait_until
-from services.agent.loader.nat_ports import local_ports, masquerade_ports
+from services.agent.datapath.loader.nat_ports import local_ports, masquerade_ports
 from tests.cluster.routing.peers import PORT as ECHO
 from tests.cluster.routing.peers import WAYS, Peers, answering, is_native, reached, unfragmented
 

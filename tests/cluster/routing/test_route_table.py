@@ -11,8 +11,8 @@ import pytest
 
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.net.netns import inside
-from services.agent.routes.desired import NEXT_HOP, Network, Route
-from services.agent.routes.table import RouteTable, is_as_wanted
+from services.agent.network.routes.desired import NEXT_HOP, Network, Route
+from services.agent.network.routes.table import RouteTable, is_as_wanted
 
 NAMESPACE = f"cilia-routes-{os.getpid()}"
 

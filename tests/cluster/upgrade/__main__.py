@@ -36,7 +36,7 @@ from cilia.localcluster import processes
 from cilia.localcluster.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT, former_tree
-from services.agent.conntrack.quota import FAMILIES
+from services.agent.datapath.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 from tests.cluster.upgrade.lossless import run_lossless

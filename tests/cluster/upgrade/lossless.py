@@ -24,7 +24,7 @@ from laboratory.policies import Policies
 from laboratory.programs.former_tree import ROOT
 from laboratory.traffic.echo_servers import serve_udp
 from laboratory.wait import wait_until
-from services.agent.conntrack.quota import FAMILIES
+from services.agent.datapath.conntrack.quota import FAMILIES
 from tests.cluster.test_faults import Watched, count_drops
 
 NODE_PORT = 30080

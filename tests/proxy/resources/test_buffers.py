@@ -7,7 +7,7 @@ import pytest
 
 from cilia.contracts.layer7 import Layer7Rule
 from laboratory.wait import block_until
-from services.agent.flows.http.connections import limit_of
+from services.agent.monitoring.flows.http.connections import limit_of
 from tests.proxy.resources.peers import accept, read_until, request, status
 from tests.proxy.resources.rig import allow
 

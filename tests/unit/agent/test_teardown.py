@@ -13,16 +13,16 @@ from cilia.bus import BusConfig
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
-from services.agent import lock
 from services.agent import teardown as module
 from services.agent.config import Config
-from services.agent.endpoint.records import PodRecords
 from services.agent.errors import AgentRuns
-from services.agent.node.registration import MEMBERSHIP_FILE, Kept, write_membership
-from services.agent.node.releases import RELEASES_FILE, write_releases
-from services.agent.state_owner import OWNER_FILE
+from services.agent.network.node.registration import MEMBERSHIP_FILE, Kept, write_membership
+from services.agent.network.node.releases import RELEASES_FILE, write_releases
+from services.agent.pods.endpoint.records import PodRecords
+from services.agent.state import lock
+from services.agent.state.owner import OWNER_FILE
 from services.agent.teardown import run, tear_down
-from tests.unit.agent.endpoint.test_store import pod
+from tests.unit.agent.pods.endpoint.test_store import pod
 from tests.unit.agent.scripted_bus import ScriptedBus
 
 

@@ -13,7 +13,7 @@ import pytest
 import yaml
 from promql_parser import parse
 
-from services.agent.metrics.reasons import WORDINGS
+from services.agent.monitoring.metrics.reasons import WORDINGS
 from tests.unit.deploy.monitoring import ALERTS, DASHBOARDS, QUERIES, RULES, labels_of
 from tools.dashboards import TARGET, render
 

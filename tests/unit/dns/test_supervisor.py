@@ -12,7 +12,7 @@ import pytest
 
 from cilia.dns.files import NAMES_FILE, PROXY_FILE
 from laboratory.wait import wait_until
-from services.agent.dns.process import read_problems
+from services.agent.security.dns.process import read_problems
 from tools.tree import ROOT
 
 PROGRAM = f"""#!{sys.executable}

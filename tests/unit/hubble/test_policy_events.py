@@ -14,8 +14,8 @@ from cilia.contracts.tables import PolicyObject
 from cilia.errors import NoResponders
 from cilia.hubble.notices import encode_event
 from cilia.hubble.policy_events import PolicyEdits
-from services.agent.events.log import EventLog
-from services.agent.events.sources import note_policy
+from services.agent.monitoring.events.log import EventLog
+from services.agent.monitoring.events.sources import note_policy
 from services.policy.resolution.journal import PAGE_EDITS, Journal
 from services.policy.resolution.stored import StoredPolicy
 

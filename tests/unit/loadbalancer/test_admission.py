@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from laboratory.balancing import manifests
-from services.agent.balancer.desired import entries_of
-from services.agent.balancer.directory import ServiceView
-from services.agent.balancer.eligibility import Place
-from services.agent.balancer.entries import LAYOUTS, parts_of
+from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.balancer.eligibility import Place
+from services.agent.lb.balancer.entries import LAYOUTS, parts_of
 from services.loadbalancer.changes import admission, plan
 from services.loadbalancer.errors import NoCapacity
 from services.loadbalancer.tables.demand import MAPS

@@ -11,14 +11,14 @@ from cilia.contracts.flows import ListFlows
 from cilia.contracts.http_requests import RequestSummary
 from cilia.datapath.clock import UnixClock
 from cilia.proxy import quota
-from services.agent.flows.export import FlowExport
-from services.agent.flows.naming import flow_of
+from services.agent.monitoring.flows.export import FlowExport
+from services.agent.monitoring.flows.naming import flow_of
 from services.recorder.flow_store import read_flows
 from services.recorder.flow_table import recorded
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
-from tests.unit.agent.flows.test_aggregation import distinct, take, told
-from tests.unit.agent.flows.test_naming import NAMES, event
+from tests.unit.agent.monitoring.flows.test_aggregation import distinct, take, told
+from tests.unit.agent.monitoring.flows.test_naming import NAMES, event
 from tests.unit.recorder.test_dns import table_of
 from tests.unit.recorder.test_flow_store import loaded, pieces, store
 from tests.unit.recorder.test_flow_table import seen

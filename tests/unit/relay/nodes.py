@@ -21,9 +21,9 @@ from cilia.relay.notices import Item
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
 from cilia.rpc.calls import Calls, serve, serve_node
-from services.agent.events.subsystem import EventSubsystem
-from services.agent.flows.observers import Observers
-from services.agent.flows.recent import RecentFlows
+from services.agent.monitoring.events.subsystem import EventSubsystem
+from services.agent.monitoring.flows.observers import Observers
+from services.agent.monitoring.flows.recent import RecentFlows
 from tests.fakes.bus import Broker
 from tests.fakes.clock import now, settle
 from tests.unit.commands.samples import DROP

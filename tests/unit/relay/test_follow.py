@@ -12,7 +12,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.relay.notices import Listening, Loss, LossCause, NodeNotice
 from cilia.relay.query import FlowQuery
-from services.agent.flows.observers import MAX_STREAMS
+from services.agent.monitoring.flows.observers import MAX_STREAMS
 from tests.fakes.clock import in_fake_time
 from tests.unit.relay.nodes import ALL, START, by_time, flows_of, only, running_nodes, unix_ns
 

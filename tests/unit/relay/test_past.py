@@ -21,7 +21,7 @@ from cilia.relay.agents import STALE_ANSWER_SECONDS
 from cilia.relay.live import meanwhile
 from cilia.relay.notices import Caveat, Horizon, Loss, NodeNotice, NodeState
 from cilia.rpc.calls import serve
-from services.agent.flows.recent import RecentFlows
+from services.agent.monitoring.flows.recent import RecentFlows
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.relay.nodes import START, FakeNode, Nodes, flows_of, only, running_nodes
 

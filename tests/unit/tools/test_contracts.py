@@ -3,6 +3,7 @@
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -33,17 +34,17 @@ BROKEN = {
     "cilia.policy.two": ("import asyncio", "cilia.policy is not allowed to import asyncio"),
     "cilia.datapath.one": ("import cilia.bus", "cilia.datapath is not allowed to import cilia.bus"),
     "cilia.kvstore.two": ("import cilia.table.wire", "cilia.kvstore is not allowed to import cilia.table"),
-    "services.agent.policy.one": (
-        "import services.agent.ipcache.maps",
-        "services.agent.policy is not allowed to import services.agent.ipcache",
+    "services.agent.security.policy.one": (
+        "import services.agent.network.ipcache.maps",
+        "services.agent.security.policy is not allowed to import services.agent.network.ipcache",
     ),
-    "services.agent.routes.one": (
-        "import services.agent.nat.maps",
-        "services.agent.routes is not allowed to import services.agent.nat",
+    "services.agent.network.routes.one": (
+        "import services.agent.network.nat.maps",
+        "services.agent.network.routes is not allowed to import services.agent.network.nat",
     ),
-    "services.agent.drift.one": (
-        "import services.agent.endpoint.store",
-        "services.agent.drift is not allowed to import services.agent.endpoint",
+    "services.agent.datapath.drift.one": (
+        "import services.agent.pods.endpoint.store",
+        "services.agent.datapath.drift is not allowed to import services.agent.pods.endpoint",
     ),
 }
 """Module -> an import that one contract forbids, and the linter's verdict on it."""
@@ -92,6 +93,17 @@ def test_a_module_of_the_library_without_a_layer_is_refused(verdict: str) -> Non
 
 def test_a_subsystem_of_the_agent_without_a_layer_is_refused(verdict: str) -> None:
     assert "services.agent.one" in verdict
+
+
+def test_every_member_of_an_agent_group_has_a_layer() -> None:
+    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    (contract,) = (each for each in contracts if each.get("containers") == ["services.agent"])
+    members = {
+        f"{group}.{path.stem}"
+        for group in contract["exhaustive_ignores"]
+        for path in (ROOT / "services/agent" / group).glob("[a-z]*")
+    }
+    assert members <= {name for layer in contract["layers"] for name in layer.split(" | ")}
 
 
 def test_packages_that_import_nothing_break_no_contract(tmp_path: Path) -> None:

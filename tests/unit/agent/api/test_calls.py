@@ -12,12 +12,12 @@ from cilia.contracts.messages import Empty, ProblemCode
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.errors import Refused
 from services.agent.api.calls import Api
-from services.agent.endpoint.subsystem import EndpointSubsystem
-from services.agent.ipcache.subsystem import IpcacheSubsystem
-from services.agent.policy.reconciler import PolicyReconciler
+from services.agent.network.ipcache.subsystem import IpcacheSubsystem
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
+from services.agent.security.policy.reconciler import PolicyReconciler
 from tests.fakes.clock import in_fake_time, now
-from tests.unit.agent.endpoint.node import WEB, Node, request
 from tests.unit.agent.maps import FakeObjects
+from tests.unit.agent.pods.endpoint.node import WEB, Node, request
 
 KEY, ENTRY = PolicyKey(False, Identity(301), 6, 80, 16), PolicyEntry(False, 5, 9)
 

@@ -8,8 +8,8 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.structs import Ct4Key, Endpoint, EndpointKey, IpcacheEntry, IpcacheKey
-from services.agent.address import number, packed
 from services.agent.api.mapview import LAYOUTS, _fields, contents
+from services.agent.base.address import number, packed
 from tests.unit.agent.maps import FakeObjects
 
 

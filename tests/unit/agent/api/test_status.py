@@ -11,12 +11,12 @@ from cilia.diagnostics.metrics import Metrics, rss_bytes
 from cilia.rpc.settings import RunningSettings
 from services.agent.api.status import STARTING_SECONDS, Status, state_of
 from services.agent.config import Config
-from services.agent.endpoint.store import Endpoints
-from services.agent.endpoint.subsystem import EndpointSubsystem
-from services.agent.node.subsystem import NodeSubsystem
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.store import Endpoints
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.subsystem import Subsystem
-from tests.unit.agent.endpoint.test_store import pod
-from tests.unit.agent.node.test_pool import granted
+from tests.unit.agent.network.node.test_pool import granted
+from tests.unit.agent.pods.endpoint.test_store import pod
 
 
 class FakeSubsystem(Subsystem):

@@ -6,7 +6,7 @@ import pytest
 
 from services.agent.api.validation import check_endpoint
 from services.agent.errors import BadField
-from tests.unit.agent.endpoint.node import request
+from tests.unit.agent.pods.endpoint.node import request
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,9 @@ import pytest
 from cilia.contracts.services import Backend, BackendKey, Balancing, Service, ServicePort, ServiceType
 from cilia.dns.files import NAMES_FILE
 from cilia.dns.zone import ResolverSettings
-from services.agent.balancer.directory import ServiceView
-from services.agent.names.records import service_records
-from services.agent.names.writer import ZoneWriter
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.names.records import service_records
+from services.agent.lb.names.writer import ZoneWriter
 from services.dns.names import server
 from services.dns.names.role import NamesRole
 

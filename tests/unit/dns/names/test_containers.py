@@ -10,8 +10,8 @@ from cilia.contracts.tables import Endpoint
 from cilia.dns.resolv_conf import ResolvConf, parse_resolv_conf
 from cilia.docker.containers import COMPOSE, aliases_of
 from cilia.errors import BadConfig
-from services.agent.cni.resolver import set_resolver
 from services.agent.config import Config, KubernetesConfig, NamesConfig
+from services.agent.pods.cni.resolver import set_resolver
 from services.agent.preflight.firewall import Table, judge
 from services.identity.endpoints import EndpointIndex
 

@@ -19,7 +19,7 @@ from cilia.policy.language import entities
 from cilia.policy.language.enforcement import AUDIT
 from cilia.policy.language.parse import CNP, parse_policies
 from cilia.policy.language.warnings import policy_warnings
-from services.agent.policy.peers import RESERVED_PODS, peers_told_apart
+from services.agent.security.policy.peers import RESERVED_PODS, peers_told_apart
 from tests.unit.policy.mesh import (
     A_STRANGER,
     B_JOB,

@@ -15,7 +15,7 @@ from cilia.policy.engine.verdict import decide
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.language.parse import parse_policies
-from services.agent.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import peers_told_apart
 from tests.unit.policy.mesh import (
     B_JOB,
     B_STRANGER,

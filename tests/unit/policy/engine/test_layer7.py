@@ -16,7 +16,7 @@ from cilia.policy.engine.peer_hash import hash_peers
 from cilia.policy.engine.rules import Authentication, NamedPort, Policy, PortRange, Rule, Spec, split_names
 from cilia.policy.engine.selectors import ContainerPort, selects, view_peer
 from cilia.policy.engine.verdict import StateLookup
-from services.agent.proxy.overlaps import Twins, find_twins
+from services.agent.security.proxy.overlaps import Twins, find_twins
 from tests.unit.policy.http_rules import http
 from tests.unit.policy.mesh import A_STRANGER, B_JOB, B_WEB, C_WEB, DB, PODS, WEB, A, B, all_of, app, document, meshed
 from tests.unit.policy.names import policy

@@ -7,7 +7,7 @@ from cilia.contracts.shared_sets import is_member
 from cilia.policy.engine import groups
 from cilia.policy.engine.events import IdentityPut, IdentityRemoved, PolicyRemoved
 from cilia.policy.engine.verdict import StateLookup
-from services.agent.policy.peers import RESERVED_PODS, peers_told_apart
+from services.agent.security.policy.peers import RESERVED_PODS, peers_told_apart
 from tests.unit.policy.engine.test_engine import DB, OTHER, WEB, app, engine_with, policy
 
 NEW = Identity(9000)

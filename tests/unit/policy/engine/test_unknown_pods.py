@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.agent.policy.peers import peers_told_apart
+from services.agent.security.policy.peers import peers_told_apart
 from tests.unit.policy.mesh import B_JOB, B_WEB, DB, OF_B, OF_C, all_of, app, document, meshed, passing, rule
 
 NO_JOB = [rule(app("job", "b"), 80)]

@@ -10,7 +10,7 @@ from tools.tree import Source
 @pytest.mark.parametrize(
     ("path", "area"),
     [
-        ("services/agent/flows/events.py", Area.AGENT),
+        ("services/agent/monitoring/flows/events.py", Area.AGENT),
         ("services/policy/store.py", Area.POLICY),
         ("cilia/policy/engine/rules.py", Area.POLICY),
         ("services/ipam/pools.py", Area.SERVICES),
@@ -30,7 +30,7 @@ def test_an_area_is_the_narrowest_directory_that_holds_a_file(path: str, area: A
 @pytest.mark.parametrize(
     ("path", "area"),
     [
-        ("tests/unit/agent/policy/test_plan.py", Area.AGENT),
+        ("tests/unit/agent/security/policy/test_plan.py", Area.AGENT),
         ("tests/unit/policy/test_engine.py", Area.POLICY),
         ("tests/unit/recorder/test_store.py", Area.SERVICES),
         ("tests/bpf/fuzz/model.py", Area.DATAPATH),

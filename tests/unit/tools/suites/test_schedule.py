@@ -10,7 +10,7 @@ from tools.suites.schedule import CI_MINUTES, LATEST_COMMITS, plan_run
 FEATURES = {
     "services/proxy/resources/chains.py": "http",
     "bpf/lib/pipeline/encryption.h": "encryption",
-    "services/agent/bgp/subsystem.py": "bgp",
+    "services/agent/lb/bgp/subsystem.py": "bgp",
     "bpf/lib/dns/recall.h": "dns",
     "services/mesh/config.py": "mesh",
     "cilia/docker/desired.py": "compose",

@@ -1,0 +1,1 @@
+"""Small building blocks that several of the agent's features use."""

@@ -1,0 +1,54 @@
+"""Recounts the active flows of each Service backend during every garbage collection sweep of the
+conntrack table.
+
+The BPF programs count flows that open and close, but miss those that time out or are evicted. A
+flow that starts or ends during a sweep may be miscounted until the next sweep.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from cilia.abi import maps
+from cilia.abi.structs import Backend, CtEntry
+from cilia.datapath.objects import LoadedObject
+from services.agent.datapath.conntrack.twins import FlowKey, end_of
+
+STEP: Final = 256
+
+
+def backend_of(key: FlowKey, back: CtEntry) -> Backend:
+    """Return the backend to whose load a flow counts."""
+    return Backend(back.service, *end_of(key, 1 - back.initiator), key.protocol)
+
+
+class Loads:
+    """Maintains cilia_loads, the number of active flows per backend.
+
+    Attributes:
+        sources: Functions that count the flows that are tracked outside the conntrack table.
+    """
+
+    def __init__(self, objects: LoadedObject) -> None:
+        self._map = objects.map(maps.LOADS)
+        self.sources: list[Callable[[], Mapping[Backend, int]]] = []
+
+    def close(self) -> None:
+        """Close the map."""
+        self._map.close()
+
+    async def recount(self, found: Mapping[Backend, int]) -> None:
+        """Replace the loads with a sweep's counts, and delete backends without flows."""
+        flows = Counter(found)
+        for source in self.sources:
+            flows.update(source())
+        held = set[Backend]()
+        for keys, _ in self._map.batches(STEP):
+            backends = list(Backend.unpack_each(keys))
+            self._map.delete_many([each for each in backends if not flows[each]])
+            self._map.update_many([(each, flows[each]) for each in backends if flows[each]])
+            held.update(each for each in backends if flows[each])
+            await asyncio.sleep(0)
+        if missing := [(each, count) for each, count in flows.items() if count and each not in held]:
+            self._map.update_many(missing[: self._map.info.max_entries - len(held)])

@@ -1,0 +1,167 @@
+"""Sets up the node's devices and BPF programs, and the threads for blocking kernel calls."""
+
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from cilia.contracts.agent import LoopStatus
+from cilia.contracts.encryption import Plan
+from cilia.datapath.errors import DatapathError
+from cilia.datapath.features import missing_features, reads_kernel_context
+from cilia.datapath.objects import LoadedObject
+from cilia.diagnostics.metrics import Metrics
+from cilia.netlink.tc import TcBlocks
+from cilia.process.lifecycle import Loop
+from cilia.rpc.settings import Live
+from services.agent.base.malloc import trim_heap
+from services.agent.config import Config
+from services.agent.datapath.change import settle_changes
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.loader.attachments import drop_former_links
+from services.agent.datapath.loader.datapath import defences_off
+from services.agent.datapath.loader.devices import NodeDevices, ensure_devices
+from services.agent.datapath.loader.drift import ProgramDrift
+from services.agent.datapath.loader.encryption import DatapathEncryption, read_plan
+from services.agent.datapath.loader.host_watch import HostWatch
+from services.agent.datapath.loader.program_watch import ProgramWatch
+from services.agent.datapath.loader.programs import Programs
+from services.agent.datapath.netlink.notices import Notices, Subject
+from services.agent.datapath.netlink.sock_diag import socket_peers
+from services.agent.datapath.netlink.worker import Worker, open_worker
+from services.agent.errors import AgentError, CannotStart
+from services.agent.monitoring.metrics.packets import PacketCounters
+from services.agent.subsystem import Subsystem
+
+
+class Kernel(Subsystem):
+    """The node's devices, BPF programs, maps and packet counters.
+
+    Attributes:
+        links: Thread for calls that block on RTNL.
+        readers: Thread for calls that wait for an RCU grace period or read entire maps.
+        is_first_run: No agent has run on this node before.
+        saved_plan: The encryption plan with which the programs were first loaded.
+    """
+
+    is_first_run = False
+    saved_plan = Plan()
+
+    def __init__(
+        self,
+        config: Config,
+        devices: NodeDevices,
+        blocks: TcBlocks,
+        programs: Programs,
+        objects: LoadedObject,
+        links: Worker,
+        readers: Worker,
+    ) -> None:
+        self.host = HostWatch(config, devices, blocks=blocks, programs=programs, links=links)
+        self.program_watch = ProgramWatch(Path(config.pin_directory))
+        self.blocks = blocks
+        self.objects = objects
+        self.links = links
+        self.readers = readers
+        self.packets = PacketCounters(objects)
+        self._programs = programs
+
+    @property
+    def devices(self) -> NodeDevices:
+        """The node's current devices."""
+        return self.host.devices
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that follow the host and the programs, and that release memory."""
+        return {
+            "host device notices": self.host.watch,
+            "host devices": self.host.run,
+            "sysctl notices": self.host.watch_sysctls,
+            "IPsec notices": self.host.watch_ipsec,
+            "tc notices": self.program_watch.watch_filters,
+            "pin notices": self.program_watch.watch_pins,
+            "heap trimming": trim_heap,
+        }
+
+    def errors(self) -> Iterable[str]:
+        """Return what is wrong with the host's devices and sysctls."""
+        return self.host.errors()
+
+    def looks(self, pods: Callable[[], Mapping[int, str]]) -> dict[str, Look]:
+        """Return the drift check of the programs' attachments.
+
+        Args:
+            pods: Returns the devices of pods: index -> name.
+        """
+        return {"programs": ProgramDrift(self._programs, pods, self.links.run).look}
+
+    async def hook_sockets(self) -> None:
+        """Enable socket-level load balancing. A failure is reported in the status."""
+        await self.links.run(self._programs.hook_sockets)
+
+    async def socket_peers(self) -> set[bytes]:
+        """Return the addresses that the node's own sockets are connected to."""
+        return await self.readers.run(socket_peers)
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the status of the socket hooks and of XDP, if they are enabled."""
+        return (each.status() for each in self._programs.companions if each.is_wanted)
+
+    def notices(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> Notices:
+        """Subscribe to netlink notifications. The caller must close the result."""
+        return Notices(subject, kind, ignores)
+
+    def missing_features(self) -> tuple[str, ...]:
+        """Return the features that this kernel lacks, a sentence each."""
+        return missing_features()
+
+    def defences_off(self) -> tuple[str, ...]:
+        """Describe each protection that is off because this kernel does not support it."""
+        return defences_off(reads_offload=reads_kernel_context())
+
+    def live(self) -> Iterable[Live[Config]]:
+        """Return the flow event settings, which can be changed at run time."""
+        yield Live(("event_limit", "node_event_limit", "trace_seconds"), self._reconfigure)
+
+    async def _reconfigure(self, config: Config) -> None:
+        await self.links.run(self._programs.reconfigure, config)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the packet counters."""
+        self.packets.measure(metrics)
+
+    def close(self) -> None:
+        """Close the programs and maps. They stay attached and pinned."""
+        self.packets.close()
+        self._programs.close()
+        self.objects.close()
+        for companion in self._programs.companions:
+            companion.close()
+
+
+@asynccontextmanager
+async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
+    """Create the devices and attach the programs.
+
+    The previous agent's programs forward traffic until they are replaced. The new programs stay
+    attached after exit.
+
+    Raises:
+        CannotStart: The kernel refused a step.
+    """
+    blocks = TcBlocks(config.block, config.block + 1)
+    async with open_worker("links") as links, open_worker("readers") as readers:
+        try:
+            await links.run(drop_former_links, Path(config.pin_directory))
+            plan = await links.run(read_plan, config.state_directory)
+            devices = await links.run(ensure_devices, config, blocks, None, DatapathEncryption.of(plan))
+            programs = Programs(config, devices, blocks)
+            objects = await links.run(programs.install)
+        except (AgentError, DatapathError, OSError) as error:
+            raise CannotStart(str(error)) from error
+        kernel = Kernel(config, devices, blocks, programs, objects, links, readers)
+        kernel.saved_plan = plan
+        settle_changes(objects)
+        try:
+            yield kernel
+        finally:
+            kernel.close()

@@ -1,0 +1,1 @@
+"""Load-balances Services, and makes their addresses and names known."""

@@ -1,0 +1,215 @@
+"""Keeps the load balancer's BPF maps in sync with the cluster's Services, by Service ID.
+
+After an agent restart, a Service's existing entries stay until both the Service and its backends
+have arrived from the control plane. The entries are deleted only if the complete lists of Services
+and backends do not contain that Service.
+"""
+
+import logging
+import struct
+import time
+from collections.abc import Awaitable, Callable, Container, Iterable
+from itertools import count
+from typing import Final
+
+from cilia.abi.maps import BACKENDS as BACKENDS_MAP
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.pace import in_steps
+from cilia.contracts.services import AGENT_IDS, shard_of
+from cilia.reconcile.plan import Plan, Status
+from cilia.reconcile.reconciler import Reconciler
+from services.agent.lb.balancer.desired import entries_of
+from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
+from services.agent.lb.balancer.eligibility import Place
+from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, Entries
+from services.agent.lb.balancer.intake import Intake
+from services.agent.lb.balancer.maps import ServiceMaps
+
+log = logging.getLogger(__name__)
+
+BATCH: Final = 64
+LONG_BACKLOG: Final = 4 * BATCH
+FIRST_RETRY_SECONDS: Final = 0.1
+MAX_RETRY_SECONDS: Final = 5.0
+
+
+class ServiceReconciler(Reconciler[int, Entries]):
+    """Programs the directory's Services into the maps. Call ``wake`` after feeding the directory.
+
+    Args:
+        wait_tables: Waits until the directory has received all rows of both tables.
+
+    Attributes:
+        names: Service ID -> name.
+        unreadable: Service name -> why its rows are unusable. The Service keeps its old entries.
+        realised_ns: Unix time in ns of the latest write.
+    """
+
+    def __init__(
+        self, directory: ServiceDirectory, maps: ServiceMaps, here: Place, wait_tables: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._directory, self._here, self._wait_tables = directory, here, wait_tables
+        self._maps, self.intake = maps, Intake(directory)
+        self._max_targets = max(BACKENDS_MAP.max_entries, maps.maps[BACKENDS].info.max_entries)
+        self._wanted: dict[int, Entries] = {}
+        self._inherited = dict.fromkeys(maps.held)
+        """Service IDs that the previous agent left in the maps, and that no row has used yet."""
+        self._displaced: dict[str, int] = {}
+        """Services whose ID was taken by another Service.
+
+        A restored etcd can allocate an ID again, and the two shards are updated at different times.
+        """
+        self.names: dict[int, str] = {}
+        self.unreadable: dict[str, str] = {}
+        self.realised_ns = 0
+        plan = Plan(self._wanted, maps.held, new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS))
+        super().__init__(
+            "service",
+            plan,
+            maps,
+            self._settle,
+            batch=2 * BATCH,
+            wait_complete=self._wait_whole,
+            describe=lambda service: self.names.get(service, str(service)),
+        )
+        directory.listeners.append(self._follow)
+
+    @property
+    def services(self) -> int:
+        """Number of desired Services, without the agent's own."""
+        return self.desired - sum(each in self._wanted for each in AGENT_IDS)
+
+    async def step(self) -> bool:
+        """Write one batch. Return True if more work may be pending."""
+        if self._maps.is_stale:
+            await self._adopt()
+        if await super().step():
+            self.realised_ns = time.time_ns()
+        return self.plan.has_more or self.intake.is_busy or self._maps.is_stale or bool(self._directory.changed)
+
+    def unrealised(self) -> set[str]:
+        """Return the names of the Services with changes that are not in the kernel yet.
+
+        The empty name represents deleted Services that are still in the kernel.
+        """
+        pending = (each for each in self.plan.unapplied() if self.plan.status(each) is not Status.DONE)
+        directory = self._directory
+        return {*directory.changed, *directory.torn, *self.unreadable, *(self.names.get(each, "") for each in pending)}
+
+    async def wait_realised(self, shards: Container[str]) -> None:
+        """Wait until the received changes of these shards are programmed, and the previous agent's
+        leftover entries are deleted.
+        """
+        await self.written.wait_until(lambda: self.plan.applied.keys().isdisjoint(self._inherited))
+        await self._wait_past(lambda: {name for name in self.unrealised() if not name or shard_of(name) in shards})
+
+    def move(self, here: Place) -> None:
+        """Select every Service's backends again if the node's place in the topology has changed."""
+        if here != self._here:
+            self._here = here
+            self._directory.changed.update(dict.fromkeys(self._directory.views))
+            self.wake()
+
+    def keep_unlisted(self, view: ServiceView) -> bool:
+        """Write an agent-internal Service immediately. Return True if the kernel has it.
+
+        It stays out of the directory, so that other subsystems do not treat it as a user's Service.
+        """
+        service, entries = view.service.id, entries_of(view, self._here)
+        self._inherited.pop(service, None)
+        if self._wanted.get(service) != entries:
+            self._wanted[service] = entries
+            self.plan.touch([service])
+            if not self._maps.is_stale:
+                self.write_now([service])
+            self.wake()
+        return self.plan.applied.get(service) == entries
+
+    async def _adopt(self) -> None:
+        """Read the maps again, and repair the Services that differ. Retries keep their backoff."""
+        await in_steps(self._maps.adopt())
+        applied = self.plan.applied
+        wrong = {service for service, entries in self._wanted.items() if applied.get(service) != entries}
+        if self.plan.is_complete:
+            wrong.update(service for service in applied if service not in self._wanted)
+        self.plan.touch(wrong - self.plan.unapplied())
+
+    async def _wait_whole(self) -> None:
+        await self._wait_tables()
+        await self._wait_past(lambda: {*self._directory.changed, *self._directory.torn})
+        self._inherited = dict.fromkeys(list(self._inherited))  # a smaller hash table
+
+    async def _wait_past(self, behind: Callable[[], set[str]]) -> None:
+        """Wait until each Service that is pending now has caught up at least once.
+
+        Services that become pending later are ignored.
+        """
+        awaited, steps = behind(), count()
+
+        def have_passed() -> bool:
+            is_due = (
+                len(self._directory.changed) <= LONG_BACKLOG or not next(steps) % BATCH
+            )  # a check reads the backlog
+            if awaited and is_due:
+                awaited.add("")  # one of them may have lost its name, and still be in the kernel
+                awaited.intersection_update(behind())
+            return not awaited
+
+        await self.written.wait_until(have_passed)
+
+    def _settle(self) -> Iterable[int]:
+        self.intake.advance(BATCH // 2 - len(self._directory.changed))
+        self._directory.settle(BATCH)
+        for name, service in list(self._displaced.items()):
+            if service not in self.names:
+                self._follow(name, None, self._directory.views[name])
+        return ()
+
+    def _follow(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+        self.unreadable.pop(name, None)
+        self._displaced.pop(name, None)
+        service = after.service.id if after else None
+        if before is not None and before.service.id != service:
+            if self.names.get(before.service.id) == name:
+                del self.names[before.service.id]
+                self._wanted.pop(before.service.id, None)
+            self.plan.touch([before.service.id])
+        if after is not None:
+            self._want(name, after)
+
+    def _want(self, name: str, view: ServiceView) -> None:
+        service = view.service.id
+        if (other := self.names.setdefault(service, name)) != name:
+            self._displaced[other], self.names[service] = service, name
+        self._inherited.pop(service, None)
+        entries, applied = self._entries_of(name, view), self.plan.applied.get(service)
+        if entries == NO_ENTRIES:
+            self._wanted.pop(service, None)
+        else:
+            self._wanted[service] = applied if applied == entries else entries  # keeps one copy
+        self.plan.touch([service])
+
+    def _entries_of(self, name: str, view: ServiceView) -> Entries:
+        try:
+            self._check_size(view)
+            return entries_of(view, self._here)
+        except (ValueError, OSError, IndexError, OverflowError, struct.error) as error:
+            log.error("failed to program Service %s: %s", name, error)
+            self.unreadable[name] = str(error)
+            return self.plan.applied.get(view.service.id, NO_ENTRIES)
+
+    def _check_size(self, view: ServiceView) -> None:
+        """Refuse a Service that cannot fit, before millions of its entries stall the event loop.
+
+        The loadbalancer component admits Services, but not the pods that they select later.
+
+        Raises:
+            ValueError: Its backends have more ports than cilia_backends has entries.
+        """
+        if len(view.backends) * len(view.service.ports) <= self._max_targets:
+            return
+        targets = sum(len(key.ports) - key.ports.count(0) for key in view.backends)
+        if view.service.cluster_ips and targets > self._max_targets:
+            raise ValueError(
+                f"the Service's backends have {targets:,} ports, but map {BACKENDS_MAP.name} holds at most {self._max_targets:,}"
+            )

@@ -1,0 +1,197 @@
+"""Load balancer subsystem: subscribes to all Services and backends, and programs the BPF maps.
+
+The agent becomes ready without this data, so a node can start while the loadbalancer component is
+down. The agent acknowledges a change only on request, so that frequent backend changes cause no
+extra messages.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Any, Final, Self
+
+from cilia.abi.structs import FrontendKey
+from cilia.concurrency.pace import in_steps
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
+from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL
+from cilia.contracts.tables import ONE_SHARD
+from cilia.datapath.rcu import synchronize_rcu
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls
+from cilia.table.shard import Change
+from cilia.table.stream import TableStream
+from services.agent.config import Config
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.kernel import Kernel
+from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
+from services.agent.lb.balancer.drift import ServiceDrift
+from services.agent.lb.balancer.eligibility import Place
+from services.agent.lb.balancer.entries import LAYOUTS
+from services.agent.lb.balancer.lookup import FrontendLookup
+from services.agent.lb.balancer.maps import ServiceMaps
+from services.agent.lb.balancer.reconciler import ServiceReconciler
+from services.agent.lb.balancer.tracer import Tracer
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Entries, Subsystem
+
+MAX_WAIT_SECONDS: Final = 10.0
+SWEEP_SECONDS: Final = 1.0
+"""Interval between sweeps of retired backend sets."""
+CROWDED_SWEEP_SECONDS: Final = 0.1
+"""Sweep interval while updates may need the space of the retired sets."""
+
+
+class BalancerSubsystem(Subsystem):
+    """Keeps the maps of bpf/maps/service.h in line with the cluster's Services.
+
+    Args:
+        count_endpoints: Returns the number of this node's pods.
+    """
+
+    def __init__(
+        self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[], int], maps: ServiceMaps
+    ) -> None:
+        labels = dict(label.partition("=")[::2] for label in config.labels)
+        here = Place(config.node, labels.get(ZONE_LABEL, ""))
+        self._kernel, self._nodes, self._count_endpoints = kernel, node.tables.nodes, count_endpoints
+        self._services = TableStream(node.bus, SERVICES, SHARDS)
+        self._backends = TableStream(node.bus, BACKENDS, SHARDS)
+        self.directory = ServiceDirectory()
+        self.barriers: list[Callable[[], Awaitable[None]]] = []
+        """Hooks of other subsystems that are awaited after a write, before it is acknowledged."""
+        self.maps = maps
+        self.reconciler = ServiceReconciler(self.directory, self.maps, here, self.wait_tables)
+        self._feeds: Mapping[TableStream[Any, Any], Callable[..., None]] = {
+            self._services: self.reconciler.intake.put_services,
+            self._backends: self.reconciler.intake.put_backends,
+        }
+        self._frontends = FrontendLookup(kernel.objects, self._is_node)
+        self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
+
+    @classmethod
+    async def open(
+        cls, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[], int]
+    ) -> Self:
+        """Adopt the previous agent's entries without blocking the event loop."""
+        maps = ServiceMaps(kernel.objects, adopts=False)
+        await in_steps(maps.adopt())
+        return cls(config, kernel, node, count_endpoints, maps)
+
+    def set_zone(self, zone: str) -> None:
+        """Set the node's zone, which affects the selection of backends."""
+        self._tracer = replace(self._tracer, here=self._tracer.here._replace(zone=zone))
+        self.reconciler.move(self._tracer.here)
+
+    def serve_own(self, name: str, view: ServiceView | None) -> None:
+        """Program a node-local Service. None removes it."""
+        self.directory.feed_own(name, view)
+        self.reconciler.wake()
+
+    def service_at(self, address: bytes, port: int, protocol: int) -> str:
+        """Return the name of the Service with this frontend, or an empty string if there is
+        none.
+        """
+        found = self._frontends.match(FrontendKey(address, port, protocol, is_external=False))
+        return self.reconciler.names.get(found[1].service, "") if found else ""
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that receive the tables and write the maps."""
+        return {
+            "table services": self._services.run,
+            "table backends": self._backends.run,
+            "feed services": partial(self._watch, self._services),
+            "feed backends": partial(self._watch, self._backends),
+            "services": self.reconciler.run,
+            "services prune": self.reconciler.prune,
+            "services sweep": self._sweep,
+        }
+
+    def calls(self) -> Calls:
+        """Return the handlers that wait for a revision and trace a flow."""
+        return {
+            "services-await": (AwaitServices, self._await),
+            "services-trace": (TraceService, self._trace),
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of the Service maps."""
+        return {"services": ServiceDrift(self.maps, self.reconciler).look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the maps."""
+        each = self.reconciler
+        pending = len(each.unrealised()) or int(each.intake.is_busy)
+        yield LoopStatus(LoopName.SERVICES, each.services, pending, each.failures, each.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return the reasons why Services are not programmed."""
+        yield self.reconciler.last_error
+        for name, reason in islice(self.reconciler.unreadable.items(), 1):
+            yield f"failed to program Service {name}: {reason}"
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauge of programmed Services."""
+        metrics.gauge("services_in_force", "Services programmed into this node's BPF maps", lambda: self.maps.services)
+
+    def map_entries(self) -> Entries:
+        """Return the number of entries in each Service map."""
+        return {layout.name: partial(self._count_entries, part) for part, layout in enumerate(LAYOUTS)}
+
+    def close(self) -> None:
+        """Close the maps."""
+        self.maps.close()
+        self._frontends.close()
+
+    async def _trace(self, flow: TraceService) -> ServiceTraced:
+        return await self._tracer.trace(flow)
+
+    def _count_entries(self, part: int) -> int:
+        return self.maps.counts[part]
+
+    def _is_node(self, address: str) -> bool:
+        nodes = self._nodes.rows(ONE_SHARD).values()
+        return any(address in (node.ipv4, node.ipv6, *node.addresses) for node in nodes)
+
+    async def _watch(self, table: TableStream[Any, Any]) -> None:
+        async for changes in table.changes():
+            self._feed(table, changes)
+
+    def _feed(self, table: TableStream[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
+        for change in changes:
+            self._feeds[table](change, table.decode)
+        self.reconciler.wake()
+
+    async def wait_tables(self) -> None:
+        """Wait until the directory has received all rows of both tables."""
+        for table in self._feeds:
+            await table.wait_complete()
+            self._feed(table, table.take_changes())
+        await self.reconciler.written.wait_until(lambda: not self.reconciler.intake.is_busy)
+
+    async def _sweep(self) -> None:
+        while True:
+            await self.reconciler.written.wait_until(lambda: self.maps.has_retired)
+            pause = CROWDED_SWEEP_SECONDS if self.maps.is_crowded else SWEEP_SECONDS
+            await self.maps.sweep(lambda: self._kernel.readers.run(synchronize_rcu))
+            await asyncio.sleep(pause)
+
+    async def _await(self, wanted: AwaitServices) -> ServicesInForce:
+        try:
+            async with asyncio.timeout(min(wanted.timeout_seconds, MAX_WAIT_SECONDS)):
+                await self._wait_programmed(wanted)
+        except TimeoutError:
+            return ServicesInForce(complete=False)
+        return ServicesInForce(True, self.reconciler.realised_ns, self._count_endpoints())
+
+    async def _wait_programmed(self, wanted: AwaitServices) -> None:
+        for table, sequences in zip(self._feeds, (wanted.services, wanted.backends), strict=True):
+            for shard, sequence in sequences.items():
+                await table.wait_sequence(shard, sequence)
+        await self.wait_tables()
+        await self.reconciler.wait_realised({*wanted.services, *wanted.backends})
+        for barrier in self.barriers:
+            await barrier()

@@ -1,0 +1,103 @@
+"""Computes the prefixes that this node should advertise over BGP. No I/O."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum, auto
+from ipaddress import ip_network
+from typing import Final, NamedTuple
+
+from cilia.bird.config import RouteClass
+from cilia.contracts.announcements import Attributes, Export
+from cilia.contracts.services import BackendState
+from cilia.net.spans import family_of
+from services.agent.lb.balancer.directory import ServiceView
+
+GRACEFUL_SHUTDOWN: Final = (65535, 0)
+"""The community of RFC 8326."""
+
+
+class Drain(Enum):
+    """Progress of the node's drain."""
+
+    NONE = auto()
+    WARNING = auto()
+    DONE = auto()
+
+
+class Wish(NamedTuple):
+    """One reason to advertise a prefix to the peers of one peer config."""
+
+    prefix: str
+    peer_config: str
+    attributes: Attributes
+    is_aggregate: bool = False
+    is_leaving: bool = False
+
+
+def network_wishes(exports: Iterable[Export], interfaces: Mapping[str, tuple[str, ...]]) -> Iterator[Wish]:
+    """Yield the pod networks, and the addresses of the advertised interfaces."""
+    for export in exports:
+        for network in (*export.networks, *interfaces.get(export.interface, ())):
+            if family_of(network) == export.family:
+                yield Wish(str(ip_network(network)), export.peer_config, export.attributes)
+
+
+def service_wishes(exports: Iterable[Export], name: str, view: ServiceView, node: str, drain: Drain) -> Iterator[Wish]:
+    """Yield a Service's prefixes.
+
+    A drained node keeps its ``Local`` routes as a last resort, because its pods keep running and
+    may be the only backends.
+    """
+    is_local = view.service.balancing.external_local
+    for export in exports if is_local or drain is not Drain.DONE else ():
+        for address in export.services.addresses_of(name, view.service) if export.services else ():
+            if family_of(address) != export.family or (is_local and not _has_backend(view, node, export.family)):
+                continue
+            network = ip_network(address)
+            if export.aggregation is not None and not is_local:
+                network = network.supernet(new_prefix=export.aggregation)
+            is_aggregate, is_leaving = network.prefixlen < network.max_prefixlen, drain is not Drain.NONE
+            yield Wish(str(network), export.peer_config, export.attributes, is_aggregate, is_leaving)
+
+
+def _has_backend(view: ServiceView, node: str, family: int) -> bool:
+    return any(
+        each.node == node and each.state is BackendState.ACTIVE and each.weight and family_of(key.address) == family
+        for key, each in view.backends.items()
+    )
+
+
+class DesiredRoutes:
+    """The wishes of all sources. A prefix is advertised while any source wants it."""
+
+    def __init__(self) -> None:
+        self.prefixes: dict[str, Counter[Wish]] = {}
+        self._sources: dict[str, tuple[Wish, ...]] = {}
+
+    def replace(self, source: str, wishes: Iterable[Wish]) -> set[str]:
+        """Replace the wishes of a source; return the prefixes that this affects."""
+        old, new = set(self._sources.pop(source, ())), set(wishes)
+        if new:
+            self._sources[source] = tuple(new)
+        for wish in old ^ new:
+            counts = self.prefixes.pop(wish.prefix, Counter())
+            counts[wish] += 1 if wish in new else -1
+            if counts := +counts:
+                self.prefixes[wish.prefix] = counts
+        return {wish.prefix for wish in old ^ new}
+
+    def class_of(self, prefix: str) -> RouteClass:
+        """Return the peer configs that receive a prefix, each with its path attributes."""
+        wishes, merged = self.prefixes.get(prefix, ()), dict[str, Attributes]()
+        for wish in wishes:
+            merged[wish.peer_config] = wish.attributes.merge(merged.get(wish.peer_config, Attributes()))
+        if all(wish.is_leaving for wish in wishes):
+            merged = {
+                name: Attributes(tuple(sorted({*each.communities, GRACEFUL_SHUTDOWN})), local_preference=0)
+                for name, each in merged.items()
+            }
+        return tuple(sorted(merged.items()))
+
+    def is_aggregate(self, prefix: str) -> bool:
+        """Return True if a prefix may cover addresses that no Service has."""
+        return any(wish.is_aggregate for wish in self.prefixes.get(prefix, ()))

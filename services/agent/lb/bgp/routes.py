@@ -1,0 +1,113 @@
+"""Writes the desired BGP prefixes to the kernel routing table from which BIRD advertises.
+
+A prefix is advertised only after its Service is in the BPF maps. Routes from before an agent
+restart stay until all Services are known, so that a restart withdraws nothing.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from cilia.bird.config import Session
+from cilia.concurrency.pace import Pace
+from cilia.contracts.announcements import Export
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.bgp.desired import DesiredRoutes, Drain, Wish, service_wishes
+from services.agent.lb.bgp.speaker import Speaker
+from services.agent.lb.bgp.table import Blackhole, loop_guard, read_routes, write_routes
+
+BATCH: Final = 64
+BATCH_PAUSE_SECONDS: Final = 0.005
+"""Delay between batches. A burst would overflow BIRD's netlink socket."""
+_NETWORKS: Final = ""
+"""Source of the prefixes that belong to no Service."""
+
+
+class RouteReconciler:
+    """Keeps the kernel routes and the speaker's classes.
+
+    Args:
+        run: Runs a function in the worker thread.
+        is_programmed: Returns True if the BPF maps have a Service as it is now.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        speaker: Speaker,
+        run: Callable[..., Awaitable[Any]],
+        is_programmed: Callable[[ServiceView], bool],
+    ) -> None:
+        self.applied: dict[str, tuple[Blackhole, ...]] = {}
+        self.outdated: dict[str, ServiceView | None] = {}
+        """Services whose routes must be recomputed."""
+        self.has_pruned = False
+        self._node, self._speaker, self._run, self._is_programmed = node, speaker, run, is_programmed
+        self._desired = DesiredRoutes()
+        self._pending: set[str] = set()
+
+    async def read(self) -> None:
+        """Read the kernel's routes, and schedule the repair of any that another program changed."""
+        found: dict[str, tuple[Blackhole, ...]] = {}
+        for route in sorted(await self._run(read_routes)):
+            found[route.prefix] = (*found.get(route.prefix, ()), route)
+        changed = (prefix for prefix in found | self.applied if found.get(prefix) != self.applied.get(prefix))
+        self._pending.update(prefix for prefix in changed if self.has_pruned or prefix in self._desired.prefixes)
+        self.applied = found
+
+    def set_networks(self, wishes: Iterable[Wish]) -> None:
+        """Replace the prefixes that belong to no Service."""
+        self._pending |= self._desired.replace(_NETWORKS, wishes)
+
+    async def derive(self, exports: Sequence[Export], drain: Drain, *, is_complete: bool) -> None:
+        """Recompute the routes of the outdated Services."""
+        outdated, self.outdated, pace = self.outdated, {}, Pace()
+        for name, view in outdated.items():
+            wishes: list[Wish] = []
+            with suppress(ValueError):  # the balancer reports rows that cannot be read
+                wishes += service_wishes(exports, name, view, self._node, drain) if view else ()
+            if view and wishes and not self._is_programmed(view):
+                wishes = [wish for wish in wishes if wish.prefix in self.applied]
+                self.outdated.setdefault(name, view)
+            self._pending |= self._desired.replace(name, wishes)
+            await pace.keep()
+        if is_complete and not self.has_pruned:
+            self._pending.update(self.applied)
+            self.has_pruned = True
+
+    async def write(self, sessions: Sequence[Session]) -> None:
+        """Write the configuration if necessary, and then the routes.
+
+        Raises:
+            OSError, ValueError, CommandRefused: The next call tries again.
+        """
+        classes = {prefix: self._desired.class_of(prefix) for prefix in self._pending}
+        needed = set(classes.values()) - {()}
+        try:
+            if not self._speaker.has(sessions, needed):
+                used = {route.metric for routes in self.applied.values() for route in routes}
+                await self._speaker.configure(sessions, needed, used)
+        finally:  # even with a full disk, routes are withdrawn and known classes are used
+            metrics = {**self._speaker.metrics, (): 0}
+            await self._write_routes([(prefix, metrics[each]) for prefix, each in classes.items() if each in metrics])
+
+    async def _write_routes(self, changes: list[tuple[str, int]]) -> None:
+        """Give each prefix its metric. 0 removes it, after any prefix that replaces it is there."""
+        changes.sort(key=lambda change: not change[1])
+        for first in range(0, len(changes), BATCH):
+            await asyncio.sleep(BATCH_PAUSE_SECONDS if first else 0)
+            batch = {prefix: self._routes_of(prefix, metric) for prefix, metric in changes[first : first + BATCH]}
+            new = {route for routes in batch.values() for route in routes}
+            old = {route for prefix in batch for route in self.applied.get(prefix, ())}
+            if new != old:
+                await self._run(write_routes, new - old, old - new)
+            for prefix, routes in batch.items():
+                self.applied[prefix] = routes
+                if not routes:
+                    del self.applied[prefix]
+            self._pending.difference_update(batch)
+
+    def _routes_of(self, prefix: str, metric: int) -> tuple[Blackhole, ...]:
+        guards = (loop_guard(prefix),) if self._desired.is_aggregate(prefix) else ()
+        return (Blackhole(prefix, metric), *guards) if metric else ()

@@ -1,0 +1,160 @@
+"""BGP subsystem: keeps BIRD's sessions and advertised routes up to date.
+
+It is idle on a node that has never had a BGP peer.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from cilia.bird.config import Session
+from cilia.bird.control import CommandRefused
+from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.announcements import Announcements, Peering
+from cilia.contracts.bgp import ListBgpRoutes, Passwords
+from cilia.contracts.messages import Empty
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.reconcile.plan import Status
+from cilia.rpc.calls import Calls
+from services.agent.config import Config
+from services.agent.datapath.kernel import Kernel
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.lb.bgp.desired import Drain, network_wishes
+from services.agent.lb.bgp.host import Host, read_host
+from services.agent.lb.bgp.monitor import Monitor
+from services.agent.lb.bgp.passwords import fetch_passwords
+from services.agent.lb.bgp.routes import RouteReconciler
+from services.agent.lb.bgp.sessions import NoSession, resolve_session
+from services.agent.lb.bgp.speaker import Speaker
+from services.agent.subsystem import Subsystem
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS: Final = 5.0
+"""Interval for reading the host's addresses and the state of the sessions."""
+PASSWORD_SECONDS: Final = 60.0
+RETRY_SECONDS: Final = 0.5
+DRAIN_SECONDS: Final = 10.0
+"""Time between the community GRACEFUL_SHUTDOWN and the withdrawal."""
+
+
+class BgpSubsystem(Subsystem):
+    """Reconciles BIRD's sessions and routes with the node's row in the announcements table."""
+
+    def __init__(self, config: Config, kernel: Kernel, bus: Bus, balancer: BalancerSubsystem) -> None:
+        self._config, self._kernel, self._bus, self._balancer = config, kernel, bus, balancer
+        self._speaker = Speaker(config.state_directory)
+        self._monitor = Monitor(config.node, self._speaker.directory)
+        self._routes = RouteReconciler(config.node, self._speaker, kernel.links.run, self._is_programmed)
+        self._passwords = Passwords(self._speaker.state.passwords)
+        self._clock = asyncio.get_running_loop().time
+        self._row: Announcements | None = None
+        self._derived: object = None
+        self._due, self._sessions_changed = Wakeup(), Wakeup()
+        self._poll_at = self._passwords_at = self._refresh_at = -math.inf
+        self._drained_at = -math.inf  # an agent that starts on a drained node does not warn again
+        self._error = ""
+        balancer.directory.listeners.append(self._follow_service)
+
+    def follow(self, row: Announcements) -> None:
+        """Apply the node's new row of the announcements table."""
+        if row.peerings or self._speaker.was_used or self._row:
+            self._row, self._poll_at = row, -math.inf
+            self._drained_at = min(self._drained_at, self._clock()) if row.draining else math.inf
+            self._due.set()
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that writes, and the one that watches the speaker."""
+        return {"bgp": self._run, "bgp sessions": self._watch}
+
+    def calls(self) -> Calls:
+        """Return the calls behind ``cilia bgp``."""
+        return {
+            "bgp-peers": (Empty, self._monitor.read_peers),
+            "bgp-routes": (ListBgpRoutes, self._monitor.read_routes),
+        }
+
+    def warnings(self) -> Iterable[str]:
+        """Return BGP problems as warnings, because a down session must not keep pods off the
+        node.
+        """
+        return self._error, *self._monitor.warnings()
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauges of the sessions."""
+        self._monitor.measure(metrics)
+
+    def _follow_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+        if self._row and any(
+            each.service.balancer_ips or each.service.external_ips for each in (before, after) if each
+        ):
+            self._routes.outdated[name] = after
+            self._due.set()
+
+    def _is_programmed(self, view: ServiceView) -> bool:
+        plan = self._balancer.reconciler.plan
+        return view.service.id in plan.applied and plan.status(view.service.id) is Status.DONE
+
+    async def _watch(self) -> None:
+        while True:
+            await self._sessions_changed.wait(POLL_SECONDS if self._monitor.sessions else None)
+            await self._monitor.read_peers()
+
+    async def _run(self) -> None:
+        await self._due.wait()
+        while row := self._row:
+            try:
+                await self._reconcile(row)
+                self._error = ""
+            except (OSError, ValueError, CommandRefused) as error:
+                if (text := f"failed to update the BGP speaker, will retry: {error}") != self._error:
+                    log.error("%s", text)
+                self._error, self._poll_at = text, -math.inf
+            if self._routes.outdated or not self._routes.has_pruned:
+                await self._due.wait(RETRY_SECONDS)
+            else:
+                await self._due.wait(POLL_SECONDS if row.peerings or self._error else None)
+
+    async def _reconcile(self, row: Announcements) -> None:
+        now = self._clock()
+        is_poll = now >= self._poll_at
+        if is_poll:
+            self._poll_at = now + POLL_SECONDS - RETRY_SECONDS
+            await self._poll(row, now)
+        drain = Drain.NONE
+        if row.draining:
+            drain = Drain.DONE if now >= self._drained_at + DRAIN_SECONDS else Drain.WARNING
+        if self._derived != (row.exports, drain):
+            self._derived = (row.exports, drain)
+            self._routes.outdated |= self._balancer.directory.views.select_public()
+        await self._routes.derive(row.exports, drain, is_complete=self._balancer.reconciler.plan.is_complete)
+        await self._routes.write([each for each in self._monitor.sessions.values() if not isinstance(each, str)])
+        if is_poll:
+            await self._speaker.load()
+
+    async def _poll(self, row: Announcements, now: float) -> None:
+        if now >= self._refresh_at:
+            await self._routes.read()
+            self._speaker.check_file()
+            self._refresh_at = now + self._config.routes_refresh_seconds
+        secrets = {each.options.secret for each in row.peerings} - {""}
+        if now >= self._passwords_at or secrets != self._passwords.found.keys() or not self._config.kubernetes.enabled:
+            self._passwords = await fetch_passwords(self._config, self._bus, secrets, self._passwords.found)
+            self._passwords_at = now + PASSWORD_SECONDS
+        host = await self._kernel.links.run(read_host, row)
+        self._routes.set_networks(network_wishes(row.exports, host.addresses()))
+        if (sessions := {each: self._resolve(each, host) for each in row.peerings}) != self._monitor.sessions:
+            self._monitor.sessions = sessions
+            self._sessions_changed.set()
+
+    def _resolve(self, peering: Peering, host: Host) -> Session | str:
+        own = tuple(filter(None, (self._config.ipv4, self._config.ipv6)))
+        try:
+            return resolve_session(peering, host, self._passwords, own)
+        except NoSession as error:
+            return str(error)

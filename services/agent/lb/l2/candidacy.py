@@ -1,0 +1,82 @@
+"""Computes the Service addresses for which this node may answer ARP and NDP. No I/O."""
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from cilia.contracts.announcements import L2Rule
+from cilia.contracts.services import BackendState
+from services.agent.base.address import parse_packed
+from services.agent.lb.balancer.directory import ServiceView
+
+SERVING: Final = (BackendState.ACTIVE, BackendState.TERMINATING)
+
+
+def applies_to(rule: L2Rule, interface: str) -> bool:
+    """Return True if a rule announces on an interface. As in Cilium, patterns are not anchored."""
+    with suppress(re.error):
+        return not rule.interfaces or any(re.search(pattern, interface) for pattern in rule.interfaces)
+    return False
+
+
+class Candidacy:
+    """The addresses that this node may announce on one uplink.
+
+    Services that share an address vote. The node needs one vote for it, and none against it.
+    """
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._votes = Counter[tuple[bytes, bool]]()
+        self._rules: tuple[L2Rule, ...] = ()
+        self.addresses: set[bytes] = set()
+
+    def follow(self, before: ServiceView | None, after: ServiceView | None, name: str = "") -> set[bytes]:
+        """Apply a change of a Service, and return the addresses that were added or removed."""
+        if not (self._rules or self._votes or (after and after.service.announced_ips)):
+            return set()
+        return self._decide(self._count(name, before, -1) | self._count(name, after, 1))
+
+    def recount(self, rules: tuple[L2Rule, ...], views: Mapping[str, ServiceView]) -> set[bytes]:
+        """Replace the uplink's L2 rules, and return the addresses that were added or removed."""
+        self._rules = rules
+        self._votes.clear()
+        return self._decide(self.addresses.union(*(self._count(name, view, 1) for name, view in views.items())))
+
+    def _count(self, name: str, view: ServiceView | None, step: int) -> set[bytes]:
+        touched = set()
+        for vote in self._votes_of(name, view) if view else ():
+            touched.add(vote[0])
+            self._votes[vote] += step
+            if not self._votes[vote]:
+                del self._votes[vote]
+        return touched
+
+    def _decide(self, touched: set[bytes]) -> set[bytes]:
+        wanted = {address for address in touched if self._votes[address, True] and not self._votes[address, False]}
+        changed = wanted ^ (touched & self.addresses)
+        self.addresses ^= changed
+        return changed
+
+    def _votes_of(self, name: str, view: ServiceView) -> Iterator[tuple[bytes, bool]]:
+        """Yield each announced address of a Service, and whether this node can serve it.
+
+        With ``externalTrafficPolicy: Local``, the Service abstains if no node has a backend.
+        """
+        selected = (address for rule in self._rules for address in rule.services.addresses_of(name, view.service))
+        for address in {*view.service.announced_ips, *selected}:
+            nodes = _serving_nodes(view, ":" in address) if view.service.balancing.external_local else {self._node}
+            if nodes:
+                with suppress(OSError, ValueError):  # the load balancer subsystem reports invalid rows
+                    yield parse_packed(address), self._node in nodes
+
+
+def _serving_nodes(view: ServiceView, is_ipv6: bool) -> set[str]:
+    return {
+        backend.node
+        for key, backend in view.backends.items()
+        if (":" in key.address) is is_ipv6 and backend.state in SERVING and backend.weight
+        if backend.node and not backend.cluster
+    }

@@ -1,0 +1,118 @@
+"""Answers ARP and NDP on one uplink for the Service addresses that this node is elected to
+announce, and takes part in that election.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Set
+from typing import Final
+
+from cilia.concurrency.notify import Wakeup
+from services.agent.datapath.netlink.queries import Carrier
+from services.agent.lb.l2.adverts import Advert
+from services.agent.lb.l2.election import Election
+from services.agent.lb.l2.neighbours import ETHERNET, announcement, answer_arp, answer_solicitation
+from services.agent.lb.l2.rank import Candidate, Standing
+from services.agent.lb.l2.sockets import ADVERT_GROUP, ETH_P_ADVERT, LinkSockets, receive
+
+REST_SECONDS: Final = 0.02
+REST_FACTOR: Final = 4
+"""Delay after a round, as a multiple of its duration, which limits CPU use under a flood.
+
+The delay stays between one and five times REST_SECONDS.
+"""
+
+
+class Speaker:
+    """Announces addresses on one uplink, once :meth:`set_carrier` reports that the link is up.
+
+    Args:
+        wanted: Addresses that the node may claim. Call :meth:`review` after changing them.
+        standing: Returns the current state of the node's bus connection.
+        tell: Called with the addresses that were gained and the addresses that were lost.
+    """
+
+    def __init__(
+        self,
+        sockets: LinkSockets,
+        own: Candidate,
+        wanted: Set[bytes],
+        standing: Callable[[], Standing],
+        tell: Callable[[Collection[bytes], Collection[bytes]], None],
+    ) -> None:
+        self._sockets, self._own, self._wanted, self._standing, self._tell = sockets, own, wanted, standing, tell
+        self._loop = asyncio.get_running_loop()
+        self._carrier = Carrier(is_up=False, changes=0, mac=bytes(6))
+        self._election = Election(own, frozenset(), 0.0)
+        self._due = Wakeup()
+
+    @property
+    def held(self) -> Set[bytes]:
+        """The addresses for which this node answers ARP and NDP on the uplink."""
+        return self._election.held
+
+    def review(self, addresses: Iterable[bytes]) -> None:
+        """Re-evaluate addresses that were added to ``wanted`` or removed from it."""
+        self._election.review(addresses)
+        self._due.set()
+
+    def set_carrier(self, carrier: Carrier) -> None:
+        """Apply the link's state.
+
+        All addresses are released while the link is down. They are announced again after a flap or
+        a change of the MAC address.
+        """
+        previous, self._carrier = self._carrier, carrier
+        if carrier.is_up != previous.is_up:
+            self._tell((), self.held)
+            self._election = Election(self._own, self._wanted if carrier.is_up else frozenset(), self._loop.time())
+        elif carrier != previous:
+            self._election.announce(self.held)
+        self._due.set()
+
+    async def run(self) -> None:
+        """Run until cancelled, and then reserve the held addresses for the next agent."""
+        try:
+            while True:
+                began = self._loop.time()
+                self._speak(began)
+                await asyncio.sleep(min(max(REST_SECONDS, (self._loop.time() - began) * REST_FACTOR), 5 * REST_SECONDS))
+                await self._wait()
+        finally:
+            self._speak(self._loop.time())
+            self._advertise(self._election.farewell())
+
+    def _speak(self, now: float) -> None:
+        """Run one round of the election, and answer ARP and NDP.
+
+        Advertisements are read first, because other nodes may have taken over during a stall.
+        """
+        sockets, election, mac = self._sockets, self._election, self._carrier.mac
+        for frame in receive(sockets.adverts):
+            if advert := Advert.parse(frame[ETHERNET.size :]):
+                election.hear(advert, now)
+        election.stand(self._standing())
+        step = election.step(now)
+        self._advertise(step.adverts)
+        for address in step.announced:
+            sockets.send(announcement(address, mac))
+        for opened, answer in ((sockets.arp, answer_arp), (sockets.solicitations, answer_solicitation)):
+            for frame in receive(opened) if election.held else ():
+                if reply := answer(frame, election.held, mac):
+                    sockets.send(reply)
+        if step.gained or step.lost:
+            self._tell(step.gained, step.lost)
+
+    def _advertise(self, adverts: Iterable[Advert]) -> None:
+        for advert in adverts:
+            self._sockets.send(ETHERNET.pack(ADVERT_GROUP, self._carrier.mac, ETH_P_ADVERT) + advert.pack())
+
+    async def _wait(self) -> None:
+        sockets = self._sockets
+        heard = (sockets.adverts, sockets.arp, sockets.solicitations) if self.held else (sockets.adverts,)
+        for opened in heard:
+            self._loop.add_reader(opened.fileno(), self._due.set)
+        try:
+            await self._due.wait(self._election.next_step() - self._loop.time())
+        finally:
+            for opened in heard:
+                self._loop.remove_reader(opened.fileno())

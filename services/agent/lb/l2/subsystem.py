@@ -1,0 +1,158 @@
+"""L2 announcement subsystem: answers ARP and NDP for Service addresses on the node's uplinks. It is
+active only while the node is eligible to announce an address.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
+from itertools import islice
+from typing import Final, TypeVar
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.agent_events import AgentEventKind
+from cilia.contracts.announcements import Announcements, L2Rule
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from services.agent.base.address import text, unpacked
+from services.agent.base.keyed_loops import KeyedLoops
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.netlink.notices import Subject
+from services.agent.datapath.netlink.queries import device_name, read_carrier
+from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
+from services.agent.lb.l2.candidacy import Candidacy, applies_to
+from services.agent.lb.l2.neighbours import solicited_group
+from services.agent.lb.l2.rank import Candidate, Contact, Standing, candidate_id
+from services.agent.lb.l2.sockets import LinkSockets
+from services.agent.lb.l2.speaker import Speaker
+from services.agent.monitoring.events.log import EventLog
+from services.agent.subsystem import Subsystem
+
+T = TypeVar("T")
+
+RETRY_SECONDS: Final = 2.0
+REST_SECONDS: Final = 0.05
+"""Minimum interval between checks of an uplink. Pod links also cause netlink notifications."""
+MAX_NOTED: Final = 64
+"""Maximum number of gained or lost addresses per change that are logged as events."""
+
+
+class AnnouncerSubsystem(Subsystem):
+    """Answers ARP and neighbour discovery for the addresses of Services."""
+
+    def __init__(self, cluster: str, kernel: Kernel, bus: Bus, directory: ServiceDirectory, events: EventLog) -> None:
+        self._cluster, self._kernel, self._bus, self._events = cluster, kernel, bus, events
+        self._directory, self._contact = directory, Contact()
+        self._rules: tuple[L2Rule, ...] = ()
+        self._applied: dict[int, tuple[str, tuple[L2Rule, ...]]] = {}
+        """Each current uplink -> its name and its rules."""
+        self._candidacies: dict[int, Candidacy] = {}
+        self._uplinks = KeyedLoops(self._attend)
+        self._speakers: dict[int, Speaker] = {}
+        self._errors: dict[int, str] = {}
+        self._attended: tuple[int, ...] = ()
+        directory.listeners.append(self._follow_service)
+        kernel.host.listeners.append(self._apply_rules)
+        self._apply_rules()
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that runs the speakers of all uplinks."""
+        return {"announcements": self._uplinks.run}
+
+    def errors(self) -> Iterable[str]:
+        """Return an error for each uplink on which announcing fails."""
+        return [error for uplink, error in self._errors.items() if uplink in self._attended]
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauge of announced addresses."""
+        metrics.gauge(
+            "addresses_announced",
+            "Service IPs that this node announces, counted once per uplink",
+            lambda: sum(len(each.held) for each in self._speakers.values()),
+        )
+
+    def warnings(self) -> Iterable[str]:
+        """Return the L2 policies that match no uplink."""
+        names = [name for name, _ in self._applied.values()]
+        for rule in self._rules:
+            if not any(applies_to(rule, name) for name in names):
+                yield (
+                    f"CiliumL2AnnouncementPolicy {rule.name}: spec.interfaces matches no uplink ({', '.join(names)}); "
+                    "change it, or add the interface to the agent's setting 'uplinks'"
+                )
+
+    def follow(self, row: Announcements) -> None:
+        """Apply the node's new L2 announcement rules."""
+        self._rules = row.l2
+        self._apply_rules()
+
+    def _apply_rules(self) -> None:
+        previous, self._applied = self._applied, {}
+        for uplink in self._kernel.devices.uplinks:
+            name = device_name(uplink) if self._rules else ""
+            rules = tuple(rule for rule in self._rules if applies_to(rule, name))
+            self._applied[uplink] = name, rules
+            if previous.get(uplink) != (name, rules):
+                candidacy = self._candidacies.setdefault(uplink, Candidacy(self._events.node))
+                self._review(uplink, candidacy.recount(rules, self._directory.views.select_public()))
+        self._choose_uplinks()
+
+    def _follow_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+        for uplink in self._applied:
+            if changed := self._candidacies[uplink].follow(before, after, name):
+                self._review(uplink, changed)
+                self._choose_uplinks()
+
+    def _review(self, uplink: int, changed: set[bytes]) -> None:
+        if uplink in self._speakers:
+            self._speakers[uplink].review(changed)
+
+    def _choose_uplinks(self) -> None:
+        wanted = tuple(uplink for uplink in self._applied if self._candidacies[uplink].addresses)
+        for uplink in {*self._attended, *wanted}:
+            self._uplinks.set(uplink, is_wanted=uplink in wanted)
+        self._attended = wanted
+
+    async def _attend(self, uplink: int) -> None:
+        sockets = await self._retry(uplink, partial(self._kernel.links.run, LinkSockets, uplink))
+        own, changed = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), Wakeup()
+        tell = partial(self._note, sockets.name, changed)
+        speaker = self._speakers[uplink] = Speaker(
+            sockets, own, self._candidacies[uplink].addresses, self._standing, tell
+        )
+        try:
+            with self._kernel.notices(Subject.LINKS) as notices:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(speaker.run())
+                    group.create_task(notices.watch(changed.set))
+                    while True:
+                        await self._retry(uplink, partial(self._look, uplink, sockets, speaker))
+                        await asyncio.sleep(REST_SECONDS)
+                        await changed.wait()
+        finally:
+            del self._speakers[uplink]
+            await self._kernel.links.run(sockets.close)
+
+    async def _look(self, uplink: int, sockets: LinkSockets, speaker: Speaker) -> None:
+        speaker.set_carrier(await self._kernel.links.run(read_carrier, uplink))
+        await self._kernel.links.run(sockets.join, set(filter(None, map(solicited_group, speaker.held))))
+
+    async def _retry(self, uplink: int, attempt: Callable[[], Awaitable[T]]) -> T:
+        while True:
+            try:
+                result = await attempt()
+            except OSError as error:
+                self._errors[uplink] = f"failed to announce Service IPs on device {uplink}, will retry: {error}"
+                await asyncio.sleep(RETRY_SECONDS)
+            else:
+                self._errors.pop(uplink, None)
+                return result
+
+    def _standing(self) -> Standing:
+        return self._contact.standing(asyncio.get_running_loop().time(), is_connected=self._bus.connected)
+
+    def _note(self, device: str, changed: Wakeup, gained: Collection[bytes], lost: Collection[bytes]) -> None:
+        changed.set()
+        for kind, addresses in ((AgentEventKind.ADDRESS_GAINED, gained), (AgentEventKind.ADDRESS_LOST, lost)):
+            for address in islice(addresses, MAX_NOTED):
+                self._events.add(kind, text(unpacked(address)), detail=f"on {device}")

@@ -1,0 +1,67 @@
+"""Runs one backend health check from the host's stack, with limits on time and response size."""
+
+import asyncio
+import errno
+import re
+import socket
+from collections.abc import Awaitable, Callable
+from typing import Final
+from urllib.parse import quote
+
+from cilia.concurrency.backoff import Backoff
+from cilia.reach.patience import patience
+from services.agent.lb.service_health.findings import Target
+
+MAX_BYTES: Final = 4096
+FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.01, 1.0
+STATUS: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+\r\n)*+HTTP/1\.[01] ([2-9]\d\d)\s")
+"""Matches the final status of a response, after any interim responses (RFC 9110, 15.2)."""
+OWN_FAULTS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
+
+
+async def probe(target: Target, is_alive: Callable[[str], Awaitable[bool]]) -> str:
+    """Return why a backend fails its check, or an empty string if it passes.
+
+    Args:
+        is_alive: Returns True if a node's kernel responds to probes.
+
+    Raises:
+        OSError: The check is inconclusive. Either this node lacks socket resources, or the probe
+            timed out on a node that still forwards without its agent, where policy may have dropped
+            it.
+    """
+    address, loop = target.backend.address, asyncio.get_running_loop()
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as opened:
+        opened.setblocking(False)
+        try:
+            async with patience(target.check.timeout_seconds):
+                await loop.sock_connect(opened, (address, target.port))
+                if not target.check.path:
+                    return ""
+                await loop.sock_sendall(opened, _request(target))
+                return await _judge_answer(opened)
+        except TimeoutError:
+            if target.absent_node and await is_alive(target.absent_node):
+                raise
+            return f"no response within {target.check.timeout_seconds:g} s"
+        except OSError as error:
+            if error.errno in OWN_FAULTS:
+                raise
+            return errno.errorcode.get(error.errno or 0, str(error))
+
+
+def _request(target: Target) -> bytes:
+    address, path = target.backend.address, quote(target.check.path, safe="/?&=%:@+,;!$'()*")
+    host = f"[{address}]" if ":" in address else address
+    head = f"GET {path} HTTP/1.1\r\nHost: {host}:{target.port}\r\nUser-Agent: cilia-check\r\nConnection: close\r\n\r\n"
+    return head.encode()
+
+
+async def _judge_answer(opened: socket.socket) -> str:
+    answer, backoff = b"", Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+    while len(answer) < MAX_BYTES and (more := await asyncio.get_running_loop().sock_recv(opened, MAX_BYTES)):
+        answer += more
+        if status := STATUS.match(answer):
+            return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"
+        await backoff.pause()  # a backend that sends byte by byte must not keep the agent busy
+    return "no valid HTTP response"

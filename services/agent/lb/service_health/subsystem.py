@@ -1,0 +1,68 @@
+"""Health check subsystem. It is idle unless a Service uses health checks."""
+
+from collections.abc import Iterable
+from functools import partial
+from itertools import islice
+
+from cilia.contracts.agent_events import AgentEventKind
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.contracts.tables import ONE_SHARD
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from services.agent.config import Config
+from services.agent.lb.balancer.directory import ServiceDirectory
+from services.agent.lb.service_health.checker import Checker
+from services.agent.lb.service_health.findings import Target
+from services.agent.lb.service_health.ports import HealthPorts
+from services.agent.lb.service_health.probe import probe
+from services.agent.monitoring.events.log import EventLog
+from services.agent.monitoring.node_health.paths import Probe
+from services.agent.monitoring.node_health.sockets import ProbeSockets
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Subsystem
+
+
+class CheckSubsystem(Subsystem):
+    """Runs active checks of backends, and serves ``healthCheckNodePort``."""
+
+    def __init__(self, config: Config, node: NodeSubsystem, directory: ServiceDirectory, events: EventLog) -> None:
+        self._config, self._nodes, self._events = config, node.tables.nodes, events
+        send = partial(node.bus.request, node.bus.subjects.request("loadbalancer", "health"), reply_type=Empty)
+        self._checker = Checker(events.node, partial(probe, is_alive=self._is_alive), send, self._note_finding)
+        self._ports = HealthPorts(events.node, self._note_port)
+        directory.listeners += [self._checker.follow, self._ports.follow]
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that check, report and listen."""
+        return {
+            "backend checks": self._checker.probes.run,
+            "backend reports": self._checker.report,
+            "health ports": self._ports.listeners.run,
+        }
+
+    def errors(self) -> Iterable[str]:
+        """Return why results cannot be reported, or why a port is not open."""
+        return self._checker.last_error, *islice(self._ports.errors.values(), 1)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the counters."""
+        metrics.count("backend_checks", self._checker.counters)
+
+    def close(self) -> None:
+        """Close the connections of external load balancers."""
+        self._ports.close()
+
+    async def _is_alive(self, node: str) -> bool:
+        if (row := self._nodes.rows(ONE_SHARD).get(NodeName(node))) is None:
+            return False
+        asked = Probe("node", "tcp", "ipv4", self._config.ipv4, row.ipv4)
+        return await ProbeSockets(self._config.health).send(asked) is not None
+
+    def _note_finding(self, target: Target, failure: str) -> None:
+        kind = AgentEventKind.BACKEND_FAILING if failure else AgentEventKind.BACKEND_PASSING
+        detail = f"port {target.port} of {target.backend.address}: {failure or 'passes'}"
+        self._events.add(kind, target.backend.service, detail=detail)
+
+    def _note_port(self, service: str, reason: str) -> None:
+        self._events.add(AgentEventKind.PORT_TAKEN, service, detail=reason)

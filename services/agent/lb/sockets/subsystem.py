@@ -1,0 +1,73 @@
+"""Socket load-balancing subsystem: attaches the cgroup BPF programs once a Service exists, and
+destroys sockets whose backend was removed.
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+from cilia.abi.structs import Backend
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.process.lifecycle import Loop
+from services.agent.config import Config, SocketScope
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.kernel import Kernel
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.lb.sockets.pods import SocketPods
+from services.agent.lb.sockets.stale import destroy_stale
+from services.agent.lb.sockets.termination import Termination
+from services.agent.pods.endpoint.store import Endpoints
+from services.agent.subsystem import Subsystem
+
+
+class SocketSubsystem(Subsystem):
+    """Maintains the maps of bpf/maps/socket.h.
+
+    A Service change is acknowledged only after it also applies to sockets.
+    """
+
+    def __init__(self, config: Config, kernel: Kernel, balancer: BalancerSubsystem, endpoints: Endpoints) -> None:
+        self._kernel, self._balancer, self._endpoints = kernel, balancer, endpoints
+        self._pins = Path(config.pin_directory)
+        self._hooked = asyncio.Event()
+        self._termination = Termination(kernel.objects, self._destroy)
+        has_pods = config.balancer.sockets is SocketScope.PODS
+        self._pods = SocketPods(kernel.objects, endpoints if has_pods else ())
+        if has_pods:
+            endpoints.listeners.append(self._pods.follow)
+        balancer.maps.listeners.append(self._termination.note)
+        if config.balancer.sockets is not SocketScope.OFF:
+            balancer.barriers += [self._wait_hooked, self._termination.wait_done]
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that waits for the first Service, and those that end sockets."""
+        return {"socket hooks": self._hook, "sockets": self._termination.run, "late sockets": self._termination.recheck}
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of cilia_socket_pods."""
+        return {"pods of sockets": self._pods.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return how many sockets were destroyed, once there has been a Service."""
+        if self._hooked.is_set():
+            each = self._termination
+            yield LoopStatus(LoopName.SOCKETS, each.destroyed, each.pending, each.failures, each.last_error)
+
+    def close(self) -> None:
+        """Close the maps."""
+        self._termination.close()
+        self._pods.close()
+
+    async def _hook(self) -> None:
+        await self._balancer.reconciler.written.wait_until(lambda: self._balancer.maps.services > 0)
+        await self._kernel.hook_sockets()
+        self._hooked.set()
+        await asyncio.Event().wait()
+
+    async def _wait_hooked(self) -> None:
+        if self._balancer.maps.services:
+            await self._hooked.wait()
+
+    async def _destroy(self, gone: Mapping[Backend, int]) -> int:
+        pods = {pod.netns_cookie: pod.netns for pod in self._endpoints}
+        return await self._kernel.readers.run(destroy_stale, self._pins, pods, gone)

@@ -1,0 +1,1 @@
+"""Reports the node's traffic, events and connectivity."""

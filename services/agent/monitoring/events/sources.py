@@ -1,0 +1,56 @@
+"""Converts notifications from the other subsystems into entries of the event log."""
+
+from collections.abc import Mapping
+
+from cilia.contracts.agent_events import AgentEventKind
+from cilia.contracts.ids import Identity, Revision
+from cilia.contracts.node_health import PeerHealth
+from cilia.contracts.policy_edits import MAX_IDENTITIES
+from services.agent.datapath.drift.reporter import Drift
+from services.agent.monitoring.events.log import EventLog
+from services.agent.pods.endpoint.store import Pod
+
+
+def note_endpoint(log: EventLog, before: Pod | None, pod: Pod) -> None:
+    """Log an endpoint's creation, relabelling or deletion.
+
+    A pod counts as an endpoint from the time it gets an identity until it starts to disconnect.
+    """
+    if not pod.identity or (before and before.disconnecting):
+        return
+    if pod.disconnecting:
+        kind = AgentEventKind.ENDPOINT_DELETED
+    elif before is None or not before.identity:
+        kind = AgentEventKind.ENDPOINT_CREATED
+    elif (before.labels, before.identity) != (pod.labels, pod.identity):
+        kind = AgentEventKind.ENDPOINT_RELABELLED
+    else:
+        return
+    detail = ", ".join((f"identity {pod.identity}", *filter(None, pod.addresses)))
+    log.add(kind, pod.full_name, number=pod.id, labels=pod.labels, detail=detail)
+
+
+def note_policy(log: EventLog, realised: Mapping[Identity, Revision]) -> None:
+    """Log that a policy revision was programmed into the kernel."""
+    revision = max(realised.values())
+    subjects = f"identity {min(realised)}" if len(realised) == 1 else f"{len(realised)} identities"
+    previous = log.latest(AgentEventKind.POLICY_REALISED)
+    log.add(
+        AgentEventKind.POLICY_REALISED,
+        number=revision,
+        detail=f"revision {revision} for {subjects}",
+        previous_revision=previous.number if previous and previous.number <= revision else 0,
+        identities=tuple(realised) if len(realised) <= MAX_IDENTITIES else (),
+    )
+
+
+def note_drift(log: EventLog, drift: Drift) -> None:
+    """Log the repair of changes that another program made."""
+    more = f" (and {drift.total - 1} more)" if drift.total > 1 else ""
+    log.add(AgentEventKind.DRIFT, drift.part, detail=drift.differences[0] + more)
+
+
+def note_peer(log: EventLog, peer: PeerHealth) -> None:
+    """Log that the set of failing probes to another node has changed."""
+    kind = AgentEventKind.NODE_UNREACHABLE if peer.failing else AgentEventKind.NODE_REACHABLE
+    log.add(kind, peer.node, detail=peer.detail)

@@ -1,0 +1,51 @@
+"""HTTP flow subsystem: reports the requests and TLS connections that pass Envoy."""
+
+from collections.abc import Iterable
+
+from cilia.abi.maps import CT4, CT6
+from cilia.abi.structs import Ct4Key, CtEntry
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.proxy.files import proxy_directory
+from services.agent.config import Config
+from services.agent.datapath.conntrack.twins import FlowKey
+from services.agent.datapath.kernel import Kernel
+from services.agent.monitoring.flows.http.budget import RequestBudget
+from services.agent.monitoring.flows.http.connections import Connections
+from services.agent.monitoring.flows.http.reader import LogReader
+from services.agent.monitoring.flows.http.requests import RequestFlows
+from services.agent.monitoring.flows.subsystem import FlowSubsystem
+from services.agent.subsystem import Subsystem
+
+
+class HttpFlowSubsystem(Subsystem):
+    """The reader of Envoy's access log."""
+
+    def __init__(self, config: Config, kernel: Kernel, flows: FlowSubsystem) -> None:
+        self._ct4, self._ct6 = kernel.objects.map(CT4), kernel.objects.map(CT6)
+        budget, consumers = RequestBudget(config.event_limit, config.node_event_limit), flows.request_consumers()
+        self._requests = RequestFlows(Connections(self._lookup), budget, consumers)
+        self._log = LogReader(proxy_directory(config.state_directory), self._requests, share=config.event_share)
+        self._is_enabled = config.proxy.flows
+        if self._is_enabled:
+            consumers.reader.wait_for_http = self._log.catch_up
+
+    def _lookup(self, key: FlowKey) -> CtEntry | None:
+        return self._ct4.lookup(key) if isinstance(key, Ct4Key) else self._ct6.lookup(key)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that read the log and count its losses."""
+        return {"HTTP flows": self._log.run, "lost HTTP flows": self._log.count_discards} if self._is_enabled else {}
+
+    def warnings(self) -> Iterable[str]:
+        """Return why the log cannot be read, and which limit a request has exceeded."""
+        return filter(None, [self._log.problem, self._requests.problem])
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the counters of the log."""
+        metrics.count("access_log", self._requests.counters)
+
+    def close(self) -> None:
+        """Close the conntrack tables."""
+        self._ct4.close()
+        self._ct6.close()

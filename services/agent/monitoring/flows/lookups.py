@@ -1,0 +1,244 @@
+"""Resolves the IDs and addresses in flow events to endpoints, policies and named ports."""
+
+import asyncio
+import socket
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from operator import attrgetter
+from typing import Final
+
+from cilia.abi.enums import DropReason, Hook, PolicyDirection
+from cilia.abi.structs import Event
+from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
+from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod, is_remote_node
+from cilia.contracts.ids import Identity
+from cilia.contracts.labels import cluster_label
+from cilia.contracts.mesh import Cluster
+from cilia.contracts.tables import Pool, PrefixRow
+from cilia.datapath.clock import ktime_ns
+from services.agent.base.address import HOST_BITS, Prefix, cidr_of, is_ipv4, number, prefix, unpacked
+from services.agent.monitoring.flows.aggregation import NamedPorts
+from services.agent.monitoring.flows.clusters import RemoteClusters
+from services.agent.monitoring.flows.local_pods import LocalPods
+from services.agent.monitoring.flows.naming import Peer
+from services.agent.monitoring.flows.prefix_labels import PrefixLabels
+from services.agent.network.node.directory import Directory, Subject
+from services.agent.network.node.remote_pods import RemotePod
+from services.agent.pods.endpoint.store import Endpoints, Pod
+
+MESH_DELAY_SECONDS: Final = 0.15
+"""Minimum age at which events are named in a mesh, because a remote cluster's pod can send before
+this cluster has imported its row.
+"""
+_FIXED_LABELS: Final = {
+    int(each): (each.label,)
+    for each in (
+        Reserved.UNKNOWN,
+        Reserved.UNMANAGED,
+        Reserved.HEALTH,
+        Reserved.INIT,
+        Reserved.KUBE_APISERVER,
+        Reserved.INGRESS,
+    )
+}
+_WORLDS: Final = Reserved.WORLD_IPV6.label, Reserved.WORLD_IPV4.label
+_verdict: Final = attrgetter("reason", "audited", "cookie", "direction", "identity", "is_reply")
+_number = lru_cache(maxsize=8192)(number)
+_cidr = lru_cache(maxsize=8192)(cidr_of)
+_labels = lru_cache(maxsize=1024)(labels_in_flows)
+
+
+class Lookup:
+    """Implements :class:`~.naming.Names` from local state, and queries the directory for the rest.
+
+    Args:
+        pools: Returns the pod address pools.
+        clusters: Returns the clusters of the mesh.
+        in_force: Returns the sequence number of the policy that is enforced for an identity.
+        service_at: Returns the name of the Service at an address, a port and a protocol.
+        prefixes: Returns the rows of the prefixes table.
+    """
+
+    def __init__(
+        self,
+        local: Endpoints,
+        directory: Directory,
+        *,
+        pools: Callable[[], Iterable[Pool]],
+        clusters: Callable[[], Iterable[Cluster]],
+        in_force: Callable[[Identity], int],
+        service_at: Callable[[bytes, int, int], str],
+        prefixes: Callable[[], Mapping[str, PrefixRow]] = dict,
+    ) -> None:
+        self._prefixes = prefixes
+        self._local = LocalPods(local)
+        self._directory = directory
+        self._pools = pools
+        self._clusters = clusters
+        self._index = lru_cache(maxsize=1)(RemoteClusters)
+        self._remotes = RemoteClusters(())
+        self._in_force = in_force
+        self._service_at = lru_cache(maxsize=1024)(service_at)
+        self._device = lru_cache(maxsize=1024)(_device)
+        self._cidrs = PrefixLabels(prefixes)
+        self._networks: list[range] = []
+        self._is_dual_stack = False
+
+    async def settle(self, events: Sequence[Event]) -> int:
+        """Wait for pod changes that preceded events; return a number that changes with any pod."""
+        if events and self._remotes.unknown_pods:
+            age = (ktime_ns() - max(event.time_ns for event in events)) / 1e9
+            await asyncio.sleep(max(MESH_DELAY_SECONDS - age, 0))
+        return self._local.version + self._directory.pods.version
+
+    def changed_ns(self, event: Event) -> float:
+        """Return the time at which one of an event's addresses last changed its pod."""
+        local, remote = self._local.changed_ns, self._directory.pods.changed_ns
+        source, destination = unpacked(event.source), unpacked(event.destination)
+        return max(local(source), local(destination), remote(source), remote(destination))
+
+    async def learn(self, events: Sequence[Event]) -> None:
+        """Look up the remote pods and the policies that events refer to."""
+        self._networks = [_addresses(cidr) for pool in self._pools() for cidr in pool.cidrs]
+        self._is_dual_stack = len({is_ipv4(network.start) for network in self._networks}) > 1
+        self._remotes = self._index(tuple(self._clusters()))
+        self._service_at.cache_clear()
+        self._device.cache_clear()
+        self._cidrs.begin_batch()
+        verdicts = dict(zip(map(_verdict, events), events, strict=True)).values()
+        await asyncio.gather(
+            self._directory.pods.learn(dict(self._remote_ends(events))),
+            self._directory.policies.learn(event.cookie for event in verdicts if event.cookie),
+            self._directory.isolating.learn(filter(None, map(self._isolated, verdicts))),
+        )
+
+    def _remote_ends(self, events: Sequence[Event]) -> Iterator[tuple[int, int]]:
+        ends = {(event.source, event.identity[0]): event.time_ns for event in events}
+        ends |= {(event.destination, event.identity[1]): event.time_ns for event in events}
+        for (packed, identity), time_ns in ends.items():
+            address = unpacked(packed)
+            if self._may_be_pod(identity, address) and self._local.at(address, time_ns) is None:
+                yield address, self._specific(identity)
+
+    def peer(self, event: Event, end: int) -> Peer:
+        """Return an event's source (0) or destination (1), as of the event's time."""
+        identity, address, time_ns = event.identity[end], _address(event, end), event.time_ns
+        if not end and event.hook == Hook.FROM_POD and (pod := self._local.behind(event.ifindex, time_ns)):
+            is_own = self._local.at(address, time_ns) is pod  # it is the sender, even of a forged packet
+            return _local_peer(pod, identity if is_own else 0)
+        if pod := self._local_pod(event, end):
+            return _local_peer(pod, identity)
+        if remote := self._remote_pod(event, end):
+            row = remote.row
+            return Peer(
+                self._specific(identity) or row.identity, f"{row.namespace}/{row.name}", remote.labels, 0, row.owner
+            )
+        return Peer(identity, "", self._reserved(identity, address, time_ns))
+
+    def _local_pod(self, event: Event, end: int) -> Pod | None:
+        if event.endpoint[end]:
+            return self._local.with_id(event.endpoint[end], event.time_ns)
+        return self._local.at(_address(event, end), event.time_ns)
+
+    def _remote_pod(self, event: Event, end: int) -> RemotePod | None:
+        identity, address = event.identity[end], _address(event, end)
+        if not self._may_be_pod(identity, address):
+            return None
+        return self._directory.pods.at(address, event.time_ns, self._specific(identity))
+
+    def _specific(self, identity: int) -> int:
+        """Return 0 for an identity that stands for any pod, and otherwise the identity."""
+        return 0 if identity == Reserved.POD or identity in self._remotes.unknown_pods else identity
+
+    def _reserved(self, identity: int, address: int, time_ns: int) -> tuple[str, ...]:
+        """Return the labels of an end that is not a known pod. The first names its entity."""
+        if cluster := self._remotes.find(identity, address):  # not unassigned: it may not be exported
+            return cluster_label(cluster.name), Reserved.POD.label
+        if labels := _FIXED_LABELS.get(identity):
+            return labels
+        if identity == Reserved.HOST or is_remote_node(Identity(identity)):
+            return (
+                Reserved.HOST.label if identity == Reserved.HOST else Reserved.REMOTE_NODE.label,
+                *self._api_server(identity, address),
+            )
+        if is_pod(Identity(identity)):
+            is_unused = identity == Reserved.POD and self._directory.pods.is_absent(address, time_ns)
+            return (UNASSIGNED if is_unused else Reserved.POD.label,)
+        if self._is_for_pods(address):
+            return (UNASSIGNED,)
+        family = (_WORLDS[is_ipv4(address)],) if self._is_dual_stack else ()
+        if identity < PREFIX_SCOPE:
+            return Reserved.WORLD.label, *family
+        return Reserved.WORLD.label, *family, *self._api_server(identity, address), *self._cidrs.find(identity, address)
+
+    def _api_server(self, identity: int, address: int) -> tuple[str, ...]:
+        """Return the label of the entity ``kube-apiserver`` if the entity includes an address."""
+        may_have_row = identity == Reserved.HOST or identity >= PREFIX_SCOPE
+        row = self._prefixes().get(_cidr(Prefix(address))) if may_have_row else None
+        return (Reserved.KUBE_APISERVER.label,) if row and row.is_api_server else ()
+
+    def host_identity(self, address: str) -> int:
+        """Return the identity under which policy knows an address of this node."""
+        row = self._prefixes().get(_cidr(Prefix(_number(address))))
+        return row.host if row and row.host else Reserved.HOST.value
+
+    def _may_be_pod(self, identity: int, address: int) -> bool:
+        if identity:
+            return is_pod(Identity(identity))
+        return self._is_for_pods(address) or self._remotes.find(identity, address) is not None
+
+    def _is_for_pods(self, address: int) -> bool:
+        return any(address in network for network in self._networks)
+
+    def named_ports(self, event: Event, end: int) -> NamedPorts:
+        """Return the named ports of an event's source (0) or destination (1)."""
+        if local := self._local_pod(event, end):
+            return local.named_ports
+        remote = self._remote_pod(event, end)
+        return remote.row.named_ports if remote else ()
+
+    def policy(self, cookie: int) -> str:
+        """Return the key of the policy behind a cookie, or the cookie where that isn't known."""
+        return self._directory.policies.get(cookie) or f"#{cookie:08x}"
+
+    def isolating(self, event: Event) -> tuple[str, ...]:
+        """Return the keys of the policies behind a default deny, whether enforced or audited."""
+        subject = self._isolated(event)
+        return (subject and self._directory.isolating.get(subject)) or ()
+
+    def service(self, event: Event) -> str:
+        """Return the name of the Service that has an event's frontend; empty if none has."""
+        return self._service_at(event.frontend, event.frontend_port, event.protocol)
+
+    def device(self, index: int) -> str:
+        """Return the name of a device of the node; empty if it is unknown."""
+        pod = self._local.behind(index, ktime_ns())
+        return self._device(index) or (pod.host_interface if pod else "")
+
+    def _isolated(self, event: Event) -> Subject | None:
+        if event.reason != DropReason.POLICY_DENIED and not (event.audited and not event.cookie):
+            return None
+        egress = event.direction == PolicyDirection.EGRESS
+        identity = Identity(event.identity[egress == bool(event.is_reply)])  # egress is the initiator's
+        return Subject(identity, egress, self._in_force(identity))
+
+
+@lru_cache(maxsize=1024)
+def _addresses(cidr: str) -> range:
+    first, length = prefix(cidr)
+    return range(first, first + (1 << HOST_BITS - length))
+
+
+def _local_peer(pod: Pod, identity: int) -> Peer:
+    return Peer(identity or pod.identity, pod.full_name, _labels(pod.labels), pod.id, pod.owner)
+
+
+def _device(index: int) -> str:
+    try:
+        return socket.if_indextoname(index)
+    except OSError:
+        return ""
+
+
+def _address(event: Event, end: int) -> int:
+    return unpacked(event.destination if end else event.source)

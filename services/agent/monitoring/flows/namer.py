@@ -1,0 +1,105 @@
+"""Converts batches of binary events from the BPF programs into flows with pod and policy names.
+
+Events that differ only in time, ports, TCP flags and length form a group, called a *shape*. To save
+time, decoding and name lookups happen once per group.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from math import inf
+from operator import itemgetter
+from struct import Struct
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cilia.abi.offsets import EventOffset as At
+from cilia.abi.structs import EVENT, Event
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.ids import NodeName
+from cilia.datapath.clock import UnixClock
+from services.agent.monitoring.flows.naming import Names, Peer, context_of, flow_of, with_peers
+from services.agent.monitoring.flows.sides import sides_of
+
+FRESH_SECONDS: Final = 0.2
+"""Time for which events of one shape are given the same names."""
+_SHAPE: Final = Struct(f"=8x {At.TCP_FLAGS - At.KIND}s x B 4x {At.PORT - At.IFINDEX}s 4x {EVENT.size - At.COOKIE}s")
+_NUMBERS: Final = Struct(f"=Q {At.TCP_FLAGS - At.KIND}x B x I {EVENT.size - At.IFINDEX}x")
+"""Time, TCP flags and length."""
+_PORTS: Final = Struct(f"!{At.PORT}x 2H {EVENT.size - At.COOKIE}x")
+_NOT_CONTEXT: Final = ("time_ns", "port", "tcp_flags", "length", "source", "destination")
+_context: Final = itemgetter(*(at for at, field in enumerate(Event._fields) if field not in _NOT_CONTEXT))
+
+
+class _Named(NamedTuple):
+    event: Event
+    flow: Flow
+    since: float
+    """Earlier events are named separately, because another pod had one of the addresses."""
+
+
+class Namer:
+    """Names events, and remembers their shapes briefly.
+
+    Args:
+        clock: Returns the time in seconds.
+    """
+
+    def __init__(self, node: NodeName, names: Names, clock: Callable[[], float]) -> None:
+        self._node = node
+        self._names = names
+        self._clock = clock
+        self._named: dict[tuple[object, ...], _Named] = {}
+        self._version = 0
+        self._expires = 0.0
+
+    async def name(self, packed: bytes, sequences: Iterable[int], clock: UnixClock) -> tuple[list[Event], list[Flow]]:
+        """Return an event of the same shape, and a numbered flow, for each packed event."""
+        named = await self._look_up(packed)
+        events, flows, offset_ns = list[Event](), list[Flow](), clock.offset_ns
+        for (event, flow, since), (time_ns, flags, length), ports, sequence in zip(
+            named, _NUMBERS.iter_unpack(packed), _PORTS.iter_unpack(packed), sequences, strict=False
+        ):
+            own = event if time_ns > since else event._replace(time_ns=time_ns)
+            events.append(own)
+            flows.append(
+                replace(
+                    flow if own is event else flow_of(own, self._node, clock, self._names),
+                    time_ns=time_ns + offset_ns,
+                    source_port=ports[0],
+                    destination_port=ports[1],
+                    bytes=length,
+                    tcp_flags=0 if flow.icmp_error else flags,
+                    sequence=sequence,
+                )
+            )
+        return events, flows
+
+    async def _look_up(self, packed: bytes) -> list[_Named]:
+        names = self._names
+        version = await names.settle([*Event.unpack_each(packed[-EVENT.size :])])
+        if self._clock() >= self._expires or version != self._version:
+            self._named, self._expires, self._version = {}, self._clock() + FRESH_SECONDS, version
+        named, shapes = self._named, [*_SHAPE.iter_unpack(packed)]
+        if new := {shape: at * EVENT.size for at, shape in enumerate(shapes) if shape not in named}:
+            events = [Event.unpack(packed[at : at + EVENT.size]) for at in new.values()]
+            await names.learn([side for event in events for side in sides_of(event)])
+            named.update(zip(new, self._name_shapes(events), strict=True))
+        return [*map(named.__getitem__, shapes)]
+
+    def _name_shapes(self, events: Iterable[Event]) -> Iterator[_Named]:
+        """Name new shapes. Those of a pod with many peers differ only in one address."""
+        names, clock = self._names, UnixClock.now()
+        similar: dict[tuple[object, ...], tuple[Flow, Event, Peer, Peer]] = {}
+        for event in events:
+            if event.time_ns <= (changed_ns := names.changed_ns(event)):
+                yield _Named(event, flow_of(event, self._node, clock, names), inf)
+                continue
+            if (known := similar.get(key := _context(event))) is None:
+                context = context_of(event, self._node, clock, names)
+                known = similar[key] = context, event, names.peer(event, 0), names.peer(event, 1)
+            context, first, source, destination = known
+            if event.source != first.source:
+                source = names.peer(event, 0)
+            if event.destination != first.destination:
+                destination = names.peer(event, 1)
+            yield _Named(event, with_peers(context, event, source, destination), changed_ns)

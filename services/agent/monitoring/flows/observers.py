@@ -1,0 +1,160 @@
+"""Tracks the clients that subscribe to flows, such as ``cilia monitor``, and batches the flows for
+each client.
+
+A subscription expires unless the client renews it.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Final
+
+import msgspec
+from nats.aio.msg import Msg
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
+from cilia.concurrency.pace import Steps
+from cilia.contracts.flow_events import AgentRun, Flow, FlowBatch, ObserveFlows
+from cilia.contracts.ids import NodeName
+from cilia.flows.selection import too_costly
+from services.agent.monitoring.flows.stream import Stream
+
+log = logging.getLogger(__name__)
+
+MAX_STREAMS: Final = 32
+"""Maximum concurrent streams. A further observer gets a refusal, and retries a second later."""
+LARGEST_BYTES: Final = 256 << 10
+"""Maximum size of a subscription request. Larger filters would take too long to evaluate."""
+
+
+class Observers:
+    """The active flow streams, by name. The supervisor runs ``run``.
+
+    Args:
+        unshown: Returns the total numbers of lost events and of rate-limited events.
+        clock: Returns the time in seconds.
+    """
+
+    def __init__(
+        self,
+        bus: Bus,
+        node: NodeName,
+        unshown: Callable[[], tuple[int, int]],
+        clock: Callable[[], float],
+        unix_ns: Callable[[], int] = time.time_ns,
+    ) -> None:
+        self._unix_ns = unix_ns
+        self._bus = bus
+        self._node = node
+        self._unshown = unshown
+        self._clock = clock
+        self._started = clock()
+        self._streams: dict[str, Stream] = {}
+        self._lapsed: dict[str, Stream] = {}
+        self._refused: set[str] = set()
+        self.recent: Sequence[Flow] = ()
+        """The node's recent flows, replayed to observers whose subscription arrived late."""
+        self.agent_run = AgentRun(unix_ns())
+        """Identifies the agent process that assigned the sequence numbers in ``recent``."""
+        self.unshown_with_layer7 = unshown
+        """Like ``unshown``, but including DNS and HTTP flows, for the observers that want them."""
+        self.on_new_stream: Callable[[], None] = lambda: None
+        self.wants_records = Wakeup()
+        """Set when a stream begins that wants records."""
+        self.local: dict[str, Callable[[bytes], None]] = {}
+        """Stream name -> in-process callback that receives its batches instead of the bus."""
+
+    async def run(self) -> None:
+        """Receive subscription requests until cancelled."""
+        decoder = msgspec.json.Decoder(ObserveFlows)
+
+        async def deliver(message: Msg) -> None:
+            try:
+                if len(message.data) > LARGEST_BYTES:
+                    raise ValueError(f"the request is too large ({len(message.data)} bytes)")
+                self.hear(decoder.decode(message.data))
+            except (msgspec.DecodeError, ValueError) as error:
+                log.warning("ignoring an invalid request to observe flows: %s", error)
+
+        self._bus.on_reconnect(self._report_positions)
+        subscription = await self._bus.subscribe(self._bus.subjects.observe(), deliver)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self._bus.unsubscribe(subscription)
+
+    def _report_positions(self) -> None:
+        for stream in self._streams.values():
+            stream.owes_position = True
+
+    def hear(self, wanted: ObserveFlows, local: str = "") -> None:
+        """Start or renew a subscription, from the bus or for the in-process stream named ``local``.
+
+        Raises:
+            ValueError: The filters contain an invalid prefix, or are too expensive.
+        """
+        if wanted.nodes and self._node not in wanted.nodes:
+            return
+        now, name = self._clock(), local or wanted.stream
+        stream = self.streams().get(name)
+        if stream is None:
+            if len(self._streams) == MAX_STREAMS:
+                self._refused.add(name)
+                return
+            stream = self._streams[name] = self._begin(name, wanted, now)
+            self.on_new_stream()
+            if wanted.records_seconds:
+                self.wants_records.set()
+        stream.renew(wanted, now)
+
+    def _begin(self, name: str, wanted: ObserveFlows, now: float) -> Stream:
+        """Create a stream, or resume an expired stream whose observer kept listening."""
+        if reason := too_costly(wanted):
+            raise ValueError(reason)
+        previous, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
+        unshown = self.unshown_with_layer7 if wanted.wants_layer7 else self._unshown
+        since_ns = max(self._unix_ns() - int(max(age, 0) * 1e9), 0)
+        if previous and now - age <= previous.ends:
+            stream = previous
+        else:
+            stream = Stream(wanted, now, unshown(), run=self.agent_run, since_ns=since_ns)
+        stream.began, stream.owes_position = now, age > 0
+        is_exact = stream is previous or now - age <= self._started
+        stream.resume(self.recent, since_ns if age > 0 else 1 << 63, is_exact=is_exact)
+        return stream
+
+    def offer(self, flows: Sequence[Flow]) -> Steps[None]:
+        """Offer the node's next flows to all streams."""
+        for stream in [*self.streams().values()]:
+            yield from stream.follow(flows)
+
+    def forget(self, local: str) -> None:
+        """End a stream of this process."""
+        del self.local[local]
+        self._streams.pop(local, None)
+        self._refused.discard(local)
+
+    def streams(self) -> dict[str, Stream]:
+        """Expire the streams that were not renewed, and return the active streams."""
+        now = self._clock()
+        if lapsed := {name: stream for name, stream in self._streams.items() if stream.ends < now}:
+            self._streams = {name: stream for name, stream in self._streams.items() if name not in lapsed}
+            self._lapsed = dict([*self._lapsed.items(), *lapsed.items()][-MAX_STREAMS:])
+        return self._streams
+
+    def batches(self) -> list[tuple[str, FlowBatch]]:
+        """Remove and return the pending batches, each with its stream's name."""
+        if not self._streams:
+            return []
+        now, of_packets, with_layer7 = self._clock(), cache(self._unshown), cache(self.unshown_with_layer7)
+        taken = []
+        for name, stream in self.streams().items():
+            unshown = with_layer7() if stream.wanted.wants_layer7 else of_packets()
+            while (batch := stream.take(self._node, now, unshown, self._unix_ns())) is not None:
+                taken.append((name, batch))
+        taken += [(name, FlowBatch(self._node, (), is_refused=True)) for name in self._refused]
+        self._refused.clear()
+        return taken

@@ -1,0 +1,364 @@
+"""Reads flow events from the BPF ring buffers, and passes them to subscribed clients and to
+consumers inside the agent, such as metrics.
+
+Raw events are moved in batches into a queue of limited size. They are decoded only if there is a
+consumer. Decoding gets only a fraction of the event loop's time, so that policy updates take
+priority. When the queue is full, events are dropped and counted.
+
+DNS events have a separate ring buffer, which is read at the same times, and they are the first to
+be dropped. HTTP flows arrive already decoded, in a separate queue.
+"""
+
+import asyncio
+import itertools
+import logging
+import select
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from struct import Struct
+from typing import Final, NamedTuple, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.abi.structs import EVENT, Event
+from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.pace import in_steps
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
+from cilia.contracts.ids import NodeName
+from cilia.datapath.clock import UnixClock
+from cilia.datapath.ring import Drained
+from cilia.diagnostics.metrics import counter
+from cilia.errors import TooLarge, Unavailable
+from cilia.flows.observation import encode_batch
+from services.agent.monitoring.flows.dns_messages import read_messages
+from services.agent.monitoring.flows.dns_names import DnsNames, Learnt
+from services.agent.monitoring.flows.namer import Namer
+from services.agent.monitoring.flows.naming import Names
+from services.agent.monitoring.flows.observers import Observers
+
+log = logging.getLogger(__name__)
+
+DRAIN: Final = 256
+"""Maximum events read at a time. Other tasks run between reads."""
+QUEUE_EVENTS: Final = 32768
+"""Maximum number of queued events, about 3.4 MB."""
+DNS_QUEUE_EVENTS: Final = QUEUE_EVENTS // 4
+"""Queue length at which DNS events are dropped. They use at most 5.2 MB."""
+HTTP_QUEUE_FLOWS: Final = 8192
+"""Maximum number of queued HTTP flows. The second half is reserved for denials and audits."""
+PUBLISH_SECONDS: Final = 0.2
+"""Interval for polling the ring buffer while flows are observed or aggregated."""
+IDLE_SECONDS: Final = 0.5
+"""Polling interval while events are only counted."""
+ASLEEP_SECONDS: Final = 30.0
+"""Longest wait for a first event, in case its wake-up was lost."""
+PILE_BYTES: Final = 1 << 15
+"""Backlog of a ring that is drained without waiting for the next poll."""
+_TIME: Final = Struct("=Q")
+_NOTHING: Final = Drained(memoryview(b""), 0, 0, 0, 0)
+
+Sink = Callable[[Sequence[Event], Sequence[Flow]], None]
+"""Receiver of flows, each with its event. Similar flows share an event, so only the flow has the
+right time, ports, TCP flags and length.
+"""
+RequestSink = Callable[[Event, Flow, int], None]
+"""Receiver of HTTP requests and TLS connections: an event from the client to the server, its flow
+with ``http``, and the number of requests that the flow stands for. Responses are left out.
+"""
+
+
+class Ring(Protocol):
+    """A ring buffer of events (cilia.datapath.ring)."""
+
+    record_size: int
+    size_bytes: int
+
+    @property
+    def pending_bytes(self) -> int:
+        """Total size of the unread records."""
+        ...
+
+    def fileno(self) -> int:
+        """Return a descriptor that signals the first event, and each large backlog."""
+        ...
+
+    def drain(self) -> Drained:
+        """Take records, at most DRAIN."""
+        ...
+
+
+class Unreported(NamedTuple):
+    """Counts of the events that the BPF programs did not report, since their map was created."""
+
+    lost: Callable[[], int]
+    """Returns the number of events lost because the ring buffer was full."""
+    limited: Callable[[], int]
+    """Returns the number of events suppressed by a rate limit."""
+
+
+class DnsSource(NamedTuple):
+    """The ring of DNS events, and the pods' DNS caches."""
+
+    ring: Ring
+    learnt: Learnt
+    unreported: Unreported
+
+
+@dataclass(slots=True)
+class FlowCounters:
+    """Counters of the events read and the flows published."""
+
+    events: int = counter("events read from the BPF ring buffer")
+    published: int = counter("flows sent to clients such as 'cilia observe'")
+    published_bytes: int = counter("bytes of flows sent to clients such as 'cilia observe'")
+
+
+class EventReader:
+    """The only consumer of the event ring buffer. The supervisor runs ``run``.
+
+    Args:
+        unreported: Counts of the events that never entered the ring buffer.
+        share: Fraction of the event loop's time used to process a backlog of events.
+        publishes_all: Send every flow on ``flow.<node>``, without an observer's request.
+    """
+
+    def __init__(
+        self,
+        ring: Ring,
+        bus: Bus,
+        node: NodeName,
+        names: Names,
+        unreported: Unreported,
+        *,
+        share: float,
+        publishes_all: bool = False,
+        dns: DnsSource | None = None,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._ring = ring
+        self._dns = dns
+        self._rings = (ring, dns.ring) if dns else (ring,)
+        self._wakeup = Wakeup()
+        self._next_drain: asyncio.Handle | None = None
+        self.on_events: Callable[[], None] = lambda: None
+        """Called for each batch of events, even if flows have no consumer."""
+        self._bus = bus
+        self._node = node
+        self._namer = Namer(node, names, clock)
+        self._sequences = itertools.count(1)
+        self._unreported = unreported
+        self._share = share
+        self._publishes_all = publishes_all
+        self._reported = (unreported.lost(), unreported.limited()) if publishes_all else (0, 0)
+        self.sinks: list[Sink] = []
+        self.observers = Observers(bus, node, self._unshown, clock)
+        self.observers.on_new_stream = self._wakeup.set
+        self._queue: deque[tuple[bytes, bytes]] = deque()
+        """Packed events, each batch with the DNS events that were drained with it."""
+        self._clock = clock
+        self._handed_on = Broadcast()
+        self.counters = FlowCounters()
+        self.dropped = 0
+        """Number of events dropped because the queue was full."""
+        self.dropped_dns = self.dropped_http = 0
+        self._http: deque[tuple[Event, Flow]] = deque()
+        self.unreported_http = (0, 0)
+        """Numbers of HTTP flows that were lost and rate-limited before they reached this reader."""
+        self.wait_for_http: Callable[[], Awaitable[None]] | None = None
+        """Waits until the latest requests have been added."""
+        if dns:
+            self.observers.unshown_with_layer7 = partial(self._unshown_with_layer7, dns.unreported)
+
+    async def run(self) -> None:
+        """Read events and deliver flows until cancelled.
+
+        The loop polls while there are events or observers, because a wake-up costs more than a
+        packet. Otherwise it sleeps until the BPF programs report an event.
+        """
+        loop = asyncio.get_running_loop()
+        with select.epoll() as signals:  # edge-triggered, so that events can wait for the next poll
+            for descriptor in {ring.fileno() for ring in self._rings}:
+                signals.register(descriptor, select.EPOLLIN | select.EPOLLET)
+            loop.add_reader(signals.fileno(), self._on_signal, signals)
+            try:
+                while True:
+                    events = self.counters.events
+                    await asyncio.sleep(PUBLISH_SECONDS if self.is_wanted else IDLE_SECONDS)
+                    await self._poll()
+                    if events == self.counters.events and not self.observers.streams():
+                        await self._wakeup.wait(ASLEEP_SECONDS)
+            finally:
+                loop.remove_reader(signals.fileno())
+                if self._next_drain:
+                    self._next_drain.cancel()
+
+    def _on_signal(self, signals: select.epoll) -> None:
+        signals.poll(0, len(self._rings))
+        self._wakeup.set()
+        if not self._next_drain:
+            self._drain_backlog()
+
+    def _drain_backlog(self) -> None:
+        has_drained = any(ring.pending_bytes >= PILE_BYTES for ring in self._rings) and self.drain()
+        self._next_drain = asyncio.get_running_loop().call_soon(self._drain_backlog) if has_drained else None
+
+    async def _poll(self) -> None:
+        for _ in range(self._ring.size_bytes // (DRAIN * self._ring.record_size)):
+            if self.drain() < DRAIN:
+                break
+            await asyncio.sleep(0)
+        await self.hand_on()
+        self._handed_on.notify()
+
+    async def catch_up(self) -> None:
+        """Wait until all events so far are delivered, with a short timeout in case of a flood."""
+        if self.wait_for_http:
+            await self.wait_for_http()
+        if self.drain():
+            self._wakeup.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * PUBLISH_SECONDS):
+                await self._handed_on.wait_until(lambda: not (self._queue or self._http))
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether flows have any consumer."""
+        return bool(self._publishes_all or self.sinks or self.observers.streams())
+
+    def drain(self) -> int:
+        """Take at most DRAIN events from each ring; return the larger of the two numbers."""
+        drained, dns = self._ring.drain(), self._dns.ring.drain() if self._dns else _NOTHING
+        self.counters.events += drained.taken + dns.taken
+        if drained.taken:
+            self.on_events()
+        count, waiting = max(drained.taken, dns.taken), len(self._queue) * DRAIN
+        if count and self.is_wanted:
+            if waiting >= DNS_QUEUE_EVENTS:
+                self.dropped_dns, dns = self.dropped_dns + dns.taken, _NOTHING
+            if waiting >= QUEUE_EVENTS:
+                self.dropped += drained.taken
+            elif drained.taken or dns.taken:
+                self._queue.append((bytes(drained.records), bytes(dns.records)))
+        return count
+
+    def add_http(self, flows: Sequence[tuple[Event, Flow]]) -> None:
+        """Queue named HTTP flows. They get their sequence numbers when they are handed on."""
+        self._wakeup.set()
+        for event, flow in flows:
+            limit = HTTP_QUEUE_FLOWS // 2 if flow.verdict is FlowVerdict.FORWARDED else HTTP_QUEUE_FLOWS
+            if len(self._http) < limit:
+                self._http.append((event, flow))
+            else:
+                self.dropped_http += 1
+
+    async def hand_on(self) -> None:
+        """Convert the queued events into flows, and deliver them to sinks and observers."""
+        dns_names, covered = None, 0
+        while self._queue or self._http:
+            began = time.thread_time()  # CPU time, which excludes waiting for lookups
+            events, flows = list[Event](), list[Flow]()
+            if self._queue:
+                if not covered:  # DNS caches must be read after the events that they name
+                    dns_names, covered = self._dns and DnsNames(self._dns.learnt), len(self._queue)
+                covered -= 1
+                clock = UnixClock.now()
+                events, flows = await self._decode(*self._queue[0], clock)
+                if dns_names:
+                    dns_names.add(events, flows, clock)
+                self._queue.popleft()
+            if self._http:
+                events, flows = self._merge_http(events, flows)
+            for sink in self.sinks:
+                sink(events, flows)
+            if self._publishes_all:
+                await self._publish_all([flow for flow in flows if not flow.is_layer7])
+            await in_steps(self.observers.offer(flows))
+            await self._send_batches()
+            rest = (time.thread_time() - began) * (1 / self._share - 1)
+            await asyncio.sleep(rest if self._queue or self._http else 0)
+        await in_steps(self.observers.offer(()))
+        await self._send_batches()
+
+    def _merge_http(self, events: list[Event], flows: list[Flow]) -> tuple[list[Event], list[Flow]]:
+        """Add waiting HTTP flows to a batch, and number all flows in the order of their times."""
+        added = [self._http.popleft() for _ in range(min(DRAIN, len(self._http)))]
+        sequences = [*(flow.sequence for flow in flows), *itertools.islice(self._sequences, len(added))]
+        merged = sorted((*zip(events, flows, strict=True), *added), key=lambda pair: pair[1].time_ns)
+        numbered = zip(merged, sequences, strict=True)
+        return [event for event, _ in merged], [replace(flow, sequence=sequence) for (_, flow), sequence in numbered]
+
+    async def name(self, events: Sequence[Event]) -> list[Flow]:
+        """Convert events into flows without assigning sequence numbers or storing them."""
+        clock = UnixClock.now()
+        events, flows = await self._namer.name(b"".join(map(Event.pack, events)), itertools.repeat(0), clock)
+        if self._dns:
+            DnsNames(self._dns.learnt).add(events, flows, clock)
+        return flows
+
+    async def _decode(self, packed: bytes, packed_dns: bytes, clock: UnixClock) -> tuple[list[Event], list[Flow]]:
+        """Return the events of both rings in the order of their times, and their flows."""
+        if not packed_dns:
+            return await self._namer.name(packed, self._sequences, clock)
+        plain = ((packed[at : at + EVENT.size], None) for at in range(0, len(packed), EVENT.size))
+        merged = [*plain, *((each.event.pack(), each) for each in read_messages(packed_dns))]
+        merged.sort(key=lambda pair: _TIME.unpack_from(pair[0]))
+        events, flows = await self._namer.name(b"".join(event for event, _ in merged), self._sequences, clock)
+        named = zip(merged, flows, strict=True)
+        return events, [message.complete(flow) if message else flow for (_, message), flow in named]
+
+    def _unshown(self) -> tuple[int, int]:
+        return self.dropped + self._unreported.lost(), self._unreported.limited()
+
+    def _unshown_with_layer7(self, dns: Unreported) -> tuple[int, int]:
+        lost, limited = self._unshown()
+        lost += self.dropped_dns + dns.lost() + self.dropped_http + self.unreported_http[0]
+        return lost, limited + dns.limited() + self.unreported_http[1]
+
+    def status(self) -> LoopStatus:
+        """Return how many events were not shown, and why."""
+        counts = {
+            "over the pod or node rate limit": self._unreported.limited(),
+            "lost in the full ring buffer": self._unreported.lost(),
+            "lost in the agent's full queue": self.dropped,
+        }
+        why = ", ".join(f"{count} {reason}" for reason, count in counts.items() if count)
+        waiting = len(self._queue) * DRAIN
+        return LoopStatus(LoopName.FLOWS, desired=0, pending=waiting, failures=sum(counts.values()), last_error=why)
+
+    async def _publish_all(self, flows: Sequence[Flow]) -> None:
+        """Send flows as uncompressed JSON, with the events not shown since the last such batch."""
+        if not flows or not self._bus.connected:
+            return
+        lost, limited = unshown = self._unshown()
+        batch = FlowBatch(self._node, tuple(flows), lost - self._reported[0], limited - self._reported[1])
+        payload = msgspec.json.encode(batch)
+        try:
+            await self._bus.publish(self._bus.subjects.flow(node=self._node), payload)
+        except (TooLarge, Unavailable) as error:
+            log.debug("failed to publish flows, dropping them: %s", error)
+            return
+        self._reported = unshown
+        self.counters.published += len(flows)
+        self.counters.published_bytes += len(payload)
+
+    async def _send_batches(self) -> None:
+        for stream, batch in self.observers.batches():
+            payload = encode_batch(batch)
+            if (take := self.observers.local.get(stream)) is not None:
+                take(payload)
+                continue
+            if not self._bus.connected:
+                continue  # a later batch's offset reveals the loss
+            try:
+                await self._bus.publish(self._bus.subjects.flow(stream, self._node), payload)
+                self.counters.published += len(batch.flows)
+                self.counters.published_bytes += len(payload)
+            except Unavailable as error:
+                log.debug("failed to publish flows, dropping them: %s", error)

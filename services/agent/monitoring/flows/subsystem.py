@@ -1,0 +1,170 @@
+"""Flow subsystem: decodes the data plane's events into flows, streams them to clients, and sends
+aggregated counts to the recorder component.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+
+from cilia import __version__
+from cilia.abi.enums import DnsOutcome
+from cilia.abi.maps import DNS_EVENTS, DNS_METRICS, EVENTS
+from cilia.abi.structs import DNS_EVENT, EVENT, Event
+from cilia.concurrency.pace import in_steps
+from cilia.contracts.agent import LoopStatus
+from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows
+from cilia.contracts.ids import EndpointId
+from cilia.contracts.messages import Empty
+from cilia.contracts.tables import ONE_SHARD
+from cilia.datapath.dns_cache import DnsCaches, LearntAddress
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.calls import Calls
+from services.agent.config import Config
+from services.agent.datapath.conntrack.subsystem import ConntrackSubsystem
+from services.agent.datapath.kernel import Kernel
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.monitoring.flows.aggregation import DistinctFlows
+from services.agent.monitoring.flows.export import FlowExport
+from services.agent.monitoring.flows.http.requests import Consumers
+from services.agent.monitoring.flows.lookups import Lookup
+from services.agent.monitoring.flows.metric_context import Peer
+from services.agent.monitoring.flows.metrics import FlowMetrics
+from services.agent.monitoring.flows.reader import DRAIN, DnsSource, EventReader, RequestSink, Unreported
+from services.agent.monitoring.flows.recent import RecentFlows
+from services.agent.monitoring.flows.records.exporter import RecordExporter
+from services.agent.monitoring.metrics.packets import measure_loss
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.store import Endpoints
+from services.agent.security.policy.reconciler import PolicyReconciler
+from services.agent.subsystem import Subsystem
+
+
+class FlowSubsystem(Subsystem):
+    """Connects the event ring buffers to observers, metrics, recent flows and the recorder."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        endpoints: Endpoints,
+        policy: PolicyReconciler,
+        *,
+        conntrack: ConntrackSubsystem,
+        balancer: BalancerSubsystem,
+    ) -> None:
+        self._ring = kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN)
+        self._dns_ring = kernel.objects.ring(DNS_EVENTS, record_size=DNS_EVENT.size, limit=DRAIN)
+        self._dns_caches = DnsCaches(kernel.objects)
+        self._dns_counters = kernel.objects.per_cpu_map(DNS_METRICS)
+        self._endpoints = endpoints
+        self._node = node
+        lookup = Lookup(
+            endpoints,
+            node.directory,
+            pools=lambda: node.tables.pools.rows(ONE_SHARD).values(),
+            clusters=lambda: node.clusters.rows(ONE_SHARD).values(),
+            in_force=lambda subject: policy.realised.get(subject, 0),
+            service_at=balancer.service_at,
+            prefixes=lambda: node.tables.prefixes.rows(ONE_SHARD),
+        )
+        self._records = bool(config.distinct_flows)
+        run = AgentRun(time.time_ns(), kernel.is_first_run)
+        self._recent = RecentFlows(config.recent_flows, run=run)
+        self._distinct = DistinctFlows(config.distinct_flows, lookup.named_ports, lookup.host_identity)
+        self._export = FlowExport(node.bus, config.node, self._distinct)
+        self._reader = EventReader(
+            self._ring,
+            node.bus,
+            config.node,
+            lookup,
+            Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
+            share=config.event_share,
+            publishes_all=config.flows,
+            dns=self._dns_source(),
+        )
+        self._reader.on_events = conntrack.gc.check_pressure
+        self.sinks = self._reader.sinks
+        self.request_sinks: list[RequestSink] = [self._distinct.add_request] if self._records else []
+        self.observers = self._reader.observers
+        self.observers.recent, self.observers.agent_run = self._recent.flows, run
+        self._exporter = RecordExporter(
+            self._reader.observers, self._reader.name, batches=conntrack.gc.batches, clock_ticks=conntrack.clock.now
+        )
+        if config.distinct_flows or config.recent_flows:
+            self._reader.sinks.append(self._keep)
+        self._metrics = FlowMetrics(
+            config.flow_metrics, lambda: (Peer(pod.full_name, pod.owner) for pod in endpoints), node.directory.pods_at
+        )
+        self._has_metrics = config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint)
+        if self._has_metrics:
+            self._reader.sinks.append(self._metrics.add)
+
+    def request_consumers(self) -> Consumers:
+        """Return the consumers of the requests in Envoy's access log."""
+        return Consumers(self._reader, self.request_sinks, self._metrics if self._has_metrics else None)
+
+    def node_labels(self) -> tuple[str, ...]:
+        """Return this node's labels, as the relay adds them to flows."""
+        row = self._node.tables.nodes.rows(ONE_SHARD).get(self._node.registration.node)
+        return row.labels if row else ()
+
+    def _dns_source(self) -> DnsSource:
+        read = self._dns_counters.lookup
+        unreported = Unreported(lambda: read(DnsOutcome.LOST_EVENT) or 0, lambda: read(DnsOutcome.LIMITED_EVENT) or 0)
+        return DnsSource(self._dns_ring, self._learnt, unreported)
+
+    def _learnt(self, endpoint: int) -> Callable[[bytes], list[LearntAddress]]:
+        pod = self._endpoints.get(EndpointId(endpoint))
+        return self._dns_caches.reader(pod.ifindex) if pod else lambda _: []
+
+    def _keep(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
+        self._recent.add(flows)
+        if self._records:
+            for event, flow in zip(events, flows, strict=True):
+                if flow.http is None:  # requests are counted through request_sinks
+                    self._distinct.add(event, flow)
+
+    def calls(self) -> Calls:
+        """Return the handlers for recent flows and flow statistics."""
+        return {"flows": (RecallFlows, self._recall), "flow-status": (Empty, self._status)}
+
+    async def _status(self, _: Empty) -> FlowStatus:
+        return self._recent.status(__version__)
+
+    async def _recall(self, request: RecallFlows) -> RecalledFlows:
+        if not request.before:
+            await self._reader.catch_up()
+        return await in_steps(self._recent.recall(request))
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that read events, receive subscriptions and export flows."""
+        return {
+            "flows": self._reader.run,
+            "flow metrics": self._metrics.run,
+            "flow observers": self._reader.observers.run,
+            "flow records": self._exporter.run,
+            "flow export": self._export.run,
+        }
+
+    def statuses(self) -> tuple[LoopStatus]:
+        """Return how many events were not shown, and why."""
+        return (self._reader.status(),)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the counters of events and of distinct flows."""
+        self._metrics.measure(metrics)
+        measure_loss(
+            metrics,
+            "observer_events_queue",
+            lambda: self._reader.dropped + self._reader.dropped_dns + self._reader.dropped_http,
+        )
+        metrics.count("flows", self._reader.counters)
+        metrics.count("distinct_flows", self._distinct.counters)
+        text = "aggregated flows that the agent tracks for the recorder component"
+        metrics.gauge("distinct_flows", text, lambda: len(self._distinct))
+
+    def close(self) -> None:
+        """Close the rings and maps."""
+        for each in (self._ring, self._dns_ring, self._dns_caches, self._dns_counters):
+            each.close()

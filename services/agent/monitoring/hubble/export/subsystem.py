@@ -1,0 +1,102 @@
+"""Exports the node's flows in Hubble's JSON format. The module is imported only if the export is
+enabled.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from cilia.diagnostics.metrics import Metrics
+from cilia.errors import BadConfig, BadInput
+from cilia.hubble.json_lines import LineEncoder, line_of, read_filters
+from cilia.hubble.masks import read_mask
+from cilia.hubble.notices import encode_notice
+from cilia.hubble.schema import Proto
+from cilia.process.lifecycle import Loop
+from cilia.relay.notices import Loss, LossCause
+from services.agent.config import Config
+from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.hubble.export.files import RotatingFile, append_to_stdout
+from services.agent.monitoring.hubble.export.writer import ExportWriter
+from services.agent.subsystem import Subsystem
+
+log = logging.getLogger(__name__)
+
+
+class ExportSubsystem(Subsystem):
+    """The export, which adds itself to the event reader's ``sinks``.
+
+    Raises:
+        BadConfig: A filter or the field mask is invalid.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        sinks: list[Sink],
+        *,
+        unshown: Callable[[], tuple[int, int]],
+        node_labels: Callable[[], Sequence[str]],
+    ) -> None:
+        self._config = config
+        own = config.hubble_export
+        path = Path(config.state_directory, own.file_path)
+        file = RotatingFile(
+            path, max_bytes=own.file_max_size_mb << 20, max_backups=own.file_max_backups, compresses=own.file_compress
+        )
+        name, append = ("stdout", append_to_stdout) if own.file_path == "stdout" else (str(path), file.append)
+        self._writer = ExportWriter(
+            name,
+            append,
+            encode=_build_encoder(config, node_labels).encode,
+            encode_loss=self._encode_loss,
+            unshown=unshown,
+            share=config.event_share,
+        )
+        sinks.append(self._writer.add)
+        log.info("exporting flows to %s", name)
+
+    def _encode_loss(self, cause: LossCause, count: int) -> bytes:
+        return line_of(encode_notice(Loss(self._config.node, cause, count), self._config.cluster, time.time_ns()))
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that writes."""
+        return {"hubble export": self._writer.run}
+
+    def warnings(self) -> tuple[str]:
+        """Return why events are missing from the export."""
+        return (self._writer.warning(),)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Export how many events were written and lost."""
+        metrics.count("hubble_export", self._writer.counters)
+
+
+def _build_encoder(config: Config, node_labels: Callable[[], Sequence[str]]) -> LineEncoder:
+    paths = " ".join(config.hubble_export.fieldmask).split()
+    allow, deny = _filters(config, "allowlist"), _filters(config, "denylist")
+    try:
+        read_mask(paths)
+    except BadInput as error:
+        raise _bad_setting(config, "fieldmask", error) from error
+    try:
+        encoder = LineEncoder(config.cluster, lambda _: node_labels(), allow=allow, deny=deny, paths=paths)
+    except BadInput as error:
+        raise _bad_setting(config, "allowlist" if allow else "denylist", error) from error
+    if encoder.absent_paths:
+        log.warning("hubble_export.fieldmask: Cilia's flows have no field %s", ", ".join(encoder.absent_paths))
+    return encoder
+
+
+def _filters(config: Config, field: str) -> list[Proto]:
+    try:
+        return read_filters(getattr(config.hubble_export, field))
+    except ValueError as error:
+        raise _bad_setting(config, field, error) from error
+
+
+def _bad_setting(config: Config, field: str, error: Exception) -> BadConfig:
+    name = f"hubble_export.{field}"
+    source = config.sources.by_setting.get(name, "configuration")
+    return BadConfig(name, getattr(config.hubble_export, field), source=source, reason=str(error))

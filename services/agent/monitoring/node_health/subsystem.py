@@ -1,0 +1,70 @@
+"""Node health subsystem: probes the paths to other nodes and reports the results."""
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable, Mapping
+
+from msgspec.structs import replace
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.node_health import NodeHealth, PeerHealth
+from cilia.contracts.tables import Node
+from cilia.diagnostics.metrics import Metrics, Series
+from cilia.process.lifecycle import Loop
+from services.agent.config import Config
+from services.agent.monitoring.node_health.endpoint import HealthEndpoint
+from services.agent.monitoring.node_health.peers import Peers
+from services.agent.monitoring.node_health.prober import Prober, Sender
+from services.agent.monitoring.node_health.sockets import ProbeSockets
+from services.agent.subsystem import Subsystem
+
+
+class HealthSubsystem(Subsystem):
+    """Produces this node's row of the health matrix. An unhealthy peer is not an agent error.
+
+    Args:
+        tell: Called when a peer's set of failing probes changes.
+    """
+
+    def __init__(
+        self, config: Config, tell: Callable[[PeerHealth], None], endpoint: HealthEndpoint, sender: Sender | None = None
+    ) -> None:
+        self._endpoint = endpoint
+        self._is_on = config.health.period_seconds > 0
+        self._has_endpoint = config.health.endpoint
+        self._peers = Peers(config.node, random.Random(config.node))
+        self._prober = Prober(config, self._peers, sender or ProbeSockets(config.health, endpoint), tell)
+
+    def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Apply changes of the nodes table."""
+        if self._is_on:
+            self._peers.feed(upserts, removes, asyncio.get_running_loop().time())
+            self._prober.peers_changed()
+
+    def summarize(self) -> NodeHealth | None:
+        """Return this node's probe results, or None if probes are disabled."""
+        if not self._is_on:
+            return None
+        return replace(self._peers.summarize(self._prober.all_peers_seconds), endpoint_error=self._endpoint.error)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that probe, and the loop that keeps the health endpoint."""
+        loops: dict[str, Loop] = {"peer rounds": self._prober.run_rounds, "peer rechecks": self._prober.run_rechecks}
+        loops["peer scans"] = self._prober.run_scans
+        if self._has_endpoint:
+            loops["health endpoint"] = self._endpoint.run
+        return loops if self._is_on else {}
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the probe counters and the number of peers per state, without per-peer
+        series.
+        """
+        metrics.count("health_probes", self._prober.counters)
+        metrics.gauges(
+            "cilium_node_health_connectivity_status", "other nodes by health probe result", self._count_peers
+        )
+
+    def _count_peers(self) -> Series:
+        row = self.summarize()
+        for state, number in row.counts.items() if row else ():
+            yield {"type": "node", "status": state.replace("pending", "unknown")}, number

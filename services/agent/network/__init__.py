@@ -1,0 +1,1 @@
+"""Connects this node to other nodes, other clusters and outside networks."""

@@ -1,0 +1,143 @@
+"""Host address subsystem: tracks the node's own addresses and maintains cilia_host_addresses."""
+
+from collections.abc import Callable, Iterable
+from typing import Final, Self
+
+from cilia.abi import maps
+from cilia.abi.enums import HostAddressKind
+from cilia.abi.structs import HostAddressKey
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.diagnostics.metrics import Metrics
+from cilia.netlink.rtnetlink import RtNetlink
+from cilia.process.lifecycle import Loop
+from services.agent.base.address import Prefix, packed, unpacked
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.loader.devices import HOST
+from services.agent.datapath.maptable import MapTable
+from services.agent.datapath.netlink.addresses import DeviceAddress, read_addresses
+from services.agent.datapath.netlink.notices import Subject
+from services.agent.datapath.netlink.queries import ifindex
+from services.agent.network.host.addresses import HostAddresses
+from services.agent.network.host.publication import AddressPublication
+from services.agent.network.host.reconciler import HostAddressReconciler
+from services.agent.network.node.pool import Addresses
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Entries, Subsystem
+
+UNPUBLISHED: Final = (HOST, "docker0", "kube-ipvs0")
+"""Devices whose addresses are not published.
+
+Other nodes learn the pod gateways separately, and may have the other addresses themselves.
+"""
+
+
+class HostSubsystem(Subsystem):
+    """Tracks the addresses of the node's devices.
+
+    Attributes:
+        addresses: The current addresses.
+    """
+
+    def __init__(self, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> None:
+        self.addresses = HostAddresses()
+        self._listeners: list[Callable[[], None]] = []
+        self._notices = kernel.notices(Subject.ADDRESSES)
+        self._table = host_address_table(kernel, renew)
+        registration = node.registration
+        self.publication = AddressPublication(
+            node.bus, registration.node, registration.incarnation, lambda: self.addresses.published
+        )
+        self.tell(self.publication.renew)
+        self.reconciler = HostAddressReconciler(self.addresses, self._table, read_devices, kernel.links.run, self._tell)
+
+    @classmethod
+    async def open(cls, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> Self:
+        """Open the map, and write the current addresses to it.
+
+        Args:
+            renew: Makes the data plane re-evaluate the flows of an address.
+        """
+        subsystem = cls(kernel, node, renew)
+        await subsystem.reconciler.read()
+        return subsystem
+
+    def registered(self, _: Addresses) -> None:
+        """Publish the addresses after a registration, because the cluster may have lost them."""
+        self.publication.renew()
+
+    def tell(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` now, and after each change of the addresses."""
+        self._listeners.append(listener)
+        listener()
+
+    def _tell(self) -> None:
+        for listener in self._listeners:
+            listener()
+
+    def is_published(self) -> bool:
+        """Return True if ipam has the node's current addresses."""
+        return self.publication.is_done
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that watch, read, write and publish the addresses."""
+        return {
+            "host address notices": self._watch,
+            "host address reading": self.reconciler.follow,
+            "host addresses": self.reconciler.run,
+            "host address publication": self.publication.run,
+        }
+
+    async def _watch(self) -> None:
+        await self._notices.watch(self.reconciler.notice)
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of cilia_host_addresses."""
+        return {"host addresses": self.reconciler.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of cilia_host_addresses."""
+        host = self.reconciler
+        yield LoopStatus(LoopName.HOST_ADDRESSES, host.desired, host.pending, host.failures, host.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why addresses could not be written to the map or published."""
+        return self.reconciler.last_error, self.publication.last_error
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauge of host addresses."""
+        metrics.gauge("host_addresses", "entries in the map cilia_host_addresses", lambda: self.reconciler.desired)
+
+    def map_entries(self) -> Entries:
+        """Return a function that counts the entries of cilia_host_addresses."""
+        return {maps.HOST_ADDRESSES.name: lambda: self.reconciler.desired}
+
+    def close(self) -> None:
+        """Close the map and the netlink socket."""
+        self._table.close()
+        self._notices.close()
+
+
+def host_address_table(
+    kernel: Kernel, renew: Callable[[Prefix], None]
+) -> MapTable[int, HostAddressKind, HostAddressKey, int]:
+    """Open cilia_host_addresses. Writing an address causes its flows to be re-evaluated."""
+
+    def renew_each(addresses: Iterable[int]) -> None:
+        for address in addresses:
+            renew(Prefix(address))
+
+    return MapTable(
+        kernel.objects,
+        maps.HOST_ADDRESSES,
+        pack_key=lambda address: HostAddressKey(packed(address)),
+        pack_value=int,
+        unpack=lambda key, kind: (unpacked(key.address), HostAddressKind(kind)),
+        written=renew_each,
+    )
+
+
+def read_devices() -> tuple[list[DeviceAddress], frozenset[int]]:
+    """Return the addresses of all devices, and the devices whose addresses aren't published."""
+    with RtNetlink() as netlink:
+        return list(read_addresses(netlink)), frozenset(filter(None, map(ifindex, UNPUBLISHED)))

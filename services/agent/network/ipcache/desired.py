@@ -1,0 +1,381 @@
+"""Computes the desired entries of cilia_ipcache: each address's identity and node. No I/O.
+
+A remote pod has its own entry only if local policy distinguishes it from other pods
+(:mod:`services.agent.security.policy.peers`). Other remote pods match the entry of their node's
+address block, which has the generic identity ``Reserved.POD``. Local pods come from the agent
+itself, so they are known immediately and during a NATS outage. If two nodes claim an address, as
+when a virtual IP moves, the newer claim wins. The local cluster takes precedence over remote
+clusters (:mod:`~.foreign`).
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Mapping, Sequence, Set
+from functools import lru_cache
+from typing import Final
+
+from msgspec.structs import force_setattr
+
+from cilia.abi.enums import IpcacheFlag
+from cilia.contracts.identities import NODE_SCOPE, Reserved, is_own_node, is_remote_node
+from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.mesh import cluster_of
+from cilia.contracts.tables import Node, PodAddresses, PodKey, Pool, PrefixRow, owner_number
+from services.agent.base.address import HOST_BITS, MAPPED_BITS, Prefix, ipv4_number, is_ipv4, number
+from services.agent.base.address import prefix as parse_prefix
+from services.agent.base.multimap import MultiMap
+from services.agent.network.ipcache.blocks import Blocks
+from services.agent.network.ipcache.closed_blocks import CLOSED, ClosedBlocks
+from services.agent.network.ipcache.foreign import ForeignEntries
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.pods import RemotePods
+from services.agent.network.node.blocks import blocks_of
+
+WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
+    Prefix(number("0.0.0.0"), MAPPED_BITS): Location(Reserved.WORLD_IPV4),
+    Prefix(number("::"), 0): Location(Reserved.WORLD_IPV6),
+}
+"""The default entries, which apply if no longer prefix matches."""
+_tunnel_number = lru_cache(maxsize=8192)(ipv4_number)
+"""Cached, so that all entries of one node share one integer object."""
+_shared_identity = lru_cache(maxsize=4096)(int)
+
+
+class Ipcache:
+    """The desired ipcache entries, updated incrementally from table rows.
+
+    Args:
+        addresses: Addresses of the node itself.
+        tunnels: Whether remote pods are reached through tunnels instead of routes.
+    """
+
+    def __init__(self, node: NodeName, *addresses: str, tunnels: bool = True) -> None:
+        self._node = node
+        self._tunnels = tunnels
+        self._nodes: dict[NodeName, Node] = {}
+        self._blocks = Blocks()
+        self._closed = ClosedBlocks()
+        self._pods = RemotePods()
+        self._foreign = ForeignEntries()
+        self._numbers: Mapping[int, int] = {}
+        """Remote pod address -> its endpoint generation, for addresses in this node's flows."""
+        self._local: dict[int, Identity] = {}
+        self._hosts = MultiMap[int, NodeName]()
+        self._own = dict(WORLD_LOCATIONS)
+        self._host_addresses: frozenset[int] = frozenset()
+        self._outside: dict[Prefix, Location] = {}
+        self._as_host: dict[Prefix, int] = {}
+        """Identities that node addresses have for the pods of their own node, unless ``host``."""
+        self._adopted: dict[Prefix, int] = {}
+        """Identities of node addresses in the kernel at the start, until their rows arrive."""
+        self._sorted: list[Prefix] = []
+        """Sorted list of the prefixes table's keys and the addresses with a known generation."""
+        self.desired: dict[Prefix, Location] = {}
+        self._gateways: frozenset[int] = frozenset()
+        self._changed: set[Prefix] = set()
+        for outside in WORLD_LOCATIONS:
+            self._update(outside)
+        for address in addresses:
+            self.set_host(number(address))
+
+    def take_changes(self) -> dict[Prefix, Location | None]:
+        """Return the entries that changed since the last call. None marks a removed entry."""
+        changed, self._changed = self._changed, set()
+        return {prefix: self.desired.get(prefix) for prefix in changed}
+
+    def adopt(self, entries: Mapping[Prefix, Location]) -> None:
+        """Keep the identities of node addresses, so that a restart changes no verdict on them."""
+        self._adopted = {prefix: each.identity for prefix, each in entries.items() if each.identity > NODE_SCOPE}
+        for prefix in self._adopted:
+            self._update(prefix)
+
+    def drop_adopted(self, rows: Iterable[str]) -> None:
+        """Forget the adopted identities of the addresses that the complete prefixes table lacks."""
+        for prefix in self._adopted.keys() - map(parse_prefix, rows):
+            del self._adopted[prefix]
+            self._update(prefix)
+
+    def set_tunnels(self, *, tunnels: bool) -> None:
+        """Add the tunnel endpoints to all entries, or remove them."""
+        if tunnels == self._tunnels:
+            return
+        self._tunnels = tunnels
+        for prefix in list(self.desired):
+            self._update(prefix)
+
+    def set_host(self, address: int) -> None:
+        """Add an address of this node."""
+        prefix = Prefix(address)
+        self._own[prefix] = Location(Reserved.HOST)
+        self._update(prefix)
+
+    def set_gateways(self, addresses: Iterable[int]) -> None:
+        """Replace the pods' gateways. A previous gateway is no longer an address of this node."""
+        previous, self._gateways = self._gateways, frozenset(addresses)
+        self._update_all(previous ^ self._gateways)
+
+    def bar(self, address: int) -> None:
+        """Block an address for all pods, even if a policy allows a prefix that contains it."""
+        prefix = Prefix(address)
+        self._own[prefix] = Location(Reserved.UNKNOWN, flags=IpcacheFlag.BARRED)
+        self._update(prefix)
+
+    def set_host_addresses(self, addresses: Iterable[int]) -> None:
+        """Replace the set of addresses of this node's devices."""
+        previous, self._host_addresses = self._host_addresses, frozenset(addresses)
+        for address in previous ^ self._host_addresses:
+            self._update(Prefix(address))
+
+    def set_local(self, address: int, identity: Identity | None) -> None:
+        """Set the identity of a local pod's address. None removes the address."""
+        if identity is None:
+            self._local.pop(address, None)
+        else:
+            self._local[address] = identity
+        self._update(Prefix(address))
+
+    def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Apply changes of the nodes table. If a node's address changes, update its pods too."""
+        moved: set[NodeName] = set()
+        for name in (*removes, *upserts):
+            old, new = self._nodes.pop(name, None), upserts.get(name)
+            if new is not None:
+                self._nodes[name] = new
+            self._move_host(name, self._host_locations(old), self._host_locations(new))
+            if (old and old.ipv4) != (new and new.ipv4):
+                moved.add(name)
+            blocks = set(self._blocks.feed(name, old, new))
+            for block in tuple(blocks):
+                if self._blocks.around(block):
+                    blocks |= self._closed.grant(block)
+                elif name != self._node:
+                    blocks |= self._closed.close(block)
+            self._update_blocks(blocks)
+        if moved:
+            self._update_all(list(self._pods.on(moved)))
+
+    def set_pools(self, pools: Iterable[Pool]) -> None:
+        """Open the closed blocks that are in none of these pools."""
+        self._update_blocks(self._closed.set_pools(pools))
+
+    def close_lost(self, entries: Mapping[Prefix, Location]) -> None:
+        """Close the blocks among a previous agent's entries that the complete nodes table lacks."""
+        blocks: set[Prefix] = set()
+        left = (prefix for prefix, each in entries.items() if each.identity == Reserved.POD)
+        for prefix in sorted(each for each in left if each.length < HOST_BITS and not self._blocks.around(each)):
+            blocks |= self._closed.close(prefix)
+        for block in self._blocks if blocks else ():
+            blocks |= self._closed.grant(block)
+        self._update_blocks(blocks)
+
+    def newly_closed(self) -> list[Prefix]:
+        """Return the entries of closed blocks that :meth:`take_changes` has yet to return."""
+        return [prefix for prefix in self._changed if self.desired.get(prefix) == CLOSED]
+
+    def set_foreign(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
+        """Apply changes to the networks, blocks and nodes of remote clusters. None removes one.
+
+        Args:
+            shift: Bit position of the cluster ID within an identity.
+        """
+        self._foreign.shift = shift
+        for prefix, location in places.items():
+            self._foreign.places.put(prefix, location)
+        self._update_blocks(places.keys())
+
+    def _update_blocks(self, blocks: Set[Prefix]) -> None:
+        """Recompute the entries of blocks and of the more specific prefixes inside them."""
+        for block in blocks:
+            self._update(block)
+            for prefix in (*self._named_in(block), *self._foreign.within(block)):
+                self._update(prefix)
+
+    def _named_in(self, block: Prefix) -> Sequence[Prefix]:
+        """Return the policy prefixes and the addresses with a known generation inside a block.
+
+        The block itself is excluded.
+        """
+        last = Prefix(block.address + (1 << HOST_BITS - block.length) - 1)
+        return self._sorted[bisect_right(self._sorted, block) : bisect_right(self._sorted, last)]
+
+    def _index(self, prefix: Prefix) -> None:
+        """Add a prefix to the sorted list, or remove it if no row or owner names it any more."""
+        at = bisect_left(self._sorted, prefix)
+        is_listed = self._sorted[at : at + 1] == [prefix]
+        is_named = prefix in self._outside or (prefix.length == HOST_BITS and prefix.address in self._numbers)
+        self._sorted[at : at + is_listed] = [prefix] if is_named else []
+
+    def _move_host(self, name: NodeName, old: Mapping[int, Location], new: Mapping[int, Location]) -> None:
+        """Apply a change of a node's addresses."""
+        for address in {*old, *new}:
+            if old.get(address) == new.get(address):
+                continue
+            if address in old:
+                self._hosts.remove(address, name)
+            if address in new:
+                self._hosts.add(address, name)
+            self._update(Prefix(address))
+
+    def feed_prefixes(self, upserts: Mapping[str, PrefixRow], removes: Iterable[str]) -> None:
+        """Apply changes of the prefixes table.
+
+        A row never changes a pod's identity. For a node's address, it only adds the node's labels.
+        """
+        for text in (*removes, *upserts):
+            prefix, row = parse_prefix(text), upserts.get(text)
+            for each in (self._outside, self._as_host, self._adopted):
+                each.pop(prefix, None)
+            if row is not None:
+                self._outside[prefix] = Location(row.identity)
+                if row.host:
+                    self._as_host[prefix] = row.host
+            self._index(prefix)
+            self._update(prefix)
+
+    def has_prefix(self, cidr: str) -> bool:
+        """Return True if the prefixes table has this prefix."""
+        return parse_prefix(cidr) in self._outside
+
+    def has_identity(self, prefix: Prefix, identity: Identity) -> bool:
+        """Return True if the desired entry of a prefix has this identity."""
+        found = self.desired.get(prefix)
+        return found is not None and found.identity == identity
+
+    def claim_of(self, address: int) -> PodKey | None:
+        """Return the pod of another node that has an address, if its row was received."""
+        return self._pods.owner(address)
+
+    def feed_pods(self, upserts: Mapping[PodKey, PodAddresses], removes: Iterable[PodKey]) -> None:
+        """Apply changes of the addresses table, ignoring the rows of this node."""
+        for key in removes:
+            self._update_all(self._foreign.put_pod(key, None) if cluster_of(key.node) else self._pods.remove(key))
+        for key, row in upserts.items():
+            if cluster_of(key.node):
+                self._update_all(self._foreign.put_pod(key, row))
+            elif key.node != self._node:
+                if (home := self._nodes.get(key.node)) and home.name == key.node:
+                    force_setattr(key, "node", home.name)  # frees the key's copy of the name
+                force_setattr(key, "identity", _shared_identity(key.identity))
+                self._update_all(self._pods.put(key, row))
+
+    def set_owners(self, numbers: Mapping[int, int]) -> None:
+        """Replace the endpoint generations of the remote addresses in this node's flows."""
+        previous, self._numbers = self._numbers, dict(numbers)
+        for address in previous.keys() ^ numbers.keys():
+            self._index(Prefix(address))
+        self._update_all(
+            address for address in previous.keys() | numbers.keys() if previous.get(address) != numbers.get(address)
+        )
+
+    def _update_all(self, addresses: Iterable[int]) -> None:
+        for address in addresses:
+            self._update(Prefix(address))
+
+    def _update(self, prefix: Prefix) -> None:
+        """Recompute one entry."""
+        is_gateway = prefix.length == HOST_BITS and prefix.address in self._gateways
+        wanted = Location(Reserved.HOST) if is_gateway else self._own.get(prefix)
+        if wanted is None and prefix.length == HOST_BITS and prefix.address in self._host_addresses:
+            wanted = Location(Reserved.HOST)
+        if wanted is None and prefix.length == HOST_BITS:
+            wanted = self._pod(prefix.address) or self._host(prefix)
+        wanted = wanted or self._block(prefix) or self._abroad(prefix) or self._outside.get(prefix)
+        if wanted is not None and wanted.identity in (Reserved.HOST, Reserved.REMOTE_NODE):
+            wanted = self._with_labels(prefix, wanted)
+        if wanted == self.desired.get(prefix):
+            return
+        if wanted is None:
+            del self.desired[prefix]
+        else:
+            self.desired[prefix] = wanted
+        self._changed.add(prefix)
+
+    def _with_labels(self, prefix: Prefix, node: Location) -> Location:
+        """Replace a node's reserved identity with a label-based identity, if it has one."""
+        adopted = Identity(self._adopted.get(prefix, 0))
+        if node.identity == Reserved.REMOTE_NODE:
+            return node._replace(identity=adopted) if is_remote_node(adopted) else node
+        return Location(adopted if is_own_node(adopted) else self._as_host.get(prefix, Reserved.HOST))
+
+    def _pod(self, address: int) -> Location | None:
+        if address in self._local:
+            return Location(self._local[address])
+        key = self._pods.owner(address)
+        home = self._nodes.get(key.node) if key is not None else None
+        if key is None or home is None:
+            return None
+        return Location(key.identity, self._tunnel_to(home), owner=owner_number(key.node, key.id))
+
+    def _block(self, prefix: Prefix) -> Location | None:
+        """Return the entry for a remote node's block, or for a prefix inside it that needs one.
+
+        A policy's prefix needs one because CIDR rules must not match pods. An address with a known
+        endpoint generation needs one to store that generation.
+        """
+        number = self._numbers.get(prefix.address, 0) if prefix.length == HOST_BITS else 0
+        holder = self._blocks.holder(prefix)
+        if holder is None and (number or prefix in self._outside):
+            holder = self._blocks.around(prefix)
+        if holder is None and (prefix in self._closed or (prefix in self._outside and self._closed.cover(prefix))):
+            return CLOSED
+        if holder is None or holder == self._node:
+            return None
+        return Location(Reserved.POD, self._tunnel_to(self._nodes[holder]), owner=number)
+
+    def _abroad(self, prefix: Prefix) -> Location | None:
+        if not self._foreign.places or self._blocks.around(prefix):
+            return None
+        number = self._numbers.get(prefix.address, 0) if prefix.length == HOST_BITS else 0
+        return self._foreign.locate(prefix, number=number, is_named=prefix in self._outside)
+
+    def _host(self, prefix: Prefix) -> Location | None:
+        host, labelled = self._claimed(prefix.address), self._outside.get(prefix)
+        if host is None or labelled is None or host.identity == Reserved.HOST:
+            return host
+        return host._replace(identity=labelled.identity) if is_remote_node(Identity(labelled.identity)) else host
+
+    def _claimed(self, address: int) -> Location | None:
+        """Return the entry for a node address. If several nodes claim it, the newest claim wins.
+
+        A node that registered with the address takes precedence over nodes that only report it on a
+        device. Otherwise any node could attract another node's traffic.
+        """
+        claims = [self._nodes[name] for name in self._hosts.values(address)]
+        if len(claims) > 1:
+            claims = [row for row in claims if address in _addresses(row)] or claims
+        return self._host_locations(claims[-1])[address] if claims else None
+
+    def _host_locations(self, row: Node | None) -> dict[int, Location]:
+        if row is None or row.name == self._node:
+            return dict.fromkeys(_addresses(row), Location(Reserved.HOST))
+        routed = IpcacheFlag.ROUTED if self._tunnels else 0
+        met_by = (*_underlay(row), *map(number, row.addresses))
+        underlay = dict.fromkeys(met_by, Location(Reserved.REMOTE_NODE, self._tunnel_to(row), routed))
+        behind = dict.fromkeys(_gateways(row), Location(Reserved.REMOTE_NODE, self._tunnel_to(row)))
+        return {**underlay, **behind}
+
+    def _tunnel_to(self, home: Node) -> int:
+        return _tunnel_number(home.ipv4) if self._tunnels else 0
+
+
+def _addresses(row: Node | None) -> tuple[int, ...]:
+    """Return a node's own addresses: on the underlay, and the gateways of its pods."""
+    return () if row is None else (*_underlay(row), *_gateways(row))
+
+
+def _underlay(row: Node) -> tuple[int, ...]:
+    return tuple(number(address) for address in (row.ipv4, row.ipv6) if address)
+
+
+def _gateways(row: Node) -> tuple[int, ...]:
+    """Return ``row.gateways`` as numbers, without parsing the blocks again."""
+    return tuple({is_ipv4(block.address): block.address + 1 for block in reversed(blocks_of(row))}.values())
+
+
+def covering(entries: Mapping[Prefix, Location], prefix: Prefix) -> Identity:
+    """Return the identity of the longest entry that covers a prefix, or of the world."""
+    for length in range(min(prefix.length, HOST_BITS - 1), -1, -1):
+        behind = HOST_BITS - length
+        found = entries.get(Prefix(prefix.address >> behind << behind, length))
+        if found is not None:
+            return Identity(found.identity)
+    return Identity(Reserved.WORLD_IPV6)

@@ -1,0 +1,85 @@
+"""Detects and repairs external changes to the BPF map cilia_ipcache.
+
+The map can be large, so individual entries are compared only if a digest of the map differs.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Protocol
+
+from cilia.reconcile.plan import Differences
+from services.agent.base.address import HOST_BITS, Prefix, cidr_of
+from services.agent.datapath.drift.loop import read_undisturbed
+from services.agent.datapath.drift.reporter import Drift, some_of
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.reconciler import IpcacheReconciler
+
+
+class DigestedTable(Protocol):
+    """Kernel table with a digest, such as :class:`IpcacheMap`."""
+
+    digest: int
+    writes: int
+
+    def read(self) -> dict[Prefix, Location]:
+        """Return the entries in the kernel."""
+        ...
+
+    def read_digest(self) -> int:
+        """Return the digest of the entries in the kernel."""
+        ...
+
+    def adopt(self, differences: Differences[Prefix, Location], /) -> None:
+        """Update the digest to match the differing entries that were found in the kernel."""
+        ...
+
+
+class IpcacheDrift:
+    """Checks cilia_ipcache for drift, and makes the reconciler repair it.
+
+    Args:
+        in_thread: Runs a function in a worker thread.
+        renew_all: Makes the data plane re-evaluate all flows.
+    """
+
+    def __init__(
+        self,
+        reconciler: IpcacheReconciler,
+        table: DigestedTable,
+        in_thread: Callable[..., Awaitable[Any]],
+        renew_all: Callable[[], None],
+    ) -> None:
+        self._reconciler = reconciler
+        self._table = table
+        self._in_thread = in_thread
+        self._renew_all = renew_all
+
+    async def look(self) -> list[Drift]:
+        """Check and repair the map once, and return the differences."""
+        digest = await read_undisturbed(lambda: self._in_thread(self._table.read_digest), self._writes)
+        if digest in (None, self._table.digest):
+            return []
+        found = await read_undisturbed(self._read, self._writes)
+        if found is None:
+            return []
+        differences: Differences[Prefix, Location] = {}
+        for some in self._reconciler.plan.compare(found):
+            self._table.adopt(some)
+            differences |= some
+            await asyncio.sleep(0)
+        await self._reconciler.write_all()
+        if any(prefix.length < HOST_BITS for prefix in differences):
+            self._renew_all()
+        described = (
+            f"{cidr_of(prefix)} was {present or 'missing'}, not {written or 'missing'}"
+            for prefix, (present, written) in differences.items()
+        )
+        return [some_of("ipcache", described, len(differences))]
+
+    async def _read(self) -> dict[Prefix, Location]:
+        self._reconciler.plan.begin_look()
+        found: dict[Prefix, Location] = await self._in_thread(self._table.read)
+        return found
+
+    def _writes(self) -> int:
+        return self._table.writes

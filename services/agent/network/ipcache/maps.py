@@ -1,0 +1,112 @@
+"""Reads and writes the BPF map cilia_ipcache.
+
+The map is pinned, so it outlives the agent. ``read`` and ``read_digest`` use a separate file
+descriptor, so they may run outside the writer's thread, but only in one thread at a time.
+"""
+
+from collections.abc import Mapping
+from functools import cache
+from itertools import islice
+from typing import Final
+
+from cilia.abi import maps
+from cilia.abi.structs import IpcacheEntry, IpcacheKey
+from cilia.datapath.errors import MapFull
+from cilia.datapath.objects import LoadedObject
+from cilia.datapath.raw_map import RawMap
+from cilia.reconcile.plan import Differences, WriteResult
+from services.agent.base.address import Prefix, packed, unpacked
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.revisions import AddressRevisions
+
+DIGESTS: Final = 1 << 64
+
+
+class IpcacheMap:
+    """The map cilia_ipcache, and a digest of its expected contents.
+
+    The digest is the sum of the entries' hashes, which makes a drift check of 100,000 entries
+    cheap. Native code computes it for the kernel's map, and each write updates the expected value.
+    """
+
+    def __init__(
+        self, objects: LoadedObject, revisions: AddressRevisions, entries: dict[Prefix, Location] | None = None
+    ) -> None:
+        self._map, self._read_map = objects.map(maps.IPCACHE), objects.map(maps.IPCACHE)
+        self._revisions = revisions
+        self.entries: Final = self.read() if entries is None else entries
+        """The entries found at startup. The reconciler's plan keeps them up to date."""
+        self.digest = self.read_digest()
+        """Digest of the entries as written."""
+        self.writes = 0
+        """Counter of the agent's own writes."""
+
+    def close(self) -> None:
+        """Close the map's file descriptors."""
+        self._map.close()
+        self._read_map.close()
+
+    def read(self) -> dict[Prefix, Location]:
+        """Return the entries in the kernel."""
+        return _entries_in(self._read_map)
+
+    def read_digest(self) -> int:
+        """Return the digest of the entries in the kernel."""
+        return self._read_map.digest()
+
+    def write(self, changes: Mapping[Prefix, Location | None]) -> WriteResult[Prefix]:
+        """Delete and write entries, and make the data plane re-evaluate the affected flows.
+
+        Deletions come first, to free space. If the map fills up, the entries written so far still
+        apply to existing flows.
+        """
+        upserts = {prefix: location for prefix, location in changes.items() if location is not None}
+        removes = [prefix for prefix, location in changes.items() if location is None]
+        if removes:
+            self._map.delete_many(map(_key, removes))
+        written, reason = upserts, ""
+        try:
+            self._map.update_many(map(_element, upserts.items()))
+        except MapFull as full:
+            written, reason = dict(islice(upserts.items(), full.done)), str(full)
+        previous = {prefix: self.entries[prefix] for prefix in (*written, *removes) if prefix in self.entries}
+        self.digest = (self.digest + self._digest_of(written) - self._digest_of(previous)) % DIGESTS
+        self.writes += 1
+        for prefix in changes:
+            self._revisions.renew(prefix)
+        return WriteResult(full=reason, left=upserts.keys() - written.keys())
+
+    def adopt(self, differences: Differences[Prefix, Location]) -> None:
+        """Update the digest to match the differing entries that were found in the kernel."""
+        found = {prefix: present for prefix, (present, _) in differences.items() if present is not None}
+        written = {prefix: previous for prefix, (_, previous) in differences.items() if previous is not None}
+        self.digest = (self.digest + self._digest_of(found) - self._digest_of(written)) % DIGESTS
+
+    def _digest_of(self, entries: Mapping[Prefix, Location]) -> int:
+        return self._map.digest_of(map(_element, entries.items())) if entries else 0
+
+
+def read_ipcache(objects: LoadedObject) -> dict[Prefix, Location]:
+    """Return the entries in the kernel. For a large cluster, call it in a worker thread."""
+    with objects.map(maps.IPCACHE) as ipcache:
+        return _entries_in(ipcache)
+
+
+def _entries_in(ipcache: RawMap) -> dict[Prefix, Location]:
+    pairs = ((IpcacheKey.unpack(key), IpcacheEntry.unpack(value)) for key, value in ipcache.pairs())
+    shared = cache(int)  # many entries have the same identity or node
+    return {
+        Prefix(unpacked(key.address), key.prefixlen): Location(
+            shared(value.identity), shared(value.tunnel), value.flags, value.owner
+        )
+        for key, value in pairs
+    }
+
+
+def _key(prefix: Prefix) -> IpcacheKey:
+    return IpcacheKey(prefix.length, packed(prefix.address))
+
+
+def _element(entry: tuple[Prefix, Location]) -> tuple[IpcacheKey, IpcacheEntry]:
+    prefix, location = entry
+    return _key(prefix), IpcacheEntry(*location)

@@ -1,0 +1,58 @@
+"""Indexes remote pods by key, address and node. No I/O.
+
+Only pods whose identity a local policy selects are stored, because only they need ipcache entries.
+"""
+
+from collections.abc import Iterable, Iterator, Set
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import PodAddresses, PodKey
+from services.agent.base.address import number
+from services.agent.base.multimap import MultiMap
+
+
+class RemotePods:
+    """Pods by key and by address.
+
+    If two pods claim an address, the row that was written later wins, regardless of arrival order.
+    """
+
+    def __init__(self) -> None:
+        self._rows: dict[PodKey, PodAddresses] = {}
+        self._claims = MultiMap[int, PodKey]()
+        self._by_node = MultiMap[NodeName, PodKey]()
+
+    def owner(self, address: int, among: range | None = None) -> PodKey | None:
+        """Return the pod that has an address, considering only identities in ``among`` if given."""
+        claims = (key for key in self._claims.values(address) if among is None or key.identity in among)
+        return max(claims, key=lambda key: self._rows[key].since, default=None)
+
+    def on(self, nodes: Iterable[NodeName]) -> Iterator[int]:
+        """Yield the addresses of the pods on some nodes."""
+        for node in nodes:
+            for key in self._by_node.values(node):
+                yield from _addresses(self._rows[key])
+
+    def put(self, key: PodKey, row: PodAddresses) -> Set[int]:
+        """Store a pod's row, and return its old and new addresses."""
+        before = self.remove(key)
+        self._rows[key] = row
+        self._by_node.add(key.node, key)
+        addresses = _addresses(row)
+        for address in addresses:
+            self._claims.add(address, key)
+        return addresses | before
+
+    def remove(self, key: PodKey) -> Set[int]:
+        """Forget a pod; return the addresses that it had."""
+        row = self._rows.pop(key, None)
+        if row is None:
+            return frozenset()
+        for address in _addresses(row):
+            self._claims.remove(address, key)
+        self._by_node.remove(key.node, key)
+        return _addresses(row)
+
+
+def _addresses(row: PodAddresses) -> frozenset[int]:
+    return frozenset(number(address) for address in (row.ipv4, row.ipv6) if address)

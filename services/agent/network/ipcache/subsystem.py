@@ -1,0 +1,124 @@
+"""Ipcache subsystem: maintains the identity and node of each address in cilia_ipcache."""
+
+from collections.abc import Callable, Iterable, Mapping, Set
+
+from cilia.abi import maps
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.tables import ONE_SHARD, Node
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from services.agent.base.address import Prefix, number
+from services.agent.config import Config
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.drift.rationed import ration
+from services.agent.datapath.kernel import Kernel
+from services.agent.network.ipcache.desired import Ipcache
+from services.agent.network.ipcache.drift import IpcacheDrift
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.maps import IpcacheMap
+from services.agent.network.ipcache.owners import FlowOwners
+from services.agent.network.ipcache.peers import PeerAddresses
+from services.agent.network.ipcache.reconciler import IpcacheReconciler, IpcacheSources, PolicyInForce
+from services.agent.network.ipcache.revisions import AddressRevisions
+from services.agent.network.node.pool import Addresses
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.security.policy.reconciler import PolicyReconciler
+from services.agent.subsystem import Entries, Subsystem
+
+
+class IpcacheSubsystem(Subsystem):
+    """Ipcache of the node, and the revisions of addresses, cilia_addresses."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        policy: PolicyReconciler,
+        flow_peers: Callable[[], Set[int]],
+        *,
+        inherited: dict[Prefix, Location],
+    ) -> None:
+        """Open the maps.
+
+        Args:
+            flow_peers: Returns the addresses of remote pods in this node's flows.
+            inherited: Entries that the previous agent left.
+        """
+        tables = node.tables
+        own = filter(None, (config.ipv4, config.ipv6))
+        self.desired = Ipcache(config.node, *own, tunnels=config.has_tunnel or bool(kernel.devices.encryption.port))
+        for address in config.barred:
+            self.desired.bar(number(address))
+        self.revisions = AddressRevisions(kernel.objects)
+        self._map = IpcacheMap(kernel.objects, self.revisions, inherited)
+        self.reconciler = IpcacheReconciler(
+            self.desired,
+            self._map,
+            IpcacheSources(tables.nodes, tables.prefixes, tables.node_feed),
+            PolicyInForce(policy.wait_reached, policy.inherit),
+        )
+        self._drift = IpcacheDrift(self.reconciler, self._map, kernel.readers.run, self.revisions.renew_all)
+        self._owners = FlowOwners(
+            node.bus, flow_peers, self.reconciler.set_owners, lambda: tables.nodes.sequence(ONE_SHARD)
+        )
+        self._owners.restore(self._map.entries)
+        self.peers = PeerAddresses(tables.addresses, self.reconciler, policy.peers_known)
+        node.pool_listeners.append(self.reconciler.set_pools)
+
+    async def catch_up(self, revision: Revision) -> None:
+        """Wait until the kernel has the policies and addresses of a revision, and no older ones."""
+        await self.reconciler.wait_policy(revision)
+        await self.peers.catch_up(revision)
+        await self.reconciler.wait_pruned()
+
+    def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Apply changes of the nodes table."""
+        self.reconciler.feed_nodes(upserts, removes)
+
+    def registered(self, gateways: Addresses) -> None:
+        """Add the pods' gateways to the ipcache as addresses of this node."""
+        self.reconciler.set_hosts(number(gateway) for gateway in gateways if gateway)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return all loops."""
+        return {
+            "addresses": self.peers.watch,
+            "former addresses": self.peers.forget_left,
+            "unused addresses": self.peers.forget_unused,
+            "owners of addresses": self._owners.run,
+            "prefixes": self.reconciler.watch_prefixes,
+            "ipcache": self.reconciler.run,
+            "ipcache prune": self.reconciler.prune,
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of cilia_ipcache."""
+        return {"ipcache": ration(self._drift.look, lambda: self.reconciler.desired)}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of cilia_ipcache."""
+        ipcache = self.reconciler
+        yield LoopStatus(LoopName.IPCACHE, ipcache.desired, ipcache.pending, ipcache.failures, ipcache.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why entries are missing."""
+        return (self.reconciler.last_error,)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauges of entries, pending entries and peer identities."""
+        ipcache = self.reconciler
+        metrics.gauge("ipcache_entries", "entries in the map cilia_ipcache", lambda: ipcache.desired)
+        text = "peer identities that this node's policies select"
+        metrics.gauge("peer_identities", text, lambda: len(self.peers))
+        metrics.gauge("ipcache_pending", "entries not yet written to the map cilia_ipcache", lambda: ipcache.pending)
+
+    def map_entries(self) -> Entries:
+        """Return a function that counts the entries of cilia_ipcache."""
+        return {maps.IPCACHE.name: lambda: self.reconciler.desired}
+
+    def close(self) -> None:
+        """Close the maps."""
+        self._map.close()
+        self.revisions.close()

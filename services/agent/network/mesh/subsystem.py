@@ -1,0 +1,111 @@
+"""Mesh subsystem: adds the pod networks and nodes of remote clusters to the ipcache and routes."""
+
+import math
+from collections.abc import Iterable, Set
+
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from services.agent.base.address import unpacked
+from services.agent.config import Config, RoutingMode
+from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.kernel import Kernel
+from services.agent.lb.balancer.directory import ServiceDirectory
+from services.agent.monitoring.flows.reader import Sink
+from services.agent.network.ipcache.subsystem import IpcacheSubsystem
+from services.agent.network.mesh.exposure import Exposure
+from services.agent.network.mesh.follower import Follower, MeshTables
+from services.agent.network.mesh.hearing import Hearing
+from services.agent.network.mesh.maps import NumberingWord
+from services.agent.network.mesh.uses import Users, Uses
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.network.routes.subsystem import RouteSubsystem
+from services.agent.subsystem import Subsystem
+
+
+class MeshSubsystem(Subsystem):
+    """Connects this node to remote clusters. Without a mesh, it reports no status."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        ipcache: IpcacheSubsystem,
+        routes: RouteSubsystem,
+        *,
+        conntrack: Conntrack,
+        services: ServiceDirectory,
+        sinks: list[Sink],
+    ) -> None:
+        """Open the map, and keep the previous agent's remote-cluster entries.
+
+        Args:
+            sinks: The consumers of the node's flow events.
+        """
+
+        async def ends() -> Set[int]:
+            return await conntrack.ends() | set(map(unpacked, await kernel.socket_peers()))
+
+        self._tables = MeshTables(node.clusters, node.remote_nodes, node.tables.nodes)
+        tunnels = config.routing is RoutingMode.OVERLAY
+        # Without tunnels, a node of an unsubscribed cluster is indistinguishable from the world.
+        self._hearing = Hearing(config.mesh_nodes if tunnels else math.inf)
+        self._word = NumberingWord(kernel.objects, ipcache.revisions.renew_all)
+        self.follower = Follower(
+            self._tables, self._hearing, self._word, ipcache.reconciler, routes.reconciler, tunnels=tunnels
+        )
+        node.feeds.append(self.follower.feed_nodes)
+        self._uses = Uses(self._hearing, self.follower, Users(ipcache.peers, services, sinks, ends))
+        self._exposure = Exposure(
+            self._hearing, self.follower, node.tables.resolved, node.tables.prefixes, ipcache.peers.became_known
+        )
+        ipcache.peers.has_nodes = self._exposure.has_nodes
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables, and those that follow them."""
+        return {
+            "table clusters": self._tables.clusters.run,
+            "table remote-nodes": self.follower.run_remote_nodes,
+            "clusters": self.follower.watch_clusters,
+            "new clusters": self.follower.admit,
+            "remote nodes": self.follower.watch_nodes,
+            "mesh prune": self.follower.prune,
+            "departures": self.follower.departures.run,
+            "unused clusters": self._uses.run,
+            "mesh prefixes": self._exposure.watch_prefixes,
+            "numbering": self.follower.forget_numbering,
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of cilia_numbering."""
+        return {"numbering": self._word.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Report the number of subscribed clusters, and any entries kept from the previous
+        agent.
+        """
+        kept = len(self.follower.pinned)
+        if kept or self._hearing.numbering:
+            why = (
+                f"keeping {kept} old ipcache entries of remote clusters until the mesh and policy components respond"
+                if kept
+                else ""
+            )
+            yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self.follower.awaited or int(bool(kept)), 0, why)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauge of subscribed clusters, and the counters of the tables."""
+        metrics.gauge(
+            "mesh_clusters_heard",
+            "remote clusters whose nodes the agent subscribes to",
+            lambda: len(self._hearing.heard),
+        )
+        metrics.count("table", self._tables.clusters.counters, table=CLUSTERS.name)
+        metrics.count("table", self._tables.remote_nodes.counters, table=REMOTE_NODES.name)
+
+    def close(self) -> None:
+        """Close the map."""
+        self._word.close()

@@ -1,0 +1,60 @@
+"""Keeps the BPF map of CIDRs that are exempt from masquerading up to date.
+
+New CIDRs are written immediately. After an agent restart, stale CIDRs are deleted only once the
+full list of nodes has arrived.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final, Protocol
+
+from cilia.concurrency.backoff import Backoff
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import Node
+from cilia.reconcile.plan import Plan
+from cilia.reconcile.reconciler import Reconciler, Target
+from services.agent.base.address import Prefix, cidr_of
+from services.agent.network.nat.desired import NonMasqueradeCidrs
+
+BATCH: Final = 4096
+FIRST_RETRY_SECONDS: Final = 1.0
+MAX_RETRY_SECONDS: Final = 5.0
+
+
+class NonMasqueradeTable(Target[Prefix, int], Protocol):
+    """Kernel table of prefixes, such as :class:`NonMasqueradeMap`."""
+
+    def read(self) -> dict[Prefix, int]:
+        """Return all prefixes in the table."""
+        ...
+
+
+class NonMasqueradeReconciler(Reconciler[Prefix, int]):
+    """Reconciles cilia_non_masquerade with the desired prefixes.
+
+    The supervisor runs ``run`` and ``prune``. Pass changes of the nodes table to ``feed``.
+    """
+
+    def __init__(
+        self, cidrs: NonMasqueradeCidrs, table: NonMasqueradeTable, wait_complete: Callable[[], Awaitable[None]]
+    ) -> None:
+        plan = Plan(
+            cidrs.desired,
+            table.read(),
+            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS),
+            matches=lambda present, wanted: True,
+        )
+        super().__init__(
+            "non-masquerade CIDR",
+            plan,
+            table,
+            cidrs.take_changes,
+            batch=BATCH,
+            wait_complete=wait_complete,
+            describe=cidr_of,
+        )
+        self._cidrs = cidrs
+
+    def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Apply changes of the nodes table."""
+        self._cidrs.feed(upserts, removes)
+        self.wake()

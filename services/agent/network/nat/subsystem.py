@@ -1,0 +1,92 @@
+"""Masquerading subsystem: exempt CIDRs, the port range, and garbage collection of NAT mappings."""
+
+from collections.abc import Iterable
+
+from cilia.abi import maps
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.datapath.clock import CoarseClock
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.rpc.settings import Live
+from services.agent.base.address import cidr_of
+from services.agent.config import Config
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.drift.rationed import DECODED_PER_LOOK, ration
+from services.agent.datapath.drift.reconciled import ReconciledDrift
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.loader.nat_ports import NatPortsWord
+from services.agent.network.nat.desired import NonMasqueradeCidrs
+from services.agent.network.nat.gc import NatGc
+from services.agent.network.nat.maps import NonMasqueradeMap
+from services.agent.network.nat.ports import NatPortRange
+from services.agent.network.nat.reconciler import NonMasqueradeReconciler
+from services.agent.network.node.tables import Tables
+from services.agent.subsystem import Entries, Subsystem
+
+
+class NatSubsystem(Subsystem):
+    """Maintains cilia_nat, cilia_nat_ports and cilia_non_masquerade."""
+
+    def __init__(self, config: Config, kernel: Kernel, tables: Tables) -> None:
+        clock = CoarseClock(kernel.objects.program("read_clock"))
+        self._gc = NatGc(kernel.objects, config.conntrack_sweep_seconds, clock.now)
+        self._ports = NatPortRange(NatPortsWord(kernel.objects), config.drift_seconds)
+        self._map = NonMasqueradeMap(kernel.objects)
+        cidrs = NonMasqueradeCidrs(config.masquerade_exclude)
+        self.reconciler = NonMasqueradeReconciler(cidrs, self._map, tables.node_feed.wait_complete)
+        self._drift = ReconciledDrift(
+            "non-masquerade CIDRs",
+            self.reconciler,
+            self._map.read,
+            kernel.readers.run,
+            describe=cidr_of,
+            state=lambda _: "present",
+        )
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of these maps."""
+        return {
+            "non-masquerade": self.reconciler.run,
+            "non-masquerade prune": self.reconciler.prune,
+            "nat sweep": self._gc.run,
+            "nat ports": self._ports.run,
+        }
+
+    def live(self) -> Iterable[Live[Config]]:
+        """Return the setting that can change at runtime: the sweep interval."""
+        yield Live(("conntrack_sweep_seconds",), self._reconfigure)
+
+    async def _reconfigure(self, config: Config) -> None:
+        self._gc.sweep_seconds = config.conntrack_sweep_seconds
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of cilia_non_masquerade."""
+        return {"non-masquerade CIDRs": ration(self._drift.look, lambda: self.reconciler.desired, DECODED_PER_LOOK)}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of cilia_non_masquerade."""
+        cidrs = self.reconciler
+        yield LoopStatus(LoopName.NON_MASQUERADE, cidrs.desired, cidrs.pending, cidrs.failures, cidrs.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why CIDRs are missing."""
+        return (self.reconciler.last_error,)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the counters and entries of both maps."""
+        gc, cidrs = self._gc, self.reconciler
+        metrics.count("nat", gc.counters)
+        metrics.gauge(
+            "nat_entries", "entries in the map cilia_nat at the latest garbage collection", lambda: gc.entries
+        )
+        metrics.gauge("non_masquerade_entries", "entries in the map cilia_non_masquerade", lambda: cidrs.desired)
+
+    def map_entries(self) -> Entries:
+        """Return the entries that the latest sweep found."""
+        return {maps.NAT.name: lambda: self._gc.entries, maps.NAT_TURNS.name: lambda: self._gc.mappings}
+
+    def close(self) -> None:
+        """Close the maps."""
+        self._gc.close()
+        self._ports.close()
+        self._map.close()

@@ -1,0 +1,91 @@
+"""Looks up the names that flows show: a remote pod's name by its address, and a policy's name by
+the numeric ID (cookie) in a flow event.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+from nats.aio.msg import Msg
+
+from cilia.bus import Bus
+from cilia.contracts.identity_service import LocatePods, PodsChanged, PodsLocated
+from cilia.contracts.ids import Identity
+from cilia.contracts.inspection import FindIsolation, Isolations
+from cilia.contracts.mesh import endpoint_name
+from cilia.contracts.policies import NamePolicies, PoliciesNamed
+from services.agent.base.address import number, text
+from services.agent.network.node.asked import Asked
+from services.agent.network.node.remote_pods import RemotePods
+
+log = logging.getLogger(__name__)
+
+REQUEST_TIMEOUT_SECONDS = 1.0
+
+
+class Subject(NamedTuple):
+    """Cache key for one direction of an identity. A new policy sequence forces a new lookup."""
+
+    identity: Identity
+    egress: bool
+    sequence: int
+
+
+class Directory:
+    """Caches of recently requested pod and policy names."""
+
+    def __init__(self, bus: Bus) -> None:
+        self._bus = bus
+        self.pods = RemotePods(self._locate)
+        self.policies: Asked[int, str] = Asked("names of policies", self._name)
+        self.isolating: Asked[Subject, tuple[str, ...]] = Asked(
+            "the policies that cause a default deny", self._find_isolating
+        )
+
+    async def run(self) -> None:
+        """Apply the announcements of changed pods until cancelled."""
+        self._bus.on_reconnect(self.pods.suspect_loss)
+        await self._bus.wait_connected()
+        subscription = await self._bus.subscribe(self._bus.subjects.pod_changes(), self._on_changes)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self._bus.unsubscribe(subscription)
+
+    async def _on_changes(self, message: Msg) -> None:
+        try:
+            changes = msgspec.json.decode(message.data, type=PodsChanged)
+            self.pods.invalidate(map(number, changes.addresses))
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            log.warning("invalid message on %s, refreshing all pod names: %s", message.subject, error)
+            changes = PodsChanged((), everything=True)
+        if changes.everything:
+            self.pods.suspect_loss()
+
+    async def pods_at(self, addresses: Sequence[str]) -> set[str]:
+        """Return ``[cluster/]namespace/name`` of the pods at these addresses, bypassing the
+        cache.
+        """
+        found = await self._locate([*map(number, addresses)])
+        return set(map(endpoint_name, found.endpoints))
+
+    async def _locate(self, addresses: Sequence[int]) -> PodsLocated:
+        request = LocatePods(tuple(map(text, addresses)))
+        subject = self._bus.subjects.request("identity", "locate")
+        return await self._bus.request(subject, request, PodsLocated, timeout=REQUEST_TIMEOUT_SECONDS)
+
+    async def _find_isolating(self, sides: Sequence[Subject]) -> Mapping[Subject, tuple[str, ...]]:
+        request = FindIsolation(tuple({side.identity for side in sides}))
+        subject = self._bus.subjects.request("policy", "isolation")
+        answer = await self._bus.request(subject, request, Isolations, timeout=REQUEST_TIMEOUT_SECONDS)
+        found = ((side, (answer.egress if side.egress else answer.ingress).get(side.identity)) for side in sides)
+        return {side: isolation.policies if isolation else () for side, isolation in found}
+
+    async def _name(self, cookies: Sequence[int]) -> Mapping[int, str]:
+        subject = self._bus.subjects.request("policy", "names")
+        answer = await self._bus.request(
+            subject, NamePolicies(tuple(cookies)), PoliciesNamed, timeout=REQUEST_TIMEOUT_SECONDS
+        )
+        return dict(answer.names)

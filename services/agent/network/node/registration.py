@@ -1,0 +1,396 @@
+"""Registers the node with the ipam component, sends heartbeats, and requests and returns blocks of
+pod addresses.
+
+The registration remains valid while the ipam component or NATS is down. It ends only when the node
+is removed, by an administrator or after a long time without heartbeats. The node then registers
+again, but may have lost an address block.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Raw, Struct
+from msgspec.structs import replace
+
+from cilia.bus import Bus
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.contracts.encryption import Plan
+from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
+from cilia.contracts.ipam import Granted, GrowBlocks, Registered, RegisterNode, ShrinkBlocks
+from cilia.contracts.messages import Empty, ProblemCode, Revised
+from cilia.errors import Refused, Unavailable
+from cilia.files.disk import replace_file, set_aside, sync_files
+from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
+from services.agent.network.node.membership import MAX_PAUSE_SECONDS, NOT_YET, Action, Membership
+from services.agent.network.node.pool import ANY, Addresses, AddressPool, Wish
+
+log = logging.getLogger(__name__)
+
+REQUEST_TIMEOUT_SECONDS: Final = 2.0
+"""Request timeout. It is short so that a retry can reach another replica if one hangs."""
+SPARE_LOOK_SECONDS: Final = 30.0
+"""Interval between checks for an unused block to return."""
+MEMBERSHIP_FILE: Final = "membership.json"
+
+
+class Kept(Struct, frozen=True):
+    """The registration state that is saved across restarts."""
+
+    incarnation: Incarnation = Incarnation(0)
+    blocks: tuple[str, ...] = ()
+
+
+class Registration:
+    """The node's registration with ipam.
+
+    The supervisor runs ``run``, ``request_blocks`` and ``return_blocks``.
+
+    Args:
+        own: The registration request.
+        pool: Receives the granted blocks.
+        file: Saves the incarnation and blocks across restarts. With them, ipam recognises the node
+            even after an address change, and grants it the blocks that its pods use.
+        registered: Called with the revision of each registration, before pods can be created.
+        in_thread: Runs a blocking disk operation in a worker thread.
+    """
+
+    def __init__(
+        self,
+        bus: Bus,
+        own: RegisterNode,
+        pool: AddressPool,
+        file: Path,
+        registered: Callable[[Revision], Awaitable[None]],
+        in_thread: Callable[..., Awaitable[None]] = asyncio.to_thread,
+    ) -> None:
+        self._bus = bus
+        kept = read_membership(file)
+        self._membership = Membership(replace(own, incarnation=kept.incarnation, blocks=kept.blocks))
+        self._file = file
+        self._pool = pool
+        self._registered = registered
+        self._in_thread = in_thread
+        self._is_member = asyncio.Event()
+        self._low = Wakeup()
+        self._beat_due = Wakeup()
+        bus.on_reconnect(self._beat_soon)
+        self._growing = asyncio.Lock()
+        """Held while a block is requested or returned."""
+        self._leaving = ""
+        """The block that is being returned. It is not used even if a registration still lists
+        it.
+        """
+        self._changes = 0
+        """Counts changes of blocks or labels, to detect responses that are out of date."""
+        self._is_described = asyncio.Event()
+        self._is_described.set()
+        self.draining = False
+        """The node takes no new pods."""
+        self._draining_at = 0
+        self._listed: tuple[int, tuple[str, ...]] = (0, ())
+        """Sequence and blocks of the node's latest row in the nodes table."""
+        self.pools_heard = Broadcast()
+        """Notified whenever ``pool`` has received the cluster's pools."""
+        self.listeners: list[Callable[[Registered], Awaitable[None]]] = []
+        """Awaited with each response to a registration, before pods can be created."""
+        self.has_unheld_pods: Callable[[bool], bool] = lambda _: False
+        """Called before each registration, with True if the node is known to be deleted."""
+        self.summarize: Callable[[], Awaitable[dict[str, Raw]]] | None = None
+        """Returns the summaries for a heartbeat."""
+        self.disk_error = ""
+        """Why the registration could not be saved to disk; empty if it was saved."""
+
+    @property
+    def node(self) -> NodeName:
+        """The node's name."""
+        return self._membership.own.name
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the node is registered, as far as the agent knows."""
+        return self._is_member.is_set()
+
+    @property
+    def last_error(self) -> str:
+        """Why registration or heartbeats are failing; empty if they succeed."""
+        return self._membership.last_error
+
+    def is_of_history(self, sequence: int) -> bool:
+        """Return False if a table's sequence shows that etcd was restored since the
+        registration.
+        """
+        return history_of(self._membership.incarnation) >= history_of(sequence)
+
+    async def incarnation(self) -> Incarnation:
+        """Wait until the node is registered and return its incarnation; bound it with a timeout."""
+        await self._is_member.wait()
+        return self._membership.incarnation
+
+    def _beat_soon(self) -> None:
+        """Schedule a heartbeat after a reconnect, with jitter so that nodes do not send
+        together.
+        """
+        asyncio.get_running_loop().call_later(self._membership.spread_seconds(), self._beat_due.set)
+
+    def row_went(self) -> None:
+        """Register again, because the nodes table lacks this node or one of its blocks."""
+        if self._is_member.is_set():
+            log.warning("the control plane no longer lists this node or one of its address blocks; registering again")
+            self._leave()
+            self._beat_due.set()
+
+    def await_description(self, reason: str) -> None:
+        """Delay the first registration until :meth:`describe`. The status shows ``reason``."""
+        self._is_described.clear()
+        self._membership.last_error = reason
+
+    def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...], in_kubernetes: str = "") -> None:
+        """Set the node's labels and assigned blocks, and register again if they changed.
+
+        If ``assigned`` is not empty, the node uses exactly those blocks.
+        """
+        if not self._is_described.is_set():
+            self._membership.last_error = NOT_YET
+            self._is_described.set()
+        if self._membership.describe(labels, assigned, in_kubernetes):
+            self._changes += 1
+            self._leave()
+            self._beat_due.set()
+
+    def report_envoy(self, *, has_envoy: bool) -> None:
+        """Register again, to tell ipam whether Envoy is installed. Pods can still be created."""
+        self._membership.own = replace(self._membership.own, has_envoy=has_envoy)
+        self._changes += 1
+        self._membership.removed()
+        self._beat_due.set()
+
+    def report_encryption(self, plan: Plan) -> None:
+        """Send the node's encryption plan with later registrations, in case etcd has lost it."""
+        self._membership.own = replace(self._membership.own, encryption=plan)
+
+    def learn_draining(self, *, draining: bool, sequence: int) -> None:
+        """Record whether the node is drained, unless a newer sequence is already known."""
+        if sequence >= self._draining_at:
+            self.draining, self._draining_at = draining, sequence
+
+    def learn_blocks(self, blocks: tuple[str, ...], sequence: int) -> None:
+        """Record the blocks in the node's row, which may change while the node registers."""
+        self._listed = (sequence, blocks)
+
+    async def run(self) -> None:
+        """Register and send heartbeats until cancelled."""
+        await self._is_described.wait()
+        while True:
+            match self._membership.next_action(is_connected=self._bus.connected):
+                case Action.AWAIT_BUS:
+                    await self._bus.wait_connected()
+                    self._membership.bus_returned()
+                case Action.REGISTER:
+                    await asyncio.sleep(self._membership.pause_seconds())
+                    await self._register()
+                case Action.HEARTBEAT:
+                    await self._beat_due.wait(self._membership.pause_seconds())
+                    if self._membership.answer is not None:
+                        await self._beat()
+
+    async def addresses(self, wish: Wish = ANY) -> Addresses:
+        """Allocate an address of each family, requesting a new block if necessary.
+
+        Raises:
+            NodeDrains: The node is drained.
+            AddressTaken: A requested static address is not available.
+            PoolExhausted: ipam has no block for this node, or did not respond.
+        """
+        if self.draining:
+            raise NodeDrains(self.node)
+        self._pool.check(wish)
+        while self._pool.lacking(wish):
+            async with self._growing:
+                for version in self._pool.lacking(wish):
+                    await self._add_block(version, wish)
+        addresses = self._pool.allocate(wish)
+        if self._pool.low and not self._membership.own.assigned:
+            self._low.set()
+        return addresses
+
+    async def request_blocks(self) -> None:
+        """Ask for another block as soon as addresses run low, until cancelled."""
+        backoff = Backoff(MAX_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+        while True:
+            await self._low.wait()
+            try:
+                async with self._growing:
+                    for version in self._pool.low:
+                        await self._add_block(version)
+            except PoolExhausted as error:
+                log.warning(
+                    "pod addresses are running low, and the request for another address block failed: %s", error
+                )
+                await backoff.pause()
+
+    async def return_blocks(self) -> None:
+        """Return unused blocks to ipam, until cancelled."""
+        while True:
+            await asyncio.sleep(SPARE_LOOK_SECONDS)
+            if self._membership.own.assigned:
+                continue
+            async with self._growing:
+                self._leaving = self._leaving or self._pool.spare() or ""
+                if self._leaving and self.is_registered:
+                    await self._return_block(self._leaving)
+
+    async def _return_block(self, cidr: str) -> None:
+        """Return a block. If ipam does not respond, the block stays unused until a retry."""
+        self._pool.drop_block(cidr)
+        await self._keep()
+        subject = self._bus.subjects.request("ipam", "shrink")
+        try:
+            await self._bus.request(subject, ShrinkBlocks(self.node, cidr), Revised, timeout=REQUEST_TIMEOUT_SECONDS)
+        except Unavailable as error:
+            log.info("failed to release address block %s, will retry: %s", cidr, error)
+            return
+        except Refused as refused:
+            if refused.problem.code is not ProblemCode.NOT_FOUND:
+                log.warning("failed to release address block %s, keeping it: %s", cidr, refused)
+                self._pool.add_block(cidr)
+        self._leaving = ""
+        self._changes += 1
+
+    async def _add_block(self, version: int, wish: Wish = ANY) -> None:
+        own = self._membership.own
+        if own.assigned:
+            reason = "the node is limited to its podCIDRs"
+            if version in wish.fixed:
+                raise AddressTaken(wish.fixed[version], reason)
+            raise PoolExhausted(self._pool.blocks, self._pool.used, reason)
+        incarnation = await self.incarnation()
+        pool = wish.pools.get(version) or (own.pool if version == 4 else own.pool6)
+        address, blocks = wish.fixed.get(version, ""), self._pool.blocks
+        known = (*blocks, self._leaving) if self._leaving else blocks
+        request = GrowBlocks(self.node, incarnation, pool, known, address)
+        try:
+            granted = await self._bus.request(
+                self._bus.subjects.request("ipam", "grow"), request, Granted, timeout=REQUEST_TIMEOUT_SECONDS
+            )
+        except (Refused, Unavailable) as error:
+            if address:
+                raise AddressTaken(address, str(error)) from error
+            raise PoolExhausted(blocks, self._pool.used, str(error)) from error
+        if self._membership.incarnation != incarnation:
+            raise PoolExhausted(
+                self._pool.blocks,
+                self._pool.used,
+                "the node was removed from the cluster during the request; try again",
+            )
+        await self._wait_for_pool(granted.cidr)
+        self._pool.add_block(granted.cidr)
+        self._changes += 1
+        await self._keep()
+
+    async def _wait_for_pool(self, cidr: str) -> None:
+        """Wait for the pool of a block and its reserved ranges, because the pool may have grown.
+
+        Raises:
+            PoolExhausted: The wait timed out. ipam grants the same block on the next request.
+        """
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_SECONDS):
+                await self.pools_heard.wait_until(lambda: self._pool.knows(cidr))
+        except TimeoutError as error:
+            reason = f"this node has not yet received the address pool that contains {cidr}; try again"
+            raise PoolExhausted(self._pool.blocks, self._pool.used, reason) from error
+
+    async def _request_registration(self, *, is_deleted: bool = False) -> Registered:
+        subject = self._bus.subjects.request("ipam", "register")
+        request = replace(self._membership.own, has_unheld_pods=self.has_unheld_pods(is_deleted))
+        try:
+            return await self._bus.request(subject, request, Registered, timeout=REQUEST_TIMEOUT_SECONDS)
+        except Refused as refused:
+            if is_deleted or refused.problem.field != "has_unheld_pods":
+                raise
+        self._is_member.clear()
+        return await self._request_registration(is_deleted=True)
+
+    async def _register(self) -> None:
+        changes = self._changes
+        try:
+            answer = await self._request_registration()
+        except (Refused, Unavailable) as error:
+            if self._membership.not_registered(error):
+                log.warning("failed to register the node, will retry: %s", error)
+            return
+        if self._changes != changes:
+            return  # the response may list outdated blocks, so register again
+        self._membership.registered(answer)
+        self.learn_draining(draining=answer.node.draining, sequence=answer.revision)
+        self._pool.hold(cidr for cidr in answer.node.pod_cidrs if cidr != self._leaving)
+        await self._keep()
+        log.info(
+            "registered the node with the ipam component",
+            extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)},
+        )
+        await self._registered(answer.revision)
+        for listener in self.listeners:
+            await listener(answer)
+        (sequence, listed), self._listed = self._listed, (0, ())
+        if sequence > answer.revision and not set(self._pool.blocks) <= set(listed):
+            self._leave()  # ipam has taken a block back since it responded
+        else:
+            self._is_member.set()
+
+    def _leave(self) -> None:
+        self._membership.removed()
+        self._is_member.clear()
+
+    async def _keep(self) -> None:
+        """Save the incarnation and blocks. A failed write is retried after a later heartbeat."""
+        blocks = self._pool.blocks
+        self._membership.own = replace(self._membership.own, blocks=blocks)
+        try:
+            await self._in_thread(write_membership, self._file, Kept(self._membership.incarnation, blocks))
+        except OSError as error:
+            self.disk_error = f"failed to save the node's registration to {self._file}: {error.strerror}"
+            log.error("%s", self.disk_error)
+        else:
+            self.disk_error = ""
+
+    async def _beat(self) -> None:
+        subject = self._bus.subjects.request("ipam", "heartbeat")
+        membership = self._membership
+        heartbeat = replace(membership.heartbeat, summaries=await self.summarize() if self.summarize else {})
+        try:
+            await self._bus.request(subject, heartbeat, Empty, timeout=membership.answer_seconds)
+        except (Refused, Unavailable) as error:
+            if membership.not_beaten(error):
+                log.warning("this node was removed from the cluster; registering again")
+                self._leave()
+            return
+        membership.beaten()
+        if self.disk_error:
+            await self._keep()
+
+
+def read_membership(path: Path) -> Kept:
+    """Return the saved registration, or an empty one if the file is missing or corrupt."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Kept)
+    except FileNotFoundError:
+        return Kept()
+    except (OSError, msgspec.DecodeError) as error:
+        set_aside(path, error)
+        return Kept()
+
+
+def write_membership(path: Path, kept: Kept) -> None:
+    """Save the registration, and block until it is synced to disk.
+
+    Raises:
+        OSError: The file cannot be written.
+    """
+    replace_file(path, msgspec.json.encode(kept))
+    sync_files([path])

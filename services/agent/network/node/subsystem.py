@@ -1,0 +1,199 @@
+"""Node subsystem: registers the node, sends heartbeats, obtains blocks of pod addresses, and
+subscribes to the control plane's data.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from cilia.bus import Bus
+from cilia.contracts.agent import LoopName, LoopStatus, TableStatus
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.ipam import RegisterNode
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
+from cilia.contracts.tables import ONE_SHARD, Node, Pool
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from cilia.table.shard import Change
+from cilia.table.subscriber import TableSubscriber
+from services.agent.base.address import number
+from services.agent.config import Config, RoutingMode
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.loader.devices import set_gateways
+from services.agent.network.node.directory import Directory
+from services.agent.network.node.envoy_presence import EnvoyPresence
+from services.agent.network.node.feed import FeedNodes
+from services.agent.network.node.gateways import GatewayMap
+from services.agent.network.node.pool import Addresses, AddressPool
+from services.agent.network.node.registration import MEMBERSHIP_FILE, Registration
+from services.agent.network.node.releases import RELEASES_FILE, read_releases, write_releases
+from services.agent.network.node.tables import Tables
+from services.agent.subsystem import Subsystem
+
+log = logging.getLogger(__name__)
+
+POOLS_SECONDS: Final = 5.0
+"""How long a registration waits for the pools table."""
+
+
+class NodeSubsystem(Subsystem):
+    """The node as a member of its cluster.
+
+    Attributes:
+        bus: The connection to the control plane.
+        tables: The node's subscriptions to the cluster's tables.
+        clusters, remote_nodes: Mesh tables, run by the mesh subsystem; empty without a mesh.
+        directory: Looks up the names of remote pods and policies on demand.
+        registered: Called after each registration, in order, with the gateways of pods.
+        comparisons: Called in each registration with its revision, to compare rows with pods.
+        feeds: Called with each change of the nodes table.
+        pool_listeners: Called with all pools after each change.
+    """
+
+    def __init__(self, config: Config, kernel: Kernel, bus: Bus) -> None:
+        self._kernel = kernel
+        self.bus = bus
+        self.tables = Tables.subscribe(bus, config.node)
+        self.clusters = TableSubscriber(bus, CLUSTERS, [ONE_SHARD], is_optional=True)
+        self.remote_nodes = TableSubscriber(bus, REMOTE_NODES, is_optional=True)
+        self.directory = Directory(bus)
+        self.gateways = GatewayMap(kernel.objects)
+        releases = Path(config.state_directory) / RELEASES_FILE
+        self.pool = AddressPool(
+            config.versions, released=read_releases(releases), save=partial(write_releases, releases)
+        )
+        self._own_pools = (config.pool, config.pool6)
+        self.registered: list[Callable[[Addresses], None]] = []
+        self.comparisons: list[Callable[[Revision], None]] = []
+        self.feeds: list[FeedNodes] = []
+        self.pool_listeners: list[Callable[[Iterable[Pool]], None]] = []
+        routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
+        self._envoy = EnvoyPresence(config.proxy.envoy)
+        own = RegisterNode(
+            config.node,
+            config.ipv4,
+            config.ipv6,
+            config.labels,
+            *self._own_pools,
+            routing=routing,
+            has_envoy=self._envoy.is_installed,
+        )
+        file = Path(config.state_directory) / MEMBERSHIP_FILE
+        self.registration = Registration(bus, own, self.pool, file, self._on_registered)
+
+    async def _on_registered(self, revision: Revision) -> None:
+        await self._await_pools()
+        gateways = self.pool.gateways
+        self._kernel.host.gateways = [*filter(None, gateways)]
+        await self._kernel.links.run(set_gateways, self._kernel.devices.host, self._kernel.host.gateways)
+        self.gateways.write(number(gateway) for gateway in gateways if gateway)
+        for listener in self.registered:
+            listener(gateways)
+        for compare in self.comparisons:
+            compare(revision)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables and of the registration."""
+        return {
+            **{f"table {name}": table.run for name, table in self.tables.named().items()},
+            "nodes": self._watch_nodes,
+            "pools": self._watch_pools,
+            "pod changes": self.directory.run,
+            "registration": self.registration.run,
+            "envoy presence": partial(self._envoy.run, self.registration),
+            "blocks": self.registration.request_blocks,
+            "spare blocks": self.registration.return_blocks,
+        }
+
+    def warnings(self) -> list[str]:
+        """Return why the installed Envoy is unusable."""
+        return self._envoy.warnings()
+
+    async def _await_pools(self) -> None:
+        """Wait until the pool of each block is known, before any address is allocated."""
+        try:
+            async with asyncio.timeout(POOLS_SECONDS):
+                await self.tables.pools.wait_complete()
+                self._learn_pools()
+                await self.registration.pools_heard.wait_until(lambda: all(map(self.pool.knows, self.pool.blocks)))
+        except TimeoutError:
+            log.warning(
+                "the address pool of some of this node's pod CIDRs is not known yet; assuming the pool in the agent's settings"
+            )
+
+    async def _watch_pools(self) -> None:
+        async for _ in self.tables.pools.changes():
+            self._learn_pools()
+            for listener in self.pool_listeners:
+                listener(self.tables.pools.rows(ONE_SHARD).values())
+
+    def _learn_pools(self) -> None:
+        self.pool.set_pools(self.tables.pools.rows(ONE_SHARD), self._own_pools)
+        self.registration.pools_heard.notify()
+
+    async def _watch_nodes(self) -> None:
+        async for changes in self.tables.nodes.changes():
+            for change in changes:
+                self._check_own_row(change)
+                await self.tables.node_feed.deliver(change, self.feeds)
+
+    def _check_own_row(self, change: Change[NodeName, Node]) -> None:
+        """Register again if the node's row was removed or lost a block, or if etcd was restored."""
+        own = self.registration.node
+        row = change.upserts.get(own)
+        if row is not None:
+            self._envoy.learn_row(row)
+            self.registration.learn_draining(draining=row.draining, sequence=change.sequence)
+            self.registration.learn_blocks(row.pod_cidrs, change.sequence)
+        is_as_it_was = own not in change.removes and (row is None or set(self.pool.blocks) <= set(row.pod_cidrs))
+        if not is_as_it_was or not self.registration.is_of_history(change.sequence):
+            self.registration.row_went()
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of cilia_gateways."""
+        return {"gateways": lambda: self.gateways.look(self._kernel.readers.run)}
+
+    def close(self) -> None:
+        """Close the map of gateways."""
+        self.gateways.close()
+
+    def table_statuses(self) -> tuple[TableStatus, ...]:
+        """Return the sync status of each table."""
+        tables = self.tables.named()
+        if self.clusters.rows(ONE_SHARD):
+            tables |= {CLUSTERS.name: self.clusters, REMOTE_NODES.name: self.remote_nodes}
+        return tuple(_table_status(name, table) for name, table in tables.items())
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the registration."""
+        registration = self.registration
+        yield LoopStatus(LoopName.REGISTRATION, 1, int(not registration.is_registered), 0, registration.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return the problems with the NATS connection and the registration."""
+        registration = self.registration
+        return "" if self.bus.connected else "not connected to NATS", registration.last_error, registration.disk_error
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the metrics of the bus, the tables and free pod addresses."""
+        metrics.count("bus", self.bus.counters)
+        for name, table in self.tables.named().items():
+            metrics.count("table", table.counters, table=name)
+        metrics.gauge("pod_addresses_free", "IPv4 addresses left for pods", lambda: self.pool.free(4))
+        metrics.gauge("pod_addresses_ipv6_free", "IPv6 addresses left for pods", lambda: self.pool.free(6))
+
+
+def _table_status(name: str, table: Any) -> TableStatus:
+    shards = list(table.shards)
+    return TableStatus(
+        name=name,
+        complete=table.complete,
+        shards=len(shards),
+        rows=sum(len(table.rows(shard)) for shard in shards),
+        sequence=max((table.sequence(shard) for shard in shards), default=0),
+        resyncs=table.counters.requests,
+    )

@@ -1,0 +1,171 @@
+"""Keeps the kernel's routes to remote pods in sync with the cluster's list of nodes.
+
+After an agent restart, stale routes are deleted only once the node is registered and the full list
+has arrived. The routes are also reread periodically, because the kernel deletes them without
+notification when a link goes down.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from typing import Any, Final, Protocol
+
+from cilia.concurrency.backoff import Backoff
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import Node
+from cilia.reconcile.plan import Plan
+from cilia.reconcile.reconciler import Reconciler, Target
+from services.agent.config import Config, NativeFallback, RoutingMode
+from services.agent.datapath.drift.reconciled import ReconciledDrift
+from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.datapath.netlink.worker import Worker
+from services.agent.network.routes.desired import Abroad, FallbackWay, NativeWay, Network, OverlayWay, Route, Routes
+from services.agent.network.routes.table import RouteTable, is_as_wanted, noticed_network
+
+BATCH: Final = 512
+FIRST_RETRY_SECONDS: Final = 1.0
+MAX_RETRY_SECONDS: Final = 5.0
+
+
+class Table(Target[Network, Route], Protocol):
+    """Kernel table of routes, such as :class:`~services.agent.network.routes.table.RouteTable`."""
+
+    def read(self) -> dict[Network, Route]:
+        """Return the routes that have Cilia's protocol number."""
+        ...
+
+
+class RouteReconciler(Reconciler[Network, Route]):
+    """Keeps the kernel's routes in sync with the desired routes.
+
+    The supervisor runs ``run`` and ``prune``. Pass changes of the nodes table to ``feed``.
+
+    Args:
+        sources: Source addresses for host traffic by IP version, shared with ``routes``.
+        applied: Routes that the table holds at the start.
+        in_thread: Runs a method of the table in its worker thread.
+    """
+
+    def __init__(
+        self,
+        routes: Routes,
+        sources: dict[int, str],
+        table: Table,
+        applied: dict[Network, Route],
+        in_thread: Callable[..., Awaitable[Any]],
+        *,
+        nodes_complete: Callable[[], Awaitable[None]],
+    ) -> None:
+        plan = Plan(
+            routes.desired,
+            applied,
+            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS),
+            matches=is_as_wanted,
+        )
+        super().__init__(
+            "route",
+            plan,
+            table,
+            routes.take_changes,
+            batch=BATCH,
+            wait_complete=self._wait_complete_routes,
+            describe="to {}".format,
+            in_thread=in_thread,
+        )
+        self._nodes_complete = nodes_complete
+        self._routes = routes
+        self._sources = sources
+        self._registered = asyncio.Event()
+        self.drift = ReconciledDrift(
+            "routes", self, table.read, in_thread, describe="the route to {}".format, state=_in_words
+        )
+
+    def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Apply changes of the nodes table."""
+        self._routes.feed(upserts, removes)
+        self.wake()
+
+    def count_remote(self) -> int:
+        """Return the number of desired routes to other nodes' pods."""
+        return self._routes.count_remote()
+
+    def is_harmless(self, notice: bytes) -> bool:
+        """Return True if a deleted route is not desired, such as that of a removed node or pod."""
+        return noticed_network(notice) not in self._routes.desired
+
+    def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
+        """Apply changes to remote clusters' networks and blocks."""
+        self._routes.set_abroad(changes)
+        self.wake()
+
+    def keep(self, networks: Iterable[Network]) -> None:
+        """Preserve a previous agent's routes to these networks until :meth:`release`."""
+        applied = self.plan.applied
+        self._routes.keep({network: applied[network] for network in networks if network in applied})
+
+    async def release(self) -> None:
+        """Stop preserving old routes, once the node is registered and can replace them."""
+        await self._registered.wait()
+        self._routes.keep({})
+        self.wake()
+
+    def register(self, sources: Mapping[int, str]) -> None:
+        """Note that the node is registered, and the source addresses of its own packets to pods."""
+        if not sources.items() <= self._sources.items():
+            self._sources.update(sources)
+            self._routes.renew()
+        self._registered.set()
+        self.wake()
+
+    def set_encrypted(self, vxlan: int) -> None:
+        """Route all remote blocks into this VXLAN device; 0: follow the routing mode again."""
+        way = OverlayWay(vxlan, self._sources) if vxlan else None
+        if way != self._routes.encrypted_way:
+            self._routes.encrypted_way = way
+            self.renew()
+
+    def renew(self) -> None:
+        """Compute all routes again, after a change of the node's subnets."""
+        self._routes.renew()
+        self.wake()
+
+    async def _wait_complete_routes(self) -> None:
+        await self._registered.wait()  # until then, routes that need a source are not desired
+        await self._nodes_complete()
+
+
+@asynccontextmanager
+async def open_routes(
+    config: Config, devices: Callable[[], NodeDevices], worker: Worker, *, nodes_complete: Callable[[], Awaitable[None]]
+) -> AsyncIterator[RouteReconciler]:
+    """Open the node's routes, in the worker's thread and network namespace; they stay afterwards.
+
+    Args:
+        devices: Returns the node's current devices.
+    """
+    sources: dict[int, str] = {}
+    table = await worker.run(RouteTable)
+    try:
+        applied = await worker.run(table.read)
+        routes = routes_for(config, devices, sources)
+        yield RouteReconciler(routes, sources, table, applied, worker.run, nodes_complete=nodes_complete)
+    finally:
+        await worker.run(table.close)
+
+
+def routes_for(config: Config, devices: Callable[[], NodeDevices], gateways: dict[int, str]) -> Routes:
+    """Return the desired routes of the configured routing mode, without any node yet."""
+    direct, tunnel = NativeWay({4: config.ipv4, 6: config.ipv6}, devices().net), OverlayWay(devices().vxlan, gateways)
+    if config.native_fallback is NativeFallback.ROUTES:
+        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets), devices().net)
+    if config.native_fallback is NativeFallback.TUNNEL:
+        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets, tunnel), devices().net)
+    if config.routing is RoutingMode.NATIVE:
+        return Routes(config.node, direct, devices().net)
+    return Routes(config.node, tunnel)
+
+
+def _in_words(route: Route) -> str:
+    """Return a route as iproute2 writes it."""
+    parts = {"via": route.gateway, "dev": route.device, "src": route.source}
+    return " ".join(f"{word} {value}" for word, value in parts.items() if value)

@@ -1,0 +1,117 @@
+"""Route subsystem: maintains the kernel's routes to pods on other nodes."""
+
+import asyncio
+import errno
+import os
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AsyncExitStack
+from typing import Final, Self
+
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from services.agent.config import Config, RoutingMode
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.drift.rationed import DECODED_PER_LOOK
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.netlink.notices import Notices, Subject
+from services.agent.network.node.pool import Addresses
+from services.agent.network.node.tables import Tables
+from services.agent.network.routes.desired import Network
+from services.agent.network.routes.reconciler import RouteReconciler, open_routes
+from services.agent.network.routes.table import RTM_DELROUTE
+from services.agent.subsystem import Subsystem
+
+GATHERING_SECONDS: Final = 0.5
+"""Delay after a route is deleted, so that one check covers further deletions."""
+_OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREACH))
+"""The kernel's refusals of an IPv4 and an IPv6 gateway that is on no link."""
+
+
+class RouteSubsystem(Subsystem):
+    """Routes of the node to other nodes' pods."""
+
+    def __init__(self, reconciler: RouteReconciler, notices: Notices) -> None:
+        self.reconciler = reconciler
+        self._notices = notices
+        self._gone = Wakeup()
+        self._subnets: Mapping[int, Network] | None = None
+
+    @classmethod
+    async def open(
+        cls, config: Config, kernel: Kernel, tables: Tables, stack: AsyncExitStack, renew_flows: Callable[[], None]
+    ) -> Self:
+        """Open the table in the thread that writes it.
+
+        Args:
+            stack: Closes it in the same thread.
+            renew_flows: Makes the data plane evaluate all flows again.
+        """
+        routes = open_routes(
+            config, lambda: kernel.devices, kernel.links, nodes_complete=tables.node_feed.wait_complete
+        )
+        reconciler = await stack.enter_async_context(routes)
+        subsystem = cls(reconciler, kernel.notices(Subject.ROUTES, RTM_DELROUTE, reconciler.is_harmless))
+        # The kernel sends no notice for the IPv4 routes of a device that goes down.
+        kernel.host.listeners.append(subsystem._gone.set)
+        if config.routing is RoutingMode.NATIVE and (config.has_tunnel or kernel.devices.subnets):
+            subsystem._follow_subnets(kernel, renew_flows)
+            kernel.host.listeners.append(lambda: subsystem._follow_subnets(kernel, renew_flows))
+        return subsystem
+
+    def _follow_subnets(self, kernel: Kernel, renew_flows: Callable[[], None]) -> None:
+        """Choose the routes and the next hops of all flows again if the subnets have changed.
+
+        The first call always does, because the previous agent may have had other settings.
+        """
+        if kernel.devices.subnets != self._subnets:
+            self._subnets = kernel.devices.subnets
+            self.reconciler.renew()
+            renew_flows()
+
+    def close(self) -> None:
+        """Close the netlink socket."""
+        self._notices.close()
+
+    async def pause(self, seconds: float) -> None:
+        """Wait for ``seconds``, or until routes are deleted, as by a restart of systemd-networkd.
+
+        The interval grows with the number of routes, because a check reads all of them.
+        """
+        if await self._gone.wait(seconds * max(1, self.reconciler.desired / DECODED_PER_LOOK)):
+            await asyncio.sleep(GATHERING_SECONDS)
+
+    def registered(self, gateways: Addresses) -> None:
+        """Use the pods' gateways as the source addresses of overlay routes."""
+        self.reconciler.register({4: gateways.ipv4, 6: gateways.ipv6})
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that write routes, prune them, and watch for deletions."""
+        return {
+            "routes": self.reconciler.run,
+            "routes prune": self.reconciler.prune,
+            "route notices": lambda: self._notices.watch(self._gone.set),
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of the kernel's routes."""
+        return {"routes": self.reconciler.drift.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the routes."""
+        routes = self.reconciler
+        yield LoopStatus(LoopName.ROUTES, routes.count_remote(), routes.pending, routes.failures, routes.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why routes are missing."""
+        error = self.reconciler.last_error
+        if error.endswith(_OFF_LINK) and not self._subnets:
+            error += " (if that node is behind a router, set native_fallback)"
+        return (error,)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauges of desired and pending routes."""
+        routes = self.reconciler
+        metrics.gauge("routes", "routes to other nodes' pods", routes.count_remote)
+        metrics.gauge("routes_pending", "routes to other nodes' pods not written yet", lambda: routes.pending)

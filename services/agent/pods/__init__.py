@@ -1,0 +1,1 @@
+"""Connects the pods of this node."""

@@ -1,0 +1,145 @@
+"""CNI subsystem: installs the plugin and serves the requests of container runtimes."""
+
+import asyncio
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from services.agent.config import Config
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.netlink.notices import Subject
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.cni.deletions import Deletions
+from services.agent.pods.cni.installation import install, places
+from services.agent.pods.cni.link import has_process, problem_of_link
+from services.agent.pods.cni.plugin import Plugin
+from services.agent.pods.cni.socket import PluginSocket
+from services.agent.pods.cni.unprotected import UnprotectedContainers
+from services.agent.pods.endpoint.store import Pod
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
+from services.agent.pods.workloads.pods import KubernetesPods
+from services.agent.subsystem import Subsystem
+
+POLL_SECONDS: Final = 0.2
+RETRY_SECONDS: Final = 30.0
+
+
+class CniSubsystem(Subsystem):
+    """The CNI plugin's side of the agent."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        endpoints: EndpointSubsystem,
+        deletions: Deletions,
+        pods: KubernetesPods | None,
+    ) -> None:
+        self._config = config
+        self._kernel = kernel
+        self._node = node
+        self._deletions = deletions
+        self._installation_error = ""
+        self._is_installed = not places(config.cni)
+        self._plugin = Plugin(
+            endpoints.endpoints,
+            endpoints.lifecycle,
+            endpoints.removals,
+            deletions,
+            check_link=self._check_link,
+            has_process=self._has_process,
+            pods=pods,
+            names=config.names if config.names.enabled else None,
+        )
+        self._unprotected = UnprotectedContainers(kernel.notices(Subject.LINKS), kernel.readers, kernel.devices.uplinks)
+        self._socket = PluginSocket(Path(config.cni_socket), self._plugin.answer)
+
+    def missing(self) -> str:
+        """Return why a new pod cannot be connected now, or an empty string."""
+        if unready := self._unready():
+            return unready
+        if self._node.registration.draining:
+            return "the node is drained"
+        return "no pod address is free" if self._node.pool.lacking() else ""
+
+    def _unready(self) -> str:
+        """Return why the node is not ready to connect any pod, or an empty string."""
+        registration, tables = self._node.registration, self._node.table_statuses()
+        if not self._node.bus.connected:
+            return "not connected to NATS"
+        if not registration.is_registered:
+            return registration.last_error or "the node is not registered yet"
+        if incomplete := [table.name for table in tables if not table.complete]:
+            return f"still waiting for data from the control plane: {', '.join(incomplete)}"
+        return ""
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that serve requests, replay deletions, install the plugin, and find
+        containers on other networks.
+        """
+        loops: dict[str, Loop] = {
+            "cni socket": self._socket.run,
+            "cni deletions": lambda: self._deletions.run(self._plugin.delete),
+            "cni installation": self._install,
+        }
+        if places(self._config.cni):
+            loops |= {
+                "unprotected containers": self._unprotected.run,
+                "unprotected containers notices": self._unprotected.watch,
+            }
+        return loops
+
+    def unprotected(self) -> tuple[str, ...]:
+        """Return the containers of this machine that have no policy, each with its link."""
+        return self._unprotected.descriptions()
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauge of containers without policy."""
+        metrics.gauge(
+            "unprotected_containers",
+            "containers on non-Cilia networks, where no policy is enforced",
+            lambda: len(self.unprotected()),
+        )
+
+    def close(self) -> None:
+        """Close the netlink socket."""
+        self._unprotected.close()
+
+    def errors(self) -> Iterable[str]:
+        """Yield why the plugin could not be installed.
+
+        On Kubernetes, also yield why pods cannot be connected yet, because pods are scheduled to a
+        node as soon as its agent is ready.
+        """
+        yield self._installation_error
+        if self._config.kubernetes.enabled and not (self._installation_error or any(self._node.errors())):
+            yield self._unready() or ("" if self._is_installed else "the CNI plugin is not installed yet")
+
+    async def _install(self) -> None:
+        """Install the plugin as soon as pods can be connected, and then wait until cancelled."""
+        config = self._config
+        missing = self._unready if config.kubernetes.enabled else self.missing  # a full node is ready
+        while not self._is_installed:
+            if missing():
+                await asyncio.sleep(POLL_SECONDS)
+                continue
+            self._installation_error = await asyncio.to_thread(
+                install,
+                config.cni,
+                Path(config.cni_socket),
+                Path(config.cni_deletions),
+                for_kubernetes=config.kubernetes.enabled,
+            )
+            self._is_installed = not self._installation_error
+            if not self._is_installed:
+                await asyncio.sleep(RETRY_SECONDS)
+        await asyncio.Event().wait()
+
+    async def _check_link(self, pod: Pod) -> str:
+        return await self._kernel.links.run(problem_of_link, pod)
+
+    async def _has_process(self, pod: Pod) -> bool:
+        return await self._kernel.readers.run(has_process, pod)

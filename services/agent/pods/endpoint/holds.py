@@ -1,0 +1,241 @@
+"""Holds back a new or relabelled pod's traffic with the nodes that would misjudge it.
+
+A node that has not received a pod's address treats it like any other pod, or like the address's
+previous owner. A rule that denies the pod would then miss it. That node's agent may be dead, so the
+pod's own node drops the traffic instead, until the other node confirms the pod's identity::
+
+    pod is created -> held for all nodes -> held for the nodes that must confirm -> not held
+
+A relabelled pod skips the first hold, so it loses no traffic with nodes that respond.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
+from cilia.contracts.tables import ONE_SHARD, Node
+from cilia.datapath.errors import MapFull
+from cilia.table.subscriber import TableSubscriber
+from services.agent.base.address import Prefix
+from services.agent.datapath.drift.loop import differences
+from services.agent.datapath.drift.reporter import Drift
+from services.agent.network.node.blocks import blocks_of
+from services.agent.pods.endpoint.confirmations import list_confirming_nodes, request_confirmations
+from services.agent.pods.endpoint.hold_map import HeldBlocks, HoldMap
+from services.agent.pods.endpoint.previous_owners import PreviousOwner, PreviousOwners
+from services.agent.pods.endpoint.store import Endpoints, Pod
+
+log = logging.getLogger(__name__)
+
+ALL_NODES: Final = Prefix(0, 0)
+RETRY_SECONDS: Final = 0.5
+MAX_RETRY_SECONDS: Final = 30.0
+RETRIES_PER_SECOND: Final = 20
+MAX_UNLISTED_NODES: Final = 64
+"""Up to this cluster size, all nodes must confirm if the policy component does not respond."""
+MAX_REMEMBERED: Final = 8192
+"""Number of identities whose revisions are remembered."""
+MAX_NAMED: Final = 3
+
+
+@dataclass(eq=False, slots=True)
+class _Hold:
+    """The nodes that have yet to confirm one pod, at a policy revision."""
+
+    revision: Revision
+    nodes: set[NodeName] = field(default_factory=set)
+
+
+class Holds:
+    """The holds of this node's pods. The supervisor runs ``run``.
+
+    Args:
+        renew_flows: Makes the data plane re-evaluate the flows of an address.
+    """
+
+    def __init__(
+        self,
+        bus: Bus,
+        node: NodeName,
+        *,
+        table: HoldMap,
+        previous: PreviousOwners,
+        endpoints: Endpoints,
+        nodes: TableSubscriber[NodeName, Node],
+        renew_flows: Callable[[int], None],
+    ) -> None:
+        self._bus = bus
+        self._node = node
+        self.table = table
+        self._endpoints = endpoints
+        self._nodes = nodes
+        self._renew_flows = renew_flows
+        self._holds: dict[EndpointId, _Hold] = {}
+        self._inherited = set(table.entries)
+        """Endpoints with entries of the previous agent, whose nodes are not known yet."""
+        self._previous = previous
+        self._revisions: dict[Identity, Revision] = {}
+        """The revision that the policy component last named for each identity."""
+        self._wakeup = Wakeup()
+
+    def __len__(self) -> int:
+        return len(self._holds) + len(self._inherited)
+
+    def nodes_of(self, endpoint: EndpointId) -> tuple[NodeName, ...]:
+        """Return the nodes for which a pod is held."""
+        return tuple(sorted(self._holds[endpoint].nodes)) if endpoint in self._holds else ()
+
+    def is_held_for_all(self, endpoint: EndpointId) -> bool:
+        """Return True if a pod is held for all nodes, alone or with its whole node."""
+        return self.table.holds_node or ALL_NODES in self.table.entries.get(endpoint, ())
+
+    def warnings(self) -> Iterator[str]:
+        """Yield a description of the traffic that is held back, if there is any."""
+        if pods := [pod.full_name for pod in self._endpoints if pod.id in self._holds or pod.id in self._inherited]:
+            nodes = sorted({node for hold in self._holds.values() for node in hold.nodes})
+            yield (
+                f"traffic between {_some(pods)} and the pods on {_some([*nodes]) or 'other nodes'} is dropped "
+                "(peer-not-ready) until the agents there confirm which policy rules apply; check those agents"
+            )
+
+    def begin(self, pod: Pod, revision: Revision) -> None:
+        """Hold a pod that is not connected yet for all nodes, until :meth:`confirm` has run."""
+        self._write(pod.id, {ALL_NODES: revision})
+
+    def resume(self, pod: Pod) -> None:
+        """Hold a pod for all nodes, because the previous agent ended while relabelling it."""
+        self.begin(pod, Revision(1))  # the row's revision is lost, and 0 would skip the checks
+        self._inherited.add(pod.id)
+
+    async def confirm(self, pod: Pod, revision: Revision, previous: Pod | None = None) -> None:
+        """Request the confirmations that a pod needs, and hold it for the nodes that give none.
+
+        The caller must set a timeout.
+
+        Args:
+            revision: Revision of the pod's row.
+            previous: The pod before its identity changed.
+
+        Raises:
+            MapFull: There is no space for the hold.
+        """
+        await self._nodes.wait_complete()
+        owners = self._previous.of(pod.addresses)
+        labels = {each.labels for each in (*owners, previous) if each is not None} - {pod.labels}
+        # A pod that is only renumbered can wait for the policy component without any harm.
+        may_ask_all = previous is None or previous.labels != pod.labels
+        hold = await self._find_hold(pod, revision, sorted(labels), may_ask_all=may_ask_all)
+        hold.nodes.update(self._nodes_in_map(pod.id), *(each.unconfirmed for each in owners))
+        hold.nodes.discard(self._node)
+        if hold.nodes:
+            hold.nodes -= await request_confirmations(self._bus, pod, hold.revision, hold.nodes)
+        self._store(pod.id, hold)
+        self._previous.remove(pod.addresses)
+
+    def forget(self, pod: Pod) -> None:
+        """Remove the hold of a disconnected pod, and remember that the pod had its addresses."""
+        self._previous.add(pod.addresses, PreviousOwner(pod.labels, tuple(self._nodes_in_map(pod.id))))
+        self._store(pod.id, _Hold(Revision(0)))
+
+    async def run(self) -> None:
+        """Request the missing confirmations again and again, until cancelled."""
+        await self._nodes.wait_complete()
+        while True:
+            while not len(self):
+                await self._wakeup.wait()
+            await asyncio.gather(*map(self._retry, sorted({*self._holds, *self._inherited})))
+            requests = sum(len(hold.nodes) for hold in self._holds.values())
+            await asyncio.sleep(min(max(RETRY_SECONDS, requests / RETRIES_PER_SECOND), MAX_RETRY_SECONDS))
+
+    async def look(self) -> list[Drift]:
+        """Check and repair the map once, and return the differences."""
+        written, self.table.entries = self.table.entries, self.table.read()
+        wrong = differences(self.table.entries, {endpoint: each for endpoint, each in written.items() if each})
+        for endpoint, (_, blocks) in wrong.items():
+            self._write(endpoint, blocks or {})
+        texts = [f"the entries of endpoint {endpoint} were changed" for endpoint in wrong]
+        if self.table.read_node() != self.table.holds_node:
+            self.table.hold_node(is_held=self.table.holds_node)
+            for address in (address for pod in self._endpoints for address in pod.numbers):
+                self._renew_flows(address)
+            texts.append("the entry for all endpoints was changed")
+        return [Drift("holds", tuple(texts))]
+
+    def close(self) -> None:
+        """Close the map. Its entries remain."""
+        self.table.close()
+
+    @property
+    def _rows(self) -> Mapping[NodeName, Node]:
+        return self._nodes.rows(ONE_SHARD)
+
+    async def _find_hold(
+        self, pod: Pod, revision: Revision, labels: list[tuple[str, ...]], *, may_ask_all: bool
+    ) -> _Hold:
+        while (listed := await list_confirming_nodes(self._bus, pod, revision, labels)) is None:
+            if may_ask_all and len(self._rows) <= MAX_UNLISTED_NODES:
+                return _Hold(self._revisions.get(pod.identity, revision), set(self._rows))
+            await asyncio.sleep(RETRY_SECONDS)
+        if len(self._revisions) >= MAX_REMEMBERED:
+            self._revisions.clear()
+        self._revisions[pod.identity] = listed.revision
+        return _Hold(listed.revision, set(listed.confirming))
+
+    def _nodes_in_map(self, endpoint: EndpointId) -> set[NodeName]:
+        """Return the nodes whose blocks are among an endpoint's entries."""
+        if endpoint not in self._inherited:
+            return set(self.nodes_of(endpoint))
+        blocks = self.table.entries.get(endpoint, {}).keys()
+        if ALL_NODES in blocks:  # the pod's previous labels may be lost, so any node may still allow those
+            return self._rows.keys() - {self._node}
+        return {name for name, row in self._rows.items() if not blocks.isdisjoint(blocks_of(row))}
+
+    async def _retry(self, endpoint: EndpointId) -> None:
+        pod, hold = self._endpoints.get(endpoint), self._holds.get(endpoint)
+        try:
+            if pod is None:
+                self._store(endpoint, _Hold(Revision(0)))
+            elif hold is not None:
+                hold.nodes -= await request_confirmations(self._bus, pod, hold.revision, hold.nodes)
+                if self._holds.get(endpoint) is hold:  # the pod may have been relabelled or deleted
+                    self._store(endpoint, hold)
+            elif endpoint in self._inherited and pod.identity:
+                await self._adopt(pod)
+        except MapFull as error:
+            log.error("failed to hold back the traffic of endpoint %d, will retry: %s", endpoint, error)
+
+    async def _adopt(self, pod: Pod) -> None:
+        """Take over a hold that the previous agent left in the map."""
+        blocks = self.table.entries[pod.id]
+        hold = _Hold(max(blocks.values()), self._nodes_in_map(pod.id))
+        if ALL_NODES in blocks:
+            hold.revision = (await self._find_hold(pod, hold.revision, [], may_ask_all=True)).revision
+            hold.nodes -= await request_confirmations(self._bus, pod, hold.revision, hold.nodes)
+        if pod.id in self._inherited:
+            self._store(pod.id, hold)
+            self._previous.remove(pod.addresses)
+
+    def _store(self, endpoint: EndpointId, hold: _Hold) -> None:
+        """Write a hold to the map, without the nodes that have left the cluster."""
+        hold.nodes = {node for node in hold.nodes if node != self._node and node in self._rows}
+        self._write(endpoint, {block: hold.revision for node in hold.nodes for block in blocks_of(self._rows[node])})
+        self._inherited.discard(endpoint)
+        self._holds.pop(endpoint, None)
+        if hold.nodes:
+            self._holds[endpoint] = hold
+            self._wakeup.set()
+
+    def _write(self, endpoint: EndpointId, blocks: HeldBlocks) -> None:
+        if self.table.replace(endpoint, blocks) and (pod := self._endpoints.get(endpoint)):
+            for address in pod.numbers:
+                self._renew_flows(address)
+
+
+def _some(names: list[str]) -> str:
+    more = f" (and {len(names) - MAX_NAMED} more)" if len(names) > MAX_NAMED else ""
+    return ", ".join(names[:MAX_NAMED]) + more

@@ -1,0 +1,35 @@
+"""Detects deleted pod veth devices, from kernel notifications and by a periodic check."""
+
+from cilia.concurrency.notify import Wakeup
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.netlink.notices import Notices
+from services.agent.pods.endpoint.drift import LinkDrift
+
+
+class LinkWatch:
+    """Triggers the check of pod links. The supervisor runs ``run``.
+
+    Args:
+        notices: Netlink notifications about deleted devices. :meth:`close` closes them.
+    """
+
+    def __init__(self, drift: LinkDrift, notices: Notices) -> None:
+        self._drift = drift
+        self._notices = notices
+        self._gone = Wakeup()
+
+    def close(self) -> None:
+        """Close the netlink socket."""
+        self._notices.close()
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift check of pod links."""
+        return {"links of endpoints": self._drift.look}
+
+    async def pause(self, seconds: float) -> None:
+        """Wait for ``seconds``, or until a device is deleted."""
+        await self._gone.wait(seconds)
+
+    async def run(self) -> None:
+        """Receive notifications about deleted devices until cancelled."""
+        await self._notices.watch(self._gone.set)

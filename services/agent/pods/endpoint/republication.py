@@ -1,0 +1,215 @@
+"""Keeps the control plane's list of this node's endpoints in sync with the node's actual pods.
+
+It repairs three kinds of difference:
+
+- A pod is not listed, because the node was removed from the cluster. The pod is published again.
+- A pod's address block now belongs to another node. The pod's endpoint is deleted.
+- A listed endpoint has no pod, because the node lost its state files. The entry is removed.
+
+The comparison runs each time the node registers. It also runs when the list changes, because a
+request that timed out can still be executed later. A difference must persist for a while, so that
+requests in flight can finish first.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.ids import EndpointId, NodeName, Revision
+from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
+from cilia.table.subscriber import TableSubscriber
+from services.agent.pods.endpoint.parts import Parts
+from services.agent.pods.endpoint.publication import row_of
+from services.agent.pods.endpoint.store import Pod
+
+log = logging.getLogger(__name__)
+
+AT_ONCE: Final = 32
+"""Maximum number of rows that are published concurrently."""
+RETRY_SECONDS: Final = 1.0
+MAX_RETRY_SECONDS: Final = 5.0
+SETTLE_SECONDS: Final = 1.0
+"""How long a difference must persist before it is repaired. A response may be in flight."""
+ROWS_PER_SECOND: Final = 40
+"""Rate of comparisons while nothing differs. In a busy cluster the sequence always advances."""
+OWNER_RETRY_SECONDS: Final = 300.0
+"""Retry interval for rows that lack only ``owner``, which an older identity component discards."""
+
+Difference = tuple[EndpointId, Endpoint | None, Pod | None]
+"""An endpoint ID whose published row and local pod do not match."""
+
+
+class Rows(Protocol):
+    """The published rows of this node's pods."""
+
+    async def at_least(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
+        """Wait until the table has reached ``revision``, and return the rows."""
+        ...
+
+    async def next(self, revision: Revision) -> Revision:
+        """Wait until the table is newer than ``revision``, and return its revision."""
+        ...
+
+
+class OwnRows:
+    """Rows of one node, from the agent's mirror of its shard of the table of endpoints."""
+
+    def __init__(self, table: TableSubscriber[EndpointKey, Endpoint], node: NodeName) -> None:
+        self._table = table
+        self._shard = ENDPOINTS.shard(EndpointKey(node, EndpointId(0)))
+
+    async def at_least(self, revision: Revision) -> Mapping[EndpointId, Endpoint]:
+        """Wait until the table has reached ``revision``, and return the rows."""
+        await self._table.wait_sequence(self._shard, revision)
+        return {key.id: row for key, row in self._table.rows(self._shard).items()}
+
+    async def next(self, revision: Revision) -> Revision:
+        """Wait until the table is newer than ``revision``, and return its revision."""
+        await self._table.wait_sequence(self._shard, revision + 1)
+        return Revision(self._table.sequence(self._shard))
+
+
+class Lifecycle(Protocol):
+    """The operations that this module needs from services.agent.pods.endpoint.lifecycle."""
+
+    async def republish(self, endpoint: EndpointId) -> bool: ...
+
+    async def drop_lost(self, endpoint: EndpointId) -> None: ...
+
+
+class Republication:
+    """Keeps the node's rows in sync with its pods. The supervisor runs ``run`` and ``watch``."""
+
+    def __init__(
+        self, parts: Parts, lifecycle: Lifecycle, rows: Rows, node: NodeName, *, with_names: bool = False
+    ) -> None:
+        self._parts = parts
+        self._lifecycle = lifecycle
+        self._rows = rows
+        self._row_of = partial(row_of, node, with_names=with_names)
+        self._registered_at: Revision | None = None
+        self._unchecked: set[EndpointId] = set()
+        self._unpublished: set[EndpointId] = set()
+        self._wake = Wakeup()
+        self._backoff = Backoff(RETRY_SECONDS, MAX_RETRY_SECONDS)
+
+    @property
+    def pending(self) -> int:
+        """Pods whose rows have to be compared or written."""
+        pods = (self._parts.endpoints.get(endpoint) for endpoint in self._unpublished | self._unchecked)
+        return sum(pod is not None and not pod.disconnecting for pod in pods)
+
+    @property
+    def is_done(self) -> bool:
+        """Whether no comparison is due, and the rows of all connected pods are written.
+
+        A pod without an identity does not count, because it gets none during a recovery.
+        """
+        return self._registered_at is None and not any(map(self._is_connected, self._unpublished | self._unchecked))
+
+    def _is_connected(self, endpoint: EndpointId) -> bool:
+        pod = self._parts.endpoints.get(endpoint)
+        return pod is not None and bool(pod.identity) and not pod.disconnecting
+
+    def compare(self, revision: Revision) -> None:
+        """Schedule a comparison of the current pods with the rows at a registration's revision."""
+        self._unchecked = {pod.id for pod in self._parts.endpoints if not pod.disconnecting}
+        self._registered_at = revision
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Compare and publish, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            await self._run(group)
+
+    async def _republish(self, group: asyncio.TaskGroup, endpoint: EndpointId) -> bool:
+        """Publish a pod's row. If its identity changes, do not wait for that identity's policy.
+
+        During a recovery, no policy arrives before all rows are published.
+        """
+        before, task = self._parts.endpoints.get(endpoint), group.create_task(self._lifecycle.republish(endpoint))
+        while not (await asyncio.wait([task], timeout=RETRY_SECONDS))[0]:
+            if before and (now := self._parts.endpoints.get(endpoint)) and now.identity != before.identity:
+                return True
+        return task.result()
+
+    async def _run(self, group: asyncio.TaskGroup) -> None:
+        while True:
+            await self._wake.wait()
+            if self._registered_at is not None:
+                await self._compare(self._registered_at)
+            some = sorted(self._unpublished, key=self._is_connected, reverse=True)[:AT_ONCE]
+            done = await asyncio.gather(*(self._republish(group, endpoint) for endpoint in some))
+            self._unpublished.difference_update(endpoint for endpoint, ok in zip(some, done, strict=True) if ok)
+            if all(done):
+                self._backoff.reset()
+            else:
+                await self._backoff.pause()
+            if self._unpublished:
+                self._wake.set()
+
+    async def watch(self) -> None:
+        """Compare whenever the rows may have changed, until cancelled."""
+        revision, suspects = Revision(0), frozenset[Difference]()
+        clock, ownerless, owners_due = asyncio.get_running_loop().time, frozenset[Difference](), 0.0
+        while True:
+            if not suspects:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(owners_due if ownerless else None):
+                        revision = await self._rows.next(revision)
+            rows = await self._rows.at_least(revision)
+            found = frozenset(self._differences(rows))
+            ownerless = frozenset(filter(self._lacks_only_owner, found))
+            if clock() < owners_due:
+                found -= ownerless
+            elif ownerless & suspects:
+                owners_due = clock() + OWNER_RETRY_SECONDS
+            for endpoint, _, pod in found & suspects:
+                if pod is None:
+                    self._withdraw(endpoint)
+                else:
+                    self._unpublished.add(endpoint)
+                    self._wake.set()
+            suspects = found - suspects
+            await asyncio.sleep(SETTLE_SECONDS if found else max(SETTLE_SECONDS, len(rows) / ROWS_PER_SECOND))
+
+    def _lacks_only_owner(self, difference: Difference) -> bool:
+        _, row, pod = difference
+        return pod is not None and row == replace(self._row_of(pod), owner="")
+
+    def _differences(self, rows: Mapping[EndpointId, Endpoint]) -> Iterator[Difference]:
+        for pod in self._parts.endpoints:
+            row = rows.get(pod.id)
+            if pod.identity and not pod.disconnecting and row != self._row_of(pod):
+                yield pod.id, row, pod
+        for endpoint, row in rows.items():
+            if self._parts.endpoints.get(endpoint) is None and not self._parts.endpoints.is_reserved(endpoint):
+                yield endpoint, row, None
+
+    async def _compare(self, revision: Revision) -> None:
+        for endpoint in list(self._unchecked):
+            await self._lifecycle.drop_lost(endpoint)
+        rows = await self._rows.at_least(revision)
+        if self._registered_at != revision:  # the node re-registered, so the rows may be stale
+            self._wake.set()
+            return
+        self._registered_at = None
+        for pod in self._parts.endpoints:
+            if pod.id in self._unchecked and not pod.disconnecting and self._row_of(pod) != rows.get(pod.id):
+                self._unpublished.add(pod.id)
+        self._unchecked.clear()
+        for endpoint in rows:
+            if self._parts.endpoints.get(endpoint) is None:
+                self._withdraw(endpoint)
+
+    def _withdraw(self, endpoint: EndpointId) -> None:
+        log.warning("removing stale endpoint %s from the control plane: it has no pod on this node", endpoint)
+        self._parts.endpoints.reserve(endpoint)
+        self._parts.publisher.withdraw(endpoint, lambda: self._parts.endpoints.free(endpoint))

@@ -1,0 +1,217 @@
+"""Endpoint subsystem: connects local pods, saves their state to disk, and publishes them to the
+cluster.
+"""
+
+import random
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Self
+
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.diagnostics.metrics import Metrics, Series
+from cilia.netlink.requests import RTM_DELLINK
+from cilia.process.lifecycle import Loop
+from services.agent.base.address import number
+from services.agent.config import Config
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.kernel import Kernel
+from services.agent.datapath.netlink.notices import Subject
+from services.agent.network.ipcache.subsystem import IpcacheSubsystem
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.drift import EndpointDrift, LinkDrift
+from services.agent.pods.endpoint.hold_map import HoldMap
+from services.agent.pods.endpoint.holds import Holds
+from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
+from services.agent.pods.endpoint.link_watch import LinkWatch
+from services.agent.pods.endpoint.maps import EndpointMap
+from services.agent.pods.endpoint.parts import Parts, WorkerLinks
+from services.agent.pods.endpoint.previous_owners import OWNERS_FILE, PreviousOwners
+from services.agent.pods.endpoint.publication import Publication
+from services.agent.pods.endpoint.records import PodRecords
+from services.agent.pods.endpoint.removals import Removals
+from services.agent.pods.endpoint.republication import OwnRows, Republication
+from services.agent.pods.endpoint.restore import restore
+from services.agent.pods.endpoint.store import LAST_ID, Endpoints
+from services.agent.pods.endpoint.veth import PodLinks
+from services.agent.security.policy.reconciler import PolicyReconciler
+from services.agent.subsystem import Subsystem
+
+
+class PodStore:
+    """The node's pods, on disk and in memory. Opened before the subsystems that use them."""
+
+    def __init__(self, config: Config) -> None:
+        self.records = PodRecords(Path(config.state_directory) / "endpoints")
+        # Start at a random ID, because conntrack and NAT entries of pods that a previous agent
+        # removed may still count against the quotas of their IDs.
+        self.endpoints = Endpoints(self.records.load(), last_id=random.randint(1, LAST_ID))
+
+    def gateways(self) -> set[int]:
+        """Return the pods' gateway addresses as 128-bit integers."""
+        return {number(gateway) for pod in self.endpoints for _, gateway in pod.gateways}
+
+    def count(self, identity: Identity) -> int:
+        """Return how many pods have an identity."""
+        return len(self.endpoints.with_identity(identity))
+
+
+class EndpointSubsystem(Subsystem):
+    """The node's endpoints."""
+
+    def __init__(
+        self,
+        store: PodStore,
+        policy: PolicyReconciler,
+        lifecycle: EndpointLifecycle,
+        links: PodLinks,
+        rows: Publication,
+        table: EndpointMap,
+        drift: EndpointDrift,
+        republication: Republication,
+        link_watch: LinkWatch,
+        holds: Holds,
+    ) -> None:
+        self.endpoints = store.endpoints
+        self._records = store.records
+        self.table = table
+        self._drift = drift
+        self._policy = policy
+        self.links = links
+        self._rows = rows
+        self.lifecycle = lifecycle
+        self.removals = Removals(lifecycle.finish)
+        self._republication = republication
+        self.link_watch = link_watch
+        self.holds = holds
+
+    @classmethod
+    async def open(
+        cls,
+        config: Config,
+        kernel: Kernel,
+        store: PodStore,
+        node: NodeSubsystem,
+        policy: PolicyReconciler,
+        ipcache: IpcacheSubsystem,
+        purge_flows: Callable[[int], None],
+    ) -> Self:
+        """Open the subsystem, and restore the recorded endpoints.
+
+        Args:
+            purge_flows: Deletes the conntrack entries of an address.
+        """
+        with ExitStack() as opened:
+            links = await kernel.links.run(PodLinks, kernel.blocks)
+            opened.callback(links.close)
+            table = EndpointMap(kernel.objects, ipcache.revisions)
+            opened.callback(table.close)
+            rows = Publication(node.bus, config.node, with_names=config.names.enabled)
+            holds = Holds(
+                node.bus,
+                config.node,
+                table=HoldMap(kernel.objects),
+                previous=PreviousOwners(Path(config.state_directory) / OWNERS_FILE),
+                endpoints=store.endpoints,
+                nodes=node.tables.nodes,
+                renew_flows=table.renew,
+            )
+            opened.callback(holds.close)
+            parts = Parts(
+                endpoints=store.endpoints,
+                records=store.records,
+                pool=node.pool,
+                links=WorkerLinks(links, kernel.links),
+                table=table,
+                ipcache=ipcache.reconciler,
+                policy=policy,
+                publisher=rows,
+                holds=holds,
+                registrar=node.registration,
+                renew_flows=table.renew,
+                purge_flows=purge_flows,
+                mtu_bytes=lambda: kernel.devices.mtu_bytes,
+            )
+            drift = EndpointDrift(table, kernel.readers.run)
+            lifecycle = EndpointLifecycle(parts)
+            own_rows = OwnRows(node.tables.endpoints, config.node)
+            republication = Republication(parts, lifecycle, own_rows, config.node, with_names=config.names.enabled)
+            links_gone = kernel.notices(Subject.LINKS, RTM_DELLINK)
+            link_watch = LinkWatch(LinkDrift(store.endpoints, lifecycle.recover, kernel.readers.run), links_gone)
+            opened.callback(link_watch.close)
+            subsystem = cls(store, policy, lifecycle, links, rows, table, drift, republication, link_watch, holds)
+            node.gateways.write(gateways := store.gateways())
+            ipcache.reconciler.set_hosts(gateways)
+            await restore(parts, lifecycle)
+            opened.pop_all()
+        return subsystem
+
+    def compare(self, revision: Revision) -> None:
+        """Schedule a comparison of the published rows with the pods, after a registration."""
+        self._republication.compare(revision)
+
+    def unaware(self, identity: Identity) -> tuple[NodeName, ...] | None:
+        """Return the nodes that did not apply an identity in time; None if all did."""
+        return self._rows.unaware.get(identity)
+
+    def is_published(self) -> bool:
+        """Return True if the rows have been made to match the pods since the last registration."""
+        return self._republication.is_done and not self._rows.pending
+
+    def ready(self) -> int:
+        """Return the number of endpoints whose policy is enforced."""
+        return sum(not pod.disconnecting and self._policy.in_force(pod.identity) for pod in self.endpoints)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that maintain rows, links and records."""
+        return {
+            "withdrawals": self._rows.run,
+            "removals": self.removals.run,
+            "publications": self._republication.run,
+            "own rows": self._republication.watch,
+            "link notices": self.link_watch.run,
+            "holds": self.holds.run,
+            "records": self._records.run,
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift checks of cilia_endpoints and cilia_holds."""
+        return {"endpoints": self._drift.look, "holds": self.holds.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return how many rows and records there are, and how many are still to be written."""
+        pending = self._republication.pending + self._rows.pending + self.removals.pending
+        records = self._records
+        yield LoopStatus(LoopName.ROWS, len(self.endpoints), pending, 0)
+        yield LoopStatus(
+            LoopName.RECORDS, len(self.endpoints), records.pending, records.counters.damaged, records.last_error
+        )
+
+    def errors(self) -> Iterable[str]:
+        """Return why new pods are rejected."""
+        return (self._records.last_error,)
+
+    def warnings(self) -> Iterable[str]:
+        """Return which pods wait for other nodes."""
+        return self.holds.warnings()
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the metrics of endpoints and corrupt records."""
+        metrics.count("records", self._records.counters)
+        text = "local endpoints whose traffic with some nodes waits until those nodes confirm their identity"
+        metrics.gauge("endpoints_held", text, lambda: len(self.holds))
+        metrics.gauges("cilium_endpoint", "local endpoints", lambda: [({}, len(self.endpoints))])
+        metrics.gauges("cilium_endpoint_state", "local endpoints by state", self._states)
+
+    def _states(self) -> Series:
+        counts = {"ready": self.ready(), "disconnecting": sum(pod.disconnecting for pod in self.endpoints)}
+        counts["waiting-to-regenerate"] = len(self.endpoints) - sum(counts.values())
+        return (({"endpoint_state": state}, count) for state, count in counts.items())
+
+    def close(self) -> None:
+        """Close the map and the netlink sockets. The pods' links remain."""
+        self.link_watch.close()
+        self.holds.close()
+        self.table.close()
+        self.links.close()

@@ -1,0 +1,79 @@
+"""Finds the pods on this node that are backends of local redirect policies. This works with or
+without Kubernetes.
+"""
+
+from collections.abc import Callable, Iterator
+
+from cilia.abi.codec import U32
+from cilia.abi.enums import BackendFlag
+from cilia.abi.structs import Backend as BackendEntry
+from cilia.contracts.announcements import selects
+from cilia.contracts.ids import EndpointId
+from cilia.contracts.labels import split_workload
+from cilia.contracts.redirects import Redirect
+from cilia.contracts.services import Backend, BackendState, Service
+from services.agent.base.address import parse_packed
+from services.agent.lb.balancer.directory import LocalRedirect, ServiceView
+from services.agent.lb.balancer.entries import BACKENDS, NO_ENTRIES, pairs_of
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.pods.endpoint.store import Endpoints, Pod
+
+
+class Redirects:
+    """Adds the local backends to the directory's views, and refreshes them when pods change.
+
+    Attributes:
+        is_ready: Returns whether a Kubernetes pod is ready and not terminating. If that is not
+            known yet (None), the pod keeps the state that the previous agent gave it.
+    """
+
+    def __init__(self, node: str, balancer: BalancerSubsystem, endpoints: Endpoints) -> None:
+        self.is_ready: Callable[[Pod], bool | None] = lambda _: True
+        self._node, self._directory, self._maps = node, balancer.directory, balancer.maps
+        self._wake = balancer.reconciler.wake
+        self._pods: dict[EndpointId, Pod] = {}
+        self._redirected: set[str] = set()
+        self._directory.find_redirects = self._find
+        self._directory.listeners.append(self._note_service)
+        endpoints.listeners.append(self._note_pod)
+        for pod in endpoints:
+            self._note_pod(None, pod)
+
+    def refresh(self, namespace: str = "") -> None:
+        """Reprogram the Services whose local backends changed, in one namespace or in all."""
+        for name in self._redirected:
+            view = self._directory.views[name]
+            if namespace in ("", name.partition("/")[0]) and self._find(view.service) != view.redirects:
+                self._directory.changed[name] = None
+                self._wake()
+
+    def _note_service(self, name: str, _before: ServiceView | None, after: ServiceView | None) -> None:
+        (self._redirected.add if after and after.service.redirects else self._redirected.discard)(name)
+
+    def _note_pod(self, before: Pod | None, pod: Pod) -> None:
+        if pod.identity and not pod.disconnecting:
+            self._pods[pod.id] = pod
+        else:
+            self._pods.pop(pod.id, None)
+        for namespace in {pod.namespace, (before or pod).namespace}:
+            self.refresh(namespace)
+
+    def _find(self, service: Service) -> tuple[LocalRedirect, ...]:
+        return tuple(LocalRedirect(each, dict(self._backends(service, each))) for each in service.redirects)
+
+    def _backends(self, service: Service, policy: Redirect) -> Iterator[tuple[str, Backend]]:
+        for pod in self._pods.values():
+            if pod.namespace == policy.namespace and selects(policy.selector, split_workload(pod.labels)[0]):
+                is_ready = self.is_ready(pod) if pod.uid else True
+                if is_ready is None:
+                    is_ready = self._was_ready(service, pod)
+                state = BackendState.ACTIVE if is_ready else BackendState.UNREADY
+                backend = Backend(service.generation, state, node=self._node, pod=pod.name)
+                yield from ((address, backend) for address in pod.addresses if address)
+
+    def _was_ready(self, service: Service, pod: Pod) -> bool:
+        addresses = {parse_packed(address) for address in pod.addresses if address}
+        return any(
+            U32.unpack(flags) & BackendFlag.IN_REDIRECT_SET and BackendEntry.unpack(key).address in addresses
+            for key, flags in pairs_of(self._maps.held.get(service.id, NO_ENTRIES), BACKENDS).items()
+        )

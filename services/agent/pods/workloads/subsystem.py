@@ -1,0 +1,97 @@
+"""Kubernetes subsystem: applies the data of this node's Pod and Node objects.
+
+Cilia's kubernetes component watches the API server, and publishes the data on NATS in the tables
+``workloads`` (Pods) and ``machines`` (Nodes). Once the agent has its Node's data, it can be ready
+while that component is down.
+"""
+
+import asyncio
+from collections.abc import Iterable
+
+from cilia.contracts.agent import LoopStatus
+from cilia.contracts.identities import Reserved
+from cilia.contracts.tables import RESOLVED
+from cilia.contracts.workloads import MACHINES, WORKLOADS
+from cilia.process.lifecycle import Loop
+from cilia.table.subscriber import TableSubscriber
+from services.agent.config import Config
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.network.host.subsystem import HostSubsystem
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
+from services.agent.pods.workloads.host_ports import HostPorts
+from services.agent.pods.workloads.machine import OwnMachine
+from services.agent.pods.workloads.pods import KubernetesPods
+from services.agent.pods.workloads.reconciler import LabelReconciler
+from services.agent.pods.workloads.redirects import Redirects
+from services.agent.subsystem import Subsystem
+
+
+class WorkloadSubsystem(Subsystem):
+    """Keeps the node and its endpoints in sync with Kubernetes."""
+
+    def __init__(
+        self,
+        config: Config,
+        node: NodeSubsystem,
+        endpoints: EndpointSubsystem,
+        host: HostSubsystem,
+        balancer: BalancerSubsystem,
+        redirects: Redirects,
+    ) -> None:
+        self._node = config.node
+        self._endpoints = endpoints.endpoints
+        self._workloads = TableSubscriber(node.bus, WORKLOADS, [config.node])
+        self._machines = TableSubscriber(node.bus, MACHINES, [config.node])
+        self._policy = TableSubscriber(node.bus, RESOLVED, [str(Reserved.INIT.value)])
+        self.pods = KubernetesPods(self._workloads, config.node, config.kubernetes.wait_seconds)
+        self._labels = LabelReconciler(endpoints.endpoints, endpoints.lifecycle, self.pods.row_of)
+        self._machine = OwnMachine(config, node.registration, balancer.set_zone)
+        self._redirects = redirects
+        self._redirects.is_ready = self.pods.is_ready
+        ports = HostPorts(config.node, endpoints.endpoints, balancer.serve_own)
+        host.tell(lambda: ports.set_addresses(host.addresses.own))
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables and of the labels."""
+        return {
+            "table workloads": self._workloads.run,
+            "table machines": self._machines.run,
+            "feed workloads": self._watch_workloads,
+            "feed machines": self._watch_machines,
+            "pod labels": self._labels.run,
+            "policy probe": self._probe_policy,
+        }
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Yield the status of label updates.
+
+        A failed update does not degrade the agent, because any pod's owner could cause one.
+        """
+        yield self._labels.status()
+
+    def errors(self) -> Iterable[str]:
+        """Yield why the Node's data cannot be applied, or why a new pod would get no policy."""
+        yield self._machine.last_error
+        yield "" if self._policy.complete else "no data received from the policy component"
+
+    async def _probe_policy(self) -> None:
+        """Request one identity's policy once, to check that the policy component responds.
+
+        A node without pods would otherwise request none.
+        """
+        async with asyncio.TaskGroup() as group:
+            asking = group.create_task(self._policy.run())
+            await self._policy.wait_complete()
+            asking.cancel()
+        await asyncio.Event().wait()
+
+    async def _watch_workloads(self) -> None:
+        async for _ in self._workloads.changes():
+            self._labels.look_at(self._endpoints)
+            self._redirects.refresh()
+
+    async def _watch_machines(self) -> None:
+        async for _ in self._machines.changes():
+            if (machine := self._machines.rows(self._node).get(self._node)) is not None:
+                await self._machine.follow(machine)

@@ -1,0 +1,1 @@
+"""Enforces network policy, and encrypts traffic."""

@@ -1,0 +1,105 @@
+"""Lists the pods' DNS caches for ``cilia fqdn list``, one page per request.
+
+The caches are BPF maps that are divided into buckets (sets), and a record never changes its bucket.
+Each page ends between two buckets, so the listing neither repeats nor misses a record that stays in
+the cache.
+"""
+
+import time
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from cilia.concurrency.pace import Pace
+from cilia.contracts.fqdn import FqdnEviction, FqdnPage, FqdnRecord, ListFqdns
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.datapath.dns_cache import DnsCaches, LearntAddress
+from cilia.datapath.objects import LoadedObject
+from cilia.dns.patterns import EVERY_NAME, matches, normalize_pattern
+from cilia.errors import Refused
+from cilia.rpc.calls import Calls
+from services.agent.base.address import packed, parse_packed, text, unpacked
+from services.agent.pods.endpoint.store import Endpoints, Pod
+from services.agent.subsystem import Subsystem
+
+PAGE_RECORDS: Final = 1000
+"""A page of the longest names still fits into one bus message."""
+PAGE_SETS: Final = 2048
+
+
+class FqdnSubsystem(Subsystem):
+    """Serves ``fqdn-list``. It does no work between requests."""
+
+    def __init__(self, node: str, objects: LoadedObject, endpoints: Endpoints) -> None:
+        self._node = node
+        self._caches = DnsCaches(objects)
+        self._endpoints = endpoints
+
+    def calls(self) -> Calls:
+        """Return the call that lists records."""
+        return {"fqdn-list": (ListFqdns, self.read_page)}
+
+    def close(self) -> None:
+        """Close the maps."""
+        self._caches.close()
+
+    async def read_page(self, request: ListFqdns) -> FqdnPage:
+        """Return one page of the records that pass the request's filters."""
+        pattern, pace = normalize_pattern(request.pattern or EVERY_NAME), Pace()
+        now_ns = time.monotonic_ns()
+        boot_ns = time.time_ns() - now_ns
+        found: list[FqdnRecord] = []
+        for sets_read, (pod, position, records) in enumerate(self._sets(request)):
+            if len(found) >= PAGE_RECORDS or sets_read >= PAGE_SETS:
+                return FqdnPage(tuple(found), (pod.id, position))
+            found += (
+                self._describe(pod, each, boot_ns, is_expired=each.expires_ns <= now_ns)
+                for each in records
+                if (request.expired or each.expires_ns > now_ns)
+                and each.name.startswith(request.prefix)
+                and matches(pattern, each.name)
+            )
+            await pace.keep()
+        evictions = (
+            FqdnEviction(pod.full_name, each.setting, boot_ns + each.time_ns)
+            for pod in self._pods(request)
+            for each in self._caches.evictions(pod.ifindex)
+        )
+        return FqdnPage(tuple(found), evictions=tuple(evictions))
+
+    def _pods(self, request: ListFqdns) -> Iterator[Pod]:
+        for pod in self._endpoints:
+            if request.endpoint in (0, pod.id) and request.namespace in ("", pod.namespace):
+                yield pod
+
+    def _sets(self, request: ListFqdns) -> Iterator[tuple[Pod, int, Iterable[LearntAddress]]]:
+        try:
+            address = parse_packed(request.address) if request.address else b""
+        except (OSError, ValueError):
+            reason = f"address {request.address!r} is not an IP address"
+            raise Refused(Problem(ProblemCode.INVALID, reason, "address", request.address)) from None
+        first_pod, first_set = request.start
+        for pod in self._pods(request):
+            if pod.id < first_pod:
+                continue
+            if address:
+                yield pod, 0, self._caches.names_of(pod.ifindex, address)
+            else:
+                for position, records in self._caches.sets(pod.ifindex, first_set if pod.id == first_pod else 0):
+                    yield pod, position, records
+
+    def _describe(self, pod: Pod, record: LearntAddress, boot_ns: int, *, is_expired: bool) -> FqdnRecord:
+        return FqdnRecord(
+            node=self._node,
+            pod=pod.full_name,
+            name=record.name or ".",
+            address=text(unpacked(record.address)),
+            ttl_seconds=record.ttl_seconds,
+            learnt_ns=boot_ns + record.learnt_ns,
+            expires_ns=boot_ns + record.expires_ns,
+            is_expired=is_expired,
+            counts_for_policy=not is_expired and (record.is_trusted or self._is_adopted(pod, record)),
+            is_in_use=record.is_in_use,
+        )
+
+    def _is_adopted(self, pod: Pod, record: LearntAddress) -> bool:
+        return any(self._caches.is_adopted(packed(address), record) for address in pod.numbers[:1])

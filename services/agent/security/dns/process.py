@@ -1,0 +1,153 @@
+"""Manages ``cilia-dns``: sets the TCP ports to proxy, starts the process if so configured, and
+reports its status.
+
+The settings are passed in a file (:mod:`cilia.dns.files`), so ``cilia-dns`` can run and restart
+while the agent is down.
+"""
+
+import os
+import subprocess
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cilia.abi import maps
+from cilia.abi.structs import DnsProxy
+from cilia.concurrency.notify import Wakeup
+from cilia.datapath.errors import DatapathError
+from cilia.datapath.maps import Map
+from cilia.dns.files import NAMES_FILE, PROXY_FILE, STATUS_SOCKET, ProxySettings, dns_directory
+from cilia.dns.message import Rcode
+from cilia.files.disk import replace_file
+from cilia.process.lifecycle import Loop
+from services.agent.base.helper_process import read_socket, start_detached
+from services.agent.config import Config
+from services.agent.subsystem import Subsystem
+
+CHECK_SECONDS: Final = 1.0
+STATUS_SECONDS: Final = 3.0
+GRACE_SECONDS: Final = 5.0
+"""Time that the process has to start or recover before the status warns."""
+LINGER_SECONDS: Final = 30.0
+"""Time for which a port stays open after its last rule, because short-lived pods come back."""
+_EFFECTS: Final = {PROXY_FILE: "DNS over TCP under DNS rules", NAMES_FILE: "service names"}
+
+
+class DnsProcessSubsystem(Subsystem):
+    """The agent's side of ``cilia-dns``.
+
+    Args:
+        ports: Returns the TCP ports of the enforced DNS rules.
+        mtu_bytes: Returns the pods' MTU.
+    """
+
+    def __init__(self, config: Config, ports: Callable[[], frozenset[int]], mtu_bytes: Callable[[], int]) -> None:
+        self._config = config
+        self._read_ports = ports
+        self._ports = ports()
+        self._mtu_bytes = mtu_bytes
+        self._directory = dns_directory(config.state_directory).absolute()
+        self._changed = Wakeup()
+        self._last_needed: dict[int, float] = {}
+        """Port -> last time at which a rule had it."""
+        self._child: subprocess.Popen[bytes] | None = None
+        self._write_problem = ""
+        self._problem = ""
+        self._problem_since = 0.0
+
+    def policy_changed(self) -> None:
+        """Read the ports again, and act on a change at once."""
+        if (ports := self._read_ports()) != self._ports:
+            self._ports = ports
+            self._changed.set()
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that maintains the file and checks the process."""
+        return {"dns process": self._run}
+
+    def warnings(self) -> Iterable[str]:
+        """Return why the process does not work, if the node needs it."""
+        is_lasting = time.monotonic() - self._problem_since >= GRACE_SECONDS
+        return self._write_problem, self._problem if is_lasting else ""
+
+    async def _run(self) -> None:
+        self.policy_changed()
+        while True:
+            is_active = await self.check(time.monotonic())
+            await self._changed.wait(CHECK_SECONDS if is_active else None)
+
+    async def check(self, now: float) -> bool:
+        """Update the file and check the process once. Return False if there is nothing to watch."""
+        lingering = {port: last for port, last in self._last_needed.items() if now - last < LINGER_SECONDS}
+        self._last_needed = lingering | dict.fromkeys(self._ports, now)
+        try:
+            self._configure_proxy()
+            self._write_problem = ""
+        except OSError as error:
+            self._write_problem = f"failed to configure the proxy for DNS over TCP, will retry: {error}"
+        if self._child and self._child.poll() is not None:
+            self._child = None
+        if not self._problem:
+            self._problem_since = now
+        effects = " and ".join(effect for name, effect in _EFFECTS.items() if (self._directory / name).exists())
+        problem = await self._check_process() if effects else ""
+        self._problem = problem and f"this node needs cilia-dns for {effects}, but {problem}"
+        return bool(effects or self._write_problem or self._child or self._config.names.enabled)
+
+    def _configure_proxy(self) -> None:
+        config, path = self._config, self._directory / PROXY_FILE
+        if not self._last_needed:
+            path.unlink(missing_ok=True)
+            return
+        settings = ProxySettings(
+            ports=tuple(sorted(self._last_needed)),
+            versions=config.versions,
+            denial_rcode=Rcode[config.dns.denial.name],
+            pin_directory=os.path.abspath(config.pin_directory),
+            ingress_block=config.block,
+            mtu_bytes=self._mtu_bytes(),
+        )
+        encoded = msgspec.json.encode(settings)
+        if not path.exists() or path.read_bytes() != encoded:
+            self._directory.mkdir(0o700, parents=True, exist_ok=True)
+            replace_file(path, encoded)
+
+    async def _check_process(self) -> str:
+        try:
+            problems = await read_problems(self._directory)
+        except (FileNotFoundError, ConnectionRefusedError):
+            self._unregister_proxy()
+            if self._config.dns.start_process:
+                return self._start()
+            return f"it is not running on {self._directory}; check its systemd unit, DaemonSet or container"
+        except OSError:
+            return "it does not respond; restart it"
+        return f"it reports: {'; '.join(problems)}" if problems else ""
+
+    def _unregister_proxy(self) -> None:
+        """Tell the BPF programs that there is no proxy, which a killed process could not do."""
+        with suppress(DatapathError), Map.open_pinned(Path(self._config.pin_directory), maps.DNS_PROXY) as table:
+            table.update(0, DnsProxy(0, bytes(6)))
+
+    def _start(self) -> str:
+        """Start the process in its own session, so that it outlives the agent."""
+        has_datapath = Path(self._config.pin_directory, maps.DNS_PROXY.name).exists()
+        if has_datapath and not self._child:
+            try:
+                self._child = start_detached("services.dns", self._directory, self._config)
+            except OSError as error:
+                return f"it failed to start: {error}"
+        return "it has not started; see the agent's log"
+
+
+async def read_problems(directory: Path) -> list[str]:
+    """Ask the process for its problems.
+
+    Raises:
+        OSError: It is not running, or does not respond in time.
+    """
+    return (await read_socket(directory / STATUS_SOCKET, STATUS_SECONDS)).decode(errors="replace").splitlines()

@@ -1,0 +1,74 @@
+"""Remembers the addresses whose traffic is encrypted, so that a restore of etcd uncovers none.
+
+A restored or emptied etcd may lack a node, a pool or a remote cluster that still exists. Traffic to
+its addresses would leave in clear text, like traffic to the world. Such *lost* addresses therefore
+stay covered, until their table lists them again or the user repeats ``cilia encrypt enable``.
+"""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from cilia.contracts.ids import history_of
+from cilia.files.disk import replace_file, set_aside, sync_files
+from services.agent.base.address import prefix
+
+COVERAGE_FILE: Final = "encrypted-addresses.json"
+
+
+class Listing(NamedTuple):
+    """The EncryptedKind of each address or CIDR in a complete table, and the table's sequence."""
+
+    entries: Mapping[str, int]
+    sequence: int
+
+
+class Coverage(msgspec.Struct, frozen=True):
+    """The addresses of one table, with their EncryptedKind."""
+
+    listed: dict[str, int] = {}
+    sequence: int = 0
+    lost: dict[str, int] = {}
+    lost_ns: int = 0
+    """An order after this Unix time in ns releases the lost addresses."""
+
+    @property
+    def entries(self) -> dict[str, int]:
+        """All covered addresses."""
+        return self.lost | self.listed
+
+    def following(self, listing: Listing | None, *, ordered_ns: int, now_ns: int) -> "Coverage":
+        """Return the coverage for a table's current rows; None stands for an incomplete table."""
+        listed, sequence = listing or (self.listed, self.sequence)
+        is_restored = history_of(sequence) != history_of(self.sequence) or sequence < self.sequence
+        lost, lost_ns = ({} if ordered_ns > self.lost_ns else self.lost), self.lost_ns
+        if is_restored:
+            lost, lost_ns = lost | self.listed, max(now_ns, ordered_ns)
+        elif listed == self.listed:
+            sequence = self.sequence  # saves a write to the disk
+        lost = {name: kind for name, kind in lost.items() if name not in listed}
+        return Coverage(dict(listed), sequence, lost, lost_ns)
+
+
+def read_coverage(state_directory: str) -> dict[str, Coverage]:
+    """Return the saved coverage by table; nothing if the file is missing or damaged."""
+    path = Path(state_directory) / COVERAGE_FILE
+    try:
+        tables = msgspec.json.decode(path.read_bytes(), type=dict[str, Coverage])
+        for name in (name for each in tables.values() for name in each.entries):
+            prefix(name)
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, msgspec.DecodeError) as error:
+        set_aside(path, error)
+        return {}
+    return tables
+
+
+def write_coverage(state_directory: str, tables: Mapping[str, Coverage]) -> None:
+    """Save the coverage, and block until the disk has it."""
+    path = Path(state_directory) / COVERAGE_FILE
+    replace_file(path, msgspec.json.encode(tables))
+    sync_files([path])

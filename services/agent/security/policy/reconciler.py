@@ -1,0 +1,507 @@
+"""Keeps the BPF policy maps in sync with the policies of this node's pods.
+
+It subscribes to the policy that the policy component computes for each local identity. Changes are
+written in batches. Each batch is activated atomically and acknowledged, and its obsolete entries
+are deleted after an RCU grace period. No other code writes cilia_policy_slots, cilia_policy_epoch
+or cilia_policy.
+
+An identity's new policy is activated only when:
+
+- the policy has arrived completely;
+- the ipcache has the addresses of the peers that it selects;
+- the shared lists of peers and the DNS name patterns that it uses are in the BPF maps;
+- Envoy has its HTTP and TLS rules.
+
+Until then, the identity keeps its previous policy, even across a restart. Without a previous
+policy, all its traffic is denied. A policy that does not fit into the map is retried when other
+entries are freed. With *lockdown*, its identity loses the previous policy in the meantime.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass
+from itertools import filterfalse
+from socket import IPPROTO_TCP
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.contracts.ids import Identity, Revision
+from cilia.contracts.shared_sets import is_shared_set
+from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, SubjectKey
+from cilia.diagnostics.metrics import counter
+from cilia.diagnostics.telemetry import span
+from cilia.table.subscriber import TableSubscriber
+from services.agent.errors import NoSlot, PolicyDoesNotFit
+from services.agent.security.policy.automata import Automata
+from services.agent.security.policy.automaton_maps import automaton_id, automaton_of, entry_for
+from services.agent.security.policy.cleanup import Cleanups
+from services.agent.security.policy.delays import Delays
+from services.agent.security.policy.instructions import UNREALISED, PutEntries, RealisedPolicy, name_entries
+from services.agent.security.policy.maps import PolicyMaps
+from services.agent.security.policy.peers import PeerAddresses, peers_told_apart
+from services.agent.security.policy.pending import PendingGroups
+from services.agent.security.policy.plan import Change, Plan, inherit, plan, plan_release
+from services.agent.security.policy.proxied import NoProxy, ProxyRules, Redirects
+from services.agent.security.policy.refusals import Refusal, Refusals
+from services.agent.security.policy.shared_sets import SharedSets
+from services.agent.security.policy.slots import Slots
+
+REACH_PAUSE_SECONDS: Final = 0.2
+"""How long to wait for a shard before checking that its identity is still needed."""
+RESERVE: Final = 1 / 8
+"""Fraction of cilia_policy that identities of remote clusters must leave free."""
+
+Acknowledge = Callable[[Mapping[Identity, Revision]], Awaitable[None]]
+"""Publishes the policy sequences that are now enforced."""
+SynchronizeRcu = Callable[[], Awaitable[None]]
+"""Function that waits for a grace period, without blocking the loop."""
+
+
+@dataclass(slots=True)
+class PolicyCounters:
+    """Counters of the loop."""
+
+    hand_overs: int = counter("batches of policy updates written to the kernel")
+    identities: int = counter("identities whose policy changed in the kernel")
+    refused: int = counter("identities whose policy did not fit in the BPF maps")
+
+
+class PolicyReconciler:
+    """Programs the policy of the local identities into the kernel. The supervisor runs ``run``."""
+
+    _peers: PeerAddresses
+
+    def __init__(
+        self,
+        maps: PolicyMaps,
+        resolved: TableSubscriber[SubjectKey, PolicyEntry],
+        *,
+        automata: Automata,
+        acknowledge: Acknowledge,
+        synchronize_rcu: SynchronizeRcu,
+    ) -> None:
+        self._maps = maps
+        self._resolved = resolved
+        self._automata = automata
+        self._acknowledge = acknowledge
+        self._synchronize_rcu = synchronize_rcu
+        self.cleanups = Cleanups(maps, synchronize_rcu)
+        left = maps.read()
+        self._slot_policies: dict[int, RealisedPolicy] = {slot: found.realised for slot, found in left.items()}
+        taken = {found.identity: slot for slot, found in left.items() if found.identity}
+        self._slots = Slots(maps.slots, taken)
+        self._entries = sum(len(realised.entries) + len(realised.leftover) for realised in self._slot_policies.values())
+        self._wanted: set[Identity] = set()
+        self._sets = SharedSets(self._slots, self._slot_policies)
+        self._stale: set[Identity] = set()
+        """Subjects whose flows must be evaluated again, because a shared set has changed."""
+        self._pending = PendingGroups()
+        self._pending.add(taken)
+        self._causes: dict[Identity, str] = {}
+        self._prepared_history = -1
+        """The history of etcd for whose policy the ipcache has been prepared."""
+        self._announced: dict[Identity, int] = {}
+        """Sequence of the policy whose peers are announced, by subject."""
+        self._wakeup = Wakeup()
+        self._progress = Broadcast()
+        self.realised: dict[Identity, Revision] = {}
+        """The enforced sequence of each identity's shard."""
+        self.refused = Refusals(self.in_force, lambda: self.locks_down)
+        self.locks_down = False
+        """Deny all traffic of a refused identity, instead of keeping its older policy."""
+        self.proxy: ProxyRules = NoProxy()
+        self.unconfirmed: set[Identity] = set()
+        """Identities whose policy is in the kernel, but not yet in Envoy."""
+        self.counters = PolicyCounters()
+        self.delays = Delays()
+        self.listeners: list[Callable[[], None]] = []
+        """Called after a policy with rules about names has been activated or replaced."""
+
+    # Called by other subsystems
+
+    @property
+    def wanted(self) -> int:
+        """Number of local identities."""
+        return sum(not is_shared_set(each) for each in self._wanted)
+
+    @property
+    def capacity(self) -> int:
+        """Number of entries that cilia_policy holds at most."""
+        return self._maps.capacity
+
+    @property
+    def entries(self) -> int:
+        """Number of entries in cilia_policy."""
+        return self._entries
+
+    @property
+    def slots_in_use(self) -> int:
+        """Number of slots of cilia_policy_slots that are in use."""
+        return len(self._slots.items())
+
+    @property
+    def locked_down(self) -> list[Identity]:
+        """Identities whose traffic is all denied, because their policy does not fit."""
+        return [each for each in self.refused if not is_shared_set(each) and not self.in_force(each)]
+
+    def ensure(self, identity: Identity) -> int:
+        """Return the identity's slot, and start maintaining its policy.
+
+        Raises:
+            NoSlot: The node has too many identities.
+        """
+        slot = self._slots.assign(identity)
+        if identity not in self._wanted:
+            self._wanted.add(identity)
+            self._maps.store_identity(slot, identity)
+            self._resolved.add_shard(str(identity))
+            self._touch([identity])
+        return slot
+
+    def release(self, identity: Identity) -> None:
+        """Stop maintaining the policy of an identity that no longer has local endpoints."""
+        if identity in self._wanted:
+            self._wanted.discard(identity)
+            self._resolved.drop_shard(str(identity))
+            self._touch([identity])
+
+    def slot(self, identity: Identity) -> int:
+        """Return the identity's slot; 0 if it has none."""
+        return self._slots.get(identity)
+
+    def in_force(self, identity: Identity) -> bool:
+        """Return True if any revision of the identity's policy is enforced."""
+        realised = self._slot_policies.get(self._slots.get(identity), UNREALISED)
+        return realised.version.revision > 0 and (identity in self.realised or bool(realised.version.shapes))
+
+    def read(self, identity: Identity) -> dict[PolicyKey, PolicyEntry]:
+        """Read an identity's enforced entries from the kernel."""
+        slot = self._slots.get(identity)
+        entries = self._maps.read_entries(slot) if slot else {}
+        rows = self._resolved.rows(str(identity)) if identity in self._wanted else {}
+        for key, each in entries.items():
+            if key.is_about_names:
+                entries[key] = self._automata.describe(identity, each)
+            elif key.is_proxied:
+                entries[key] = rows.get(SubjectKey(identity, key), each)
+        return entries
+
+    def dns_ports(self) -> frozenset[int]:
+        """Return the TCP ports of the enforced DNS rules."""
+        entries = name_entries(self._slot_policies.values())
+        return frozenset(key.port for key, _ in entries if key.protocol == DNS_PROTOCOLS[IPPROTO_TCP])
+
+    async def wait_realised(self, identity: Identity, revision: Revision) -> None:
+        """Wait until an identity's policy is enforced. The caller must set a timeout.
+
+        An empty shard must first reach ``revision``, because the policy component may not have seen
+        the identity yet. A shard with rows shows that it has.
+
+        Raises:
+            PolicyDoesNotFit: The policy does not fit, and no older policy is enforced.
+        """
+        shard = str(identity)
+        if not (self._resolved.shard_complete(shard) and self._resolved.rows(shard)):
+            await self._resolved.wait_sequence(shard, 1)
+            if not self._resolved.rows(shard):
+                await self._resolved.wait_sequence(shard, revision)
+        sequence = self._resolved.sequence(shard)
+        while self.realised.get(identity, 0) < sequence and identity not in self.refused:
+            self._touch([identity])
+            await self._progress.wait()
+        if identity in self.refused and not self.in_force(identity):
+            raise self.refused[identity]
+
+    async def wait_reached(self, revision: Revision) -> None:
+        """Wait until the policy of ``revision`` is enforced or refused for every local identity."""
+        for identity in tuple(self._wanted):
+            while identity in self._wanted and self._resolved.sequence(str(identity)) < revision:
+                with suppress(TimeoutError):  # it may cease to be wanted meanwhile
+                    async with asyncio.timeout(REACH_PAUSE_SECONDS):
+                        await self._resolved.wait_sequence(str(identity), revision)
+        waited = self._wanted.copy()
+        for identity in waited:
+            self._touch([identity])
+        while self._pending.names_any(waited & self._wanted):
+            await self._progress.wait()
+
+    def inherit(self, heirs: Mapping[Identity, Identity]) -> None:
+        """Copy verdicts to new identities in all slots, before any packet has those identities.
+
+        Args:
+            heirs: New identity -> the identity whose verdicts it inherits.
+        """
+        for slot, realised in self._slot_policies.items():
+            added = inherit(realised.entries, heirs)
+            if added and len(added) <= self._maps.capacity - self._entries - self.cleanups.entries:
+                self._maps.perform([PutEntries(slot, realised.version.set, added)])
+                self._entries += len(added)
+                self._slot_policies[slot] = replace(realised, entries={**realised.entries, **added})
+
+    def peers_known(self) -> None:
+        """Wake the loop, because the ipcache has addresses that a policy may be waiting for."""
+        self._wakeup.set()
+
+    def proxy_changed(self) -> None:
+        """Note that Envoy has rules that policy may wait for."""
+        self._touch(filter(self.proxy.is_confirmed, self.unconfirmed))
+
+    def owners(self) -> dict[int, Identity]:
+        """Return the identity of each slot in use."""
+        return {slot: identity for identity, slot in self._slots.items()}
+
+    def slot_policies(self) -> dict[int, RealisedPolicy]:
+        """Return the policy that each slot ought to hold in the kernel."""
+        return dict(self._slot_policies)
+
+    def repaired(self, slot: int, realised: RealisedPolicy) -> None:
+        """Record the policy of a slot after a repair, which does not change the entry count."""
+        self._slot_policies[slot] = realised
+
+    # the loops
+
+    async def watch(self) -> None:
+        """Queue changes of the resolved policy table, until cancelled."""
+        async for changes in self._resolved.changes():
+            self._causes.update((Identity(int(each.shard)), each.traceparent) for each in changes if each.traceparent)
+            for change in changes:
+                if (change.upserts or change.removes) and (identity := Identity(int(change.shard))) in self.realised:
+                    self.delays.begin(identity)
+            self._touch(Identity(int(change.shard)) for change in changes)
+
+    async def run(self, peers: PeerAddresses) -> None:
+        """Program queued policy changes until cancelled.
+
+        Args:
+            peers: Puts peers' addresses into the ipcache before their policy is activated.
+        """
+        self._peers = peers
+        await self._synchronize_rcu()  # a previous agent may have died before it waited
+        self._ensure_sets(self._sets.needed())
+        self._wakeup.set()
+        while True:
+            await self._wakeup.wait()
+            while (history := self._resolved.epoch - 1) > self._prepared_history:
+                await peers.prepare(history)
+                self._prepared_history = history
+            free = self._pending.take(self._is_ready)
+            with self._traced(free):
+                await self._hand_over(free & self._wanted)
+            if free:
+                self._progress.notify()
+            for identity in free - self._wanted:
+                self._give_up(identity)
+            await self._release_sets()
+
+    async def run_automata(self) -> None:
+        """Keep the automata of the policies' name patterns in the kernel, until cancelled."""
+        policies = self._slot_policies.values()
+        await self._automata.run(
+            lambda: {automaton_of(entry) for _, entry in name_entries(policies)}, self._retry_refused
+        )
+
+    def _traced(self, identities: Iterable[Identity]) -> AbstractContextManager[None]:
+        """Return a tracing span whose parent is one of the changes that caused this batch."""
+        causes = {self._causes.pop(identity, "") for identity in identities} - {""}
+        return span("realise", parent=min(causes)) if causes else nullcontext()
+
+    def _is_ready(self, identity: Identity) -> bool:
+        """Return True if an identity's slot can be written and its newest policy activated."""
+        if self._resolved.has_unread(str(identity)):  # other identities may have to change with it
+            return False
+        is_prepared = identity not in self._wanted or is_shared_set(identity) or self._prepare(identity)
+        return is_prepared and self._slots.get(identity) not in self.cleanups.busy
+
+    def _prepare(self, identity: Identity) -> bool:
+        """Request the addresses, automata and listeners of a policy; returns True if they exist."""
+        shard = str(identity)
+        sequence = self._resolved.sequence(shard)
+        if sequence and self._announced.get(identity) != sequence:
+            entries = ((key.key, entry) for key, entry in self._resolved.rows(shard).items())
+            self._peers.announce(identity, peers_told_apart(entries))
+            self._automata.want(identity, self._resolved.rows(shard).values())
+            rows = self._resolved.rows(shard).items()
+            is_proxied = any(entry.layer7 for _, entry in rows)
+            self.proxy.announce(identity, {key.key: entry for key, entry in rows} if is_proxied else {})
+            self._sets.announce(identity, self._resolved.rows(shard))
+            self._announced[identity] = sequence
+        has_sets = self._ensure_sets(self._sets.of_next(identity))
+        if (redirects := self.proxy.redirects(identity)) is None:
+            return False
+        self._automata.want_packed(identity, redirects.automata)
+        return has_sets and self._peers.are_known(identity) and self._automata.are_settled(identity)
+
+    def _ensure_sets(self, numbers: Iterable[Identity]) -> bool:
+        """Subscribe to shared sets; returns True if each is written or does not fit."""
+        are_settled = True
+        for number in numbers:
+            with suppress(NoSlot):  # its subjects are refused
+                self.ensure(number)
+                are_settled &= number in self.refused or (number in self.realised and self._sets.is_written(number))
+        return are_settled
+
+    async def _release_sets(self) -> None:
+        """Release the shared sets that no policy refers to, and report that with sequence 0."""
+        held = set(filter(is_shared_set, self._wanted))
+        if held and (unused := held - self._sets.needed()):
+            for number in unused:
+                self.release(number)
+            await self._acknowledge(dict.fromkeys(unused, Revision(0)))
+
+    def _touch(self, identities: Iterable[Identity]) -> None:
+        self._pending.add(identities)
+        self._wakeup.set()
+
+    async def _hand_over(self, identities: Iterable[Identity]) -> None:
+        """Activate the policies of a batch of identities, if they are complete and fit."""
+        changes = [self._change(each) for each in sorted(identities) if self._resolved.shard_complete(str(each))]
+        if not changes:
+            return
+        sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
+        free = self._maps.capacity - self._entries - self.cleanups.entries
+        refused: list[Refusal] = [found for each in sequences if (found := self._refusal(each))]
+        changes = [each for each in changes if not self._refusal(each.identity)]
+        steps = plan(
+            changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
+        )
+        self._maps.perform(steps.visible)
+        self._note(steps)
+        refused += steps.refused
+        if self.refused.record(sequences, refused):
+            self._retry_refused()
+        self.counters.refused += len(refused)
+        for refusal in refused:
+            del sequences[refusal.identity]
+        news = self._take_news(sequences)
+        self._stale -= sequences.keys()
+        self._revisit_subjects_of(set(filter(is_shared_set, (each.identity for each in changes))), steps)
+        self.realised.update(sequences)
+        for identity in filterfalse(is_shared_set, sequences):
+            self._peers.settle(identity)
+            self.proxy.settle(identity)
+        self.counters.hand_overs += bool(steps.after)
+        self.counters.identities += len(steps.after)
+        self.delays.end(sequences)
+        self._progress.notify()
+        if steps.cleanup:
+            self.cleanups.add(steps.after, steps.cleanup, self._retry_refused)
+        for refusal in refused:
+            if self.refused.needs_lockdown(refusal, self.cleanups.entries):
+                self._lock_down(refusal.identity)
+        if news:
+            await self._acknowledge(news)
+
+    def _lock_down(self, identity: Identity) -> None:
+        """Empty a refused identity's slot. That needs no free entry, and denies open flows too."""
+        slot = self._slots.get(identity)
+        if is_shared_set(identity):
+            self._touch(each for each in self._wanted if identity in self._sets.of_next(each) and self.in_force(each))
+            return
+        steps = plan_release(slot, self._slot_policies[slot])
+        self._maps.perform(steps.visible)
+        self._note(steps)
+        self.realised.pop(identity, None)
+        self.cleanups.add([slot], steps.cleanup, self._retry_refused)
+
+    def _revisit_subjects_of(self, sets: set[Identity], steps: Plan) -> None:
+        """Queue the subjects that depend on some shared sets that have just been planned."""
+        if sets:
+            self._wakeup.set()
+        if changed := {each for each in sets if self._slots.get(each) in steps.after}:
+            self._stale.update(self._sets.restricting(changed))
+            for subject in self._stale:
+                self._touch([subject])
+            self._retry_refused()
+
+    def _take_news(self, sequences: Mapping[Identity, Revision]) -> dict[Identity, Revision]:
+        """Return the sequences to acknowledge now, and remember those that Envoy lacks."""
+        news = {}
+        for identity, sequence in sequences.items():
+            if not self.proxy.is_confirmed(identity):
+                self.unconfirmed.add(identity)
+            elif identity in self.unconfirmed or self.realised.get(identity) != sequence:
+                self.unconfirmed.discard(identity)
+                news[identity] = sequence
+        return news
+
+    def _redirects(self, identity: Identity) -> Redirects:
+        return self.proxy.redirects(identity) or Redirects()
+
+    def _refusal(self, identity: Identity) -> Refusal | None:
+        for number in self._sets.of_next(identity):
+            if not self._slots.get(number):
+                return NoSlot(identity, self._maps.slots - 1)
+            if not self._sets.is_written(number):
+                return PolicyDoesNotFit(identity, len(self._resolved.rows(str(number))), self.capacity - self._entries)
+            if outdated := self.refused.caused_by_set(identity, number):
+                return outdated
+        return self._redirects(identity).refusal or self._automata.refusal(identity)
+
+    def _change(self, identity: Identity) -> Change:
+        slot = self._slots.get(identity)
+        desired = {
+            key.key: entry_for(automaton_id(row.names)) if row.names else row
+            for key, row in self._resolved.rows(str(identity)).items()
+            if not row.layer7
+        }
+        desired |= self._redirects(identity).entries
+        desired |= self._sets.locate(desired)
+        realised = self._slot_policies.get(slot, UNREALISED)
+        if is_shared_set(identity) and not desired:  # deleted, but an enforced policy may still need it
+            return Change(slot, identity, realised, realised.entries)
+        return Change(slot, identity, realised, desired, identity in self._stale)
+
+    def _note(self, steps: Plan) -> None:
+        has_names = False
+        for slot, realised in steps.after.items():
+            before = self._slot_policies.get(slot, UNREALISED)
+            self._entries += len(realised.entries) + len(realised.leftover) - len(before.entries) - len(before.leftover)
+            self._slot_policies[slot] = realised
+            has_names |= any(each.version.has_names or each.version.proxied for each in (before, realised))
+        if has_names:
+            self._automata.review()
+            for listener in self.listeners:
+                listener()
+
+    def _give_up(self, identity: Identity) -> None:
+        """Empty an identity's slot. The slot is freed once its entries have been deleted."""
+        slot = self._slots.get(identity)
+        if not slot:
+            self._forget_peers(identity)
+            return
+        steps = plan_release(slot, self._slot_policies.get(slot, UNREALISED))
+        self._maps.perform(steps.visible)
+        self._note(steps)
+        self.realised.pop(identity, None)
+        self.delays.forget(identity)
+        self.refused.pop(identity, None)
+        self.cleanups.add([slot], steps.cleanup, lambda: self._given_up(identity, slot))
+
+    def _given_up(self, identity: Identity, slot: int) -> None:
+        if identity in self._wanted:  # it has come back meanwhile
+            self._touch([identity])
+            self._retry_refused()
+            return
+        self._forget_peers(identity)
+        self._maps.store_identity(slot, Identity(0))
+        self._slots.release(identity)
+        self._retry_refused()
+
+    def _forget_peers(self, identity: Identity) -> None:
+        self._announced.pop(identity, None)
+        self._sets.announce(identity, {})
+        self._stale.discard(identity)
+        self._automata.want(identity, ())
+        self._peers.forget(identity)
+        self.unconfirmed.discard(identity)
+        self.proxy.announce(identity, {})
+        self.proxy.settle(identity)
+
+    def _retry_refused(self) -> None:
+        """Retry the policies that did not fit, because other entries may have been freed."""
+        for identity in self.refused:
+            self._touch([identity])
+        self._wakeup.set()

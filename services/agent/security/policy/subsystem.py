@@ -1,0 +1,117 @@
+"""Policy subsystem: programs the policy maps for local identities, and checks them for drift."""
+
+from collections.abc import Callable, Iterable
+
+from cilia.abi import maps
+from cilia.abi.enums import AutomatonLimit
+from cilia.bus import Bus
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.ids import Identity
+from cilia.datapath.rcu import synchronize_rcu
+from cilia.diagnostics.metrics import Metrics
+from cilia.process.lifecycle import Loop
+from services.agent.config import Config
+from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.kernel import Kernel
+from services.agent.network.node.tables import Tables
+from services.agent.security.policy.acknowledgements import Acknowledgements
+from services.agent.security.policy.automata import Automata
+from services.agent.security.policy.automaton_maps import AutomatonMaps
+from services.agent.security.policy.drift import PolicyDrift
+from services.agent.security.policy.maps import PolicyMaps
+from services.agent.security.policy.peers import PeerAddresses
+from services.agent.security.policy.reconciler import PolicyReconciler
+from services.agent.subsystem import Entries, Subsystem
+
+
+class PolicySubsystem(Subsystem):
+    """Manages cilia_policy, its slots and the policy epoch.
+
+    Attributes:
+        peers: Set after construction, because the ipcache that provides it depends on policy.
+    """
+
+    peers: PeerAddresses
+
+    def __init__(
+        self, config: Config, kernel: Kernel, bus: Bus, tables: Tables, count_endpoints: Callable[[Identity], int]
+    ) -> None:
+        self._maps = PolicyMaps(kernel.objects)
+        self.acknowledgements = Acknowledgements(bus, config.node, count_endpoints, self._maps.capacity)
+        self._automaton_maps = AutomatonMaps(kernel.objects)
+        self._automata = Automata(self._automaton_maps, lambda: kernel.readers.run(synchronize_rcu))
+        self.reconciler = PolicyReconciler(
+            self._maps,
+            tables.resolved,
+            automata=self._automata,
+            acknowledge=self.acknowledgements.publish,
+            synchronize_rcu=lambda: kernel.readers.run(synchronize_rcu),
+        )
+        self.reconciler.locks_down = config.endpoint_lockdown_on_policy_overflow
+        self._drift = PolicyDrift(self._maps, self.reconciler, kernel.readers.run)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return all loops."""
+        return {
+            "resolved": self.reconciler.watch,
+            "policy": lambda: self.reconciler.run(self.peers),
+            "cleanup": self.reconciler.cleanups.run,
+            "name patterns": self.reconciler.run_automata,
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the drift checks of the policy maps."""
+        return {"policy maps": self._drift.look, "name patterns": self._automata.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the number of local identities whose policy does not fit into the policy map."""
+        policy = self.reconciler
+        refused = next(iter(self._refusals()), "")
+        return (LoopStatus(LoopName.POLICY, policy.wanted, len(policy.refused), policy.counters.refused, refused),)
+
+    def errors(self) -> Iterable[str]:
+        """Return the errors of policies that do not fit or cannot be repaired."""
+        return *self._refusals(), self._drift.error
+
+    def _refusals(self) -> list[str]:
+        locked = set(self.reconciler.locked_down)
+        return [
+            f"{refusal}; its pods are locked down, and all their traffic is dropped" if each in locked else str(refusal)
+            for each, refusal in self.reconciler.refused.items()
+        ]
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the metrics of policy updates, delays, revisions and map entries."""
+        policy = self.reconciler
+        metrics.count("policy_reconciler", policy.counters)
+        metrics.gauge("policy_entries", "entries in the map cilia_policy", lambda: policy.entries)
+        metrics.gauge(
+            "policy_refused",
+            "identities whose policy currently does not fit in the BPF maps",
+            lambda: len(policy.refused),
+        )
+        text = "identities whose traffic is all dropped, because their policy does not fit in the BPF maps"
+        metrics.gauge("policy_locked_down", text, lambda: len(policy.locked_down))
+        text = "automaton states allocated in BPF maps for matching DNS name patterns"
+        metrics.gauges(
+            "cilia_dns_pattern_states", text, lambda: [({}, self._automaton_maps.pages() * AutomatonLimit.PAGE_STATES)]
+        )
+        text = "seconds from the agent receiving a policy change until it is enforced"
+        metrics.histogram("cilium_policy_implementation_delay", text, policy.delays.histogram)
+        text = "highest policy revision enforced for any local identity"
+        metrics.gauges("cilium_policy_max_revision", text, lambda: [({}, max(policy.realised.values(), default=0))])
+
+    def map_entries(self) -> Entries:
+        """Return functions that count the entries of the policy maps."""
+        policy = self.reconciler
+        return {
+            maps.POLICY.name: lambda: policy.entries,
+            maps.POLICY_SLOTS.name: lambda: policy.slots_in_use,
+            maps.DNS_STATES.name: self._automaton_maps.pages,
+            maps.DNS_PATTERNS.name: self._automaton_maps.patterns,
+        }
+
+    def close(self) -> None:
+        """Close the maps."""
+        self._maps.close()
+        self._automaton_maps.close()

@@ -1,0 +1,294 @@
+"""Proxy subsystem: loads HTTP and TLS rules into Envoy before connections are redirected to it.
+
+A new policy waits at most MAX_WAIT_SECONDS for Envoy, because the policy may also revoke other
+access. After that time, the BPF programs enforce the policy anyway. Until Envoy catches up,
+connections that need a new Envoy listener are refused, and the node does not report the policy as
+enforced.
+"""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.contracts.agent import AwaitSecrets
+from cilia.contracts.ids import Identity
+from cilia.contracts.layer7 import Layer7
+from cilia.contracts.messages import Empty
+from cilia.contracts.tables import PolicyEntry, PolicyKey
+from cilia.diagnostics.metrics import Metrics
+from cilia.dns.automaton import TooManyStates
+from cilia.errors import Unavailable
+from cilia.process.lifecycle import Loop
+from cilia.proxy.files import LogSettings, ProxySettings, ProxyState, Secrets
+from cilia.rpc.calls import Calls
+from services.agent.config import Config
+from services.agent.errors import PatternsDoNotFit
+from services.agent.security.policy.proxied import Redirects
+from services.agent.security.proxy.listeners import ListenerTable, secrets_of
+from services.agent.security.proxy.names import find_combinations, name_lists, protecting_bits
+from services.agent.security.proxy.overlaps import Twins, find_twins, hash_steering
+from services.agent.security.proxy.process import ProxyProcess
+from services.agent.security.proxy.secrets import SecretCache
+from services.agent.subsystem import Subsystem
+
+MAX_WAIT_SECONDS: Final = 5.0
+CHECK_SECONDS: Final = 1.0
+STARTING_SECONDS: Final = 0.05
+"""Time between checks while a policy waits for Envoy."""
+_NO_REDIRECTS: Final = Redirects()
+
+
+@dataclass(slots=True)
+class _Subject:
+    """The proxied entries of a subject's newest policy, and their progress."""
+
+    entries: Mapping[PolicyKey, PolicyEntry]
+    twins: Mapping[PolicyKey, Twins]
+    steering: int
+    """See :func:`~.overlaps.hash_steering`."""
+    redirects: Redirects | None = None
+    closes_names: bool = False
+    """A name can match more lists with TLS or header actions than any listener has."""
+    is_sent: bool = False
+    """Envoy has seen the listeners, but may have rejected some."""
+    is_confirmed: bool = False
+
+    @property
+    def policies(self) -> set[Layer7]:
+        return {entry.layer7 for entry in self.entries.values() if entry.layer7}
+
+
+class ProxySubsystem(Subsystem):
+    """Implements ``ProxyRules`` for the policy reconciler.
+
+    Args:
+        enforced: The subjects whose policy the previous agent left in the kernel.
+        audited: Returns the subjects that have an endpoint in audit mode.
+        mtu_bytes: Returns the pods' MTU.
+        changed: Called when a waiting policy may be ready or confirmed.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        bus: Bus,
+        *,
+        enforced: Iterable[Identity],
+        audited: Callable[[], Container[int]],
+        mtu_bytes: Callable[[], int],
+        changed: Callable[[], None],
+    ) -> None:
+        self._config, self._audited, self._mtu_bytes, self._changed = config, audited, mtu_bytes, changed
+        self._wakeup, self._synced = Wakeup(), Broadcast()
+        self._leaving: set[str] = set()
+        self._process = ProxyProcess(config)
+        known = self._process.written
+        self._table = ListenerTable(known.listeners if known else ())
+        named = secrets_of(each.policy for each in self._table.listeners())
+        self._secrets = SecretCache(bus, config.node, known.secrets if known else {}, self._wakeup.set, named)
+        self._subjects: dict[Identity, _Subject] = {}
+        self._steering: dict[Identity, int] = {}
+        """The steering of each subject's policy in the kernel. It is unknown after a restart."""
+        self._failing_since: float | None = None
+        self._is_overdue = False
+        self._enforced_secrets: Secrets | None = None
+        for subject in self._table.subjects().difference(enforced):
+            self.settle(subject)
+        self._want_secrets()
+
+    def announce(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
+        """Register the entries of a subject's next policy."""
+        twins, steering = find_twins(entries), hash_steering(entries)
+        entries = {key: entries[key] for key in twins}
+        known = self._subjects.get(subject)
+        if known and not entries:
+            del self._subjects[subject]
+            self._table.assign(subject, {}, {})
+        elif (
+            known
+            and (known.entries, known.twins) == (entries, twins)
+            and (known.is_confirmed or known.steering == steering)
+        ):
+            known.steering = steering
+        elif entries:
+            self._subjects[subject] = fresh = _Subject(entries, twins, steering)
+            self._secrets.renew(secrets_of(fresh.policies) - secrets_of(known.policies if known else ()))
+            self._wakeup.set()
+
+    def redirects(self, subject: Identity, /) -> Redirects | None:
+        """Return what to write to the kernel, or None while that must wait for Envoy."""
+        if not (known := self._subjects.get(subject)):
+            return _NO_REDIRECTS
+        return known.redirects if known.is_sent or self._is_overdue else None
+
+    def is_confirmed(self, subject: Identity, /) -> bool:
+        """Return True if Envoy has confirmed the rules of a subject's next policy."""
+        return subject not in self._subjects or self._subjects[subject].is_confirmed
+
+    def settle(self, subject: Identity, /) -> None:
+        """Note that the kernel enforces a subject's next policy."""
+        if known := self._subjects.get(subject):
+            self._steering[subject] = known.steering
+        else:
+            self._steering.pop(subject, None)
+        if self._table.settle(subject, time.monotonic()):
+            self._wakeup.set()
+
+    def review(self) -> None:
+        """Update Envoy at once, because an endpoint's audit mode has changed."""
+        self._wakeup.set()
+
+    async def close_connections(self, addresses: Iterable[str]) -> None:
+        """Close Envoy's connections for a pod, while its packets can still leave the node.
+
+        Otherwise the clients would hang if the server has not closed, or if Envoy is slow.
+        """
+        if not self._process.written or self._failing_since is not None:
+            return
+        self._leaving |= (leaving := set(filter(None, addresses)))
+        self._wakeup.set()
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_SECONDS):
+                    await self._synced.wait_until(lambda: self._leaving.isdisjoint(leaving))
+        finally:
+            self._leaving -= leaving
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops. Both sleep while the node has no such rules."""
+        return {"proxy": self._run, "secrets": self._secrets.run}
+
+    def calls(self) -> Calls:
+        """Return the call behind ``cilia secret --wait``."""
+        return {"secrets-wait": (AwaitSecrets, self._await_secrets)}
+
+    async def _await_secrets(self, request: AwaitSecrets) -> Empty:
+        if names := set(map(str, self._table.secrets_in_use())).intersection(request.names):
+            try:
+                async with asyncio.timeout(request.timeout_seconds):
+                    await self._secrets.refresh(names)
+                    await self._synced.wait_until(lambda: self._enforced_secrets == self._current_secrets())
+            except TimeoutError:
+                raise Unavailable("Envoy", self._process.problem or "it has not loaded the secrets in time") from None
+        return Empty()
+
+    def warnings(self) -> Iterable[str]:
+        """Return why HTTP and TLS rules do not work."""
+        if self._is_overdue:
+            yield f"ports with HTTP or TLS rules are closed, or keep their previous rules: {self._process.problem}"
+        elif self._failing_since is None:
+            yield self._process.problem
+        yield from self._secrets.problems()
+        for subject, known in self._subjects.items():
+            if not all(policy.rules for policy in known.policies):
+                yield f"the HTTP or TLS rules of identity {subject} for one port exceed the limits, and allow nothing"
+            if known.closes_names:
+                yield (
+                    f"the toFQDNs lists of identity {subject} overlap in too many ways, so connections to a name that "
+                    "matches many lists are closed if they would miss TLS or header actions; use narrower patterns"
+                )
+
+    def measure(self, metrics: Metrics) -> None:
+        """Export the number of listeners, and whether Envoy works."""
+        metrics.gauge("proxy_listeners", "Envoy listeners for HTTP and TLS rules", lambda: len(self._table.listeners()))
+        metrics.gauge("proxy_heap_bytes", "memory that Envoy has allocated", lambda: self._process.usage.heap_bytes)
+        metrics.gauge(
+            "proxy_limited",
+            "clients and pods that have used up their share of Envoy",
+            lambda: self._process.usage.limited,
+        )
+        metrics.gauge(
+            "proxy_failing",
+            "1 if Envoy does not enforce the current rules",
+            lambda: int(self._is_overdue or bool(self._process.closed)),
+        )
+
+    async def _run(self) -> None:
+        while True:
+            await self.reconcile()
+            if self._failing_since is not None:
+                await self._wakeup.wait(CHECK_SECONDS if self._is_overdue else STARTING_SECONDS)
+            else:
+                await self._wakeup.wait(CHECK_SECONDS if self._process.written or self._process.has_child else None)
+
+    async def reconcile(self) -> None:
+        """Bring Envoy up to date once."""
+        started = time.monotonic()
+        waiting = {subject: each for subject, each in self._subjects.items() if not each.is_confirmed}
+        for subject, each in (fresh := [item for item in waiting.items() if item[1].redirects is None]):
+            if secrets := secrets_of(each.policies):
+                self._want_secrets()
+            if self._secrets.are_settled(secrets):
+                await self._assign(subject, each)
+        is_abandoned = self._is_overdue and not self._table.subjects()
+        if self._table.expire(started, self._table.retiring(started) if is_abandoned else self._process.idle) or fresh:
+            self._want_secrets()
+        if fresh and self._is_overdue:
+            self._changed()  # the kernel need not wait for another attempt
+        state, up_to_date = self._state(), set(filter(self._table.is_up_to_date, waiting))
+        is_enforced = await self._process.sync(state)
+        self._enforced_secrets = state.secrets if is_enforced else None
+        self._leaving.difference_update(state.leaving)
+        self._synced.notify()
+        if is_enforced:
+            self._failing_since = None
+            self._table.confirm(state.listeners)
+            for subject, each in waiting.items():
+                each.is_sent = each.redirects is not None
+                is_open = self._process.closed.isdisjoint(self._table.ids_of(subject))
+                each.is_confirmed = each.is_sent and is_open and subject in up_to_date
+        elif self._failing_since is None:
+            self._failing_since = started
+        since = self._failing_since
+        self._is_overdue = since is not None and time.monotonic() - since >= MAX_WAIT_SECONDS
+        if waiting:
+            self._changed()
+
+    async def _assign(self, subject: Identity, known: _Subject) -> None:
+        try:
+            lists = set(map(name_lists, known.policies)) - {()}
+            names = {each: await asyncio.to_thread(find_combinations, each) for each in lists}
+        except TooManyStates as error:
+            known.redirects = Redirects(refusal=PatternsDoNotFit(subject, str(error)))
+            return
+        if self._subjects.get(subject) is known:
+            moves_peers = self._steering.get(subject) != known.steering
+            known.redirects = self._table.assign(subject, known.entries, names, known.twins, moves_peers=moves_peers)
+            protecting = filter(protecting_bits, known.policies)
+            known.closes_names = not all(names[name_lists(each)].covers_each_name for each in protecting)
+
+    def _want_secrets(self) -> None:
+        coming = (policy for each in self._subjects.values() if each.redirects is None for policy in each.policies)
+        self._secrets.want(secrets_of([*coming, *(each.policy for each in self._table.listeners())]))
+
+    def _current_secrets(self) -> Secrets:
+        return self._secrets.unknown() | self._secrets.values()
+
+    def _state(self) -> ProxyState:
+        config, proxy = self._config, self._config.proxy
+        settings = ProxySettings(
+            envoy=os.path.abspath(proxy.envoy) if os.sep in proxy.envoy else proxy.envoy,
+            workers=proxy.workers,
+            max_connections=proxy.max_connections,
+            max_memory_mib=proxy.max_memory_mib,
+            versions=config.versions,
+            pin_directory=os.path.abspath(config.pin_directory),
+            ingress_block=config.block,
+            mtu_bytes=self._mtu_bytes(),
+            log=LogSettings(enabled=proxy.flows, query=proxy.flow_query, headers=proxy.flow_headers),
+        )
+        listeners = self._table.listeners(self._audited())
+        return ProxyState(
+            generation=0,
+            settings=settings,
+            listeners=listeners,
+            secrets=self._current_secrets(),
+            leaving=tuple(sorted(self._leaving)),
+            retiring=self._table.retiring(time.monotonic()),
+        )

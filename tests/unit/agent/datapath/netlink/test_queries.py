@@ -1,0 +1,27 @@
+"""Tests netlink queries for devices against the real kernel."""
+
+import socket
+from pathlib import Path
+
+from cilia.netlink.rtnetlink import RtNetlink
+from services.agent.datapath.netlink.queries import ARPHRD_LOOPBACK, has_device, ifindex, read_links
+
+LOOPBACK = 1
+
+
+def test_all_devices_are_found_with_their_names_and_mtus() -> None:
+    with RtNetlink() as netlink:
+        found = read_links(netlink)
+    assert {index: link.name for index, link in found.items()} == dict(socket.if_nameindex())
+    assert found[LOOPBACK].mtu_bytes == int(Path("/proc/sys/net/ipv6/conf/lo/mtu").read_text())
+
+
+def test_a_device_is_found_by_its_name() -> None:
+    assert (ifindex("lo"), ifindex("nowhere")) == (LOOPBACK, 0)
+
+
+def test_a_devices_type_and_presence_are_read() -> None:
+    with RtNetlink() as netlink:
+        loopback = read_links(netlink)[LOOPBACK]
+    assert (loopback.link_type, loopback.kind, loopback.master) == (ARPHRD_LOOPBACK, "", 0)
+    assert (has_device(LOOPBACK), has_device(2**30)) == (True, False)

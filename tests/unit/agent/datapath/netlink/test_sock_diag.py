@@ -1,0 +1,18 @@
+"""Tests listing the peer addresses of connected sockets with sock_diag."""
+
+from socket import AF_INET, SOCK_DGRAM, create_connection, create_server, socket
+
+from services.agent.base.address import parse_packed
+from services.agent.datapath.netlink.sock_diag import socket_peers
+from tests.bpf.datapath.namespace import Namespace
+from tests.unit.agent.datapath.netlink.iproute import ip
+
+
+def test_the_peers_of_connected_sockets_are_found_as_the_maps_have_them(namespace: Namespace) -> None:
+    ip("link set lo up")
+    over_tcp, over_udp = "127.77.1.2", "127.77.3.4"
+    with create_server((over_tcp, 0)) as server, socket(AF_INET, SOCK_DGRAM) as datagrams:
+        assert parse_packed(over_udp) not in socket_peers()
+        datagrams.connect((over_udp, 9))
+        with create_connection(server.getsockname()):
+            assert {parse_packed(over_tcp), parse_packed(over_udp)} <= socket_peers()

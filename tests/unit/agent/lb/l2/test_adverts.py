@@ -1,0 +1,60 @@
+"""Tests the wire format of L2 election advertisements, and how a node stores received ones."""
+
+import pytest
+
+from services.agent.lb.l2 import adverts
+from services.agent.lb.l2.adverts import MAX_LIFE_SECONDS, PAGE_ADDRESSES, Advert, Claims, Holdings
+from services.agent.lb.l2.rank import Candidate, Standing
+from tests.unit.agent.lb.l2.link import addresses
+
+ONE, TWO, THREE = addresses(3)
+SENDER = Candidate(b"12345678", Standing.CUT_OFF)
+ADVERT = Advert(SENDER, 7, 1.2, ONE + TWO)
+WIRE = b"CIL112345678\x02\x00\x07\x04\xb0\x02" + ONE + TWO
+
+
+def test_the_format_is_fixed_and_padding_says_nothing() -> None:
+    assert ADVERT.pack() == WIRE
+    assert Advert.parse(WIRE + bytes(20)) == ADVERT
+
+
+def test_damaged_and_foreign_frames_are_no_advertisements() -> None:
+    wrong = [b"CIL2" + WIRE[4:], WIRE[:12] + b"\x03" + WIRE[13:], *(WIRE[:length] for length in range(len(WIRE)))]
+    assert not any(map(Advert.parse, wrong))
+
+
+def test_nobody_claims_for_long_with_one_frame() -> None:
+    assert Advert.parse(ADVERT._replace(life_seconds=60).pack()) == ADVERT._replace(life_seconds=MAX_LIFE_SECONDS)
+
+
+def test_a_page_is_prolonged_replaced_and_expires() -> None:
+    claims = Claims()
+    assert claims.hear(ADVERT, 0) == {ONE, TWO}
+    assert not claims.hear(ADVERT, 1)
+    assert not claims.expire(2)
+    assert claims.hear(ADVERT._replace(packed=THREE + THREE), 2) == {ONE, TWO, THREE}
+    assert ([*claims.rivals(ONE)], [*claims.rivals(THREE)]) == ([], [SENDER])
+    assert claims.expire(claims.next_end()) == {THREE}
+    assert not claims.rivals(THREE)
+
+
+@pytest.mark.parametrize(("bound", "kept"), [("MAX_PAGES", 10), ("MAX_CLAIMS", 5)])
+def test_a_flood_is_bounded_and_displaces_no_holder(bound: str, kept: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(adverts, bound, 10)
+    claims = Claims()
+    claims.hear(ADVERT, 0)
+    for page in range(100):
+        claims.hear(ADVERT._replace(sender=Candidate(bytes(8)), page=page), 0)
+    assert len([*claims.rivals(ONE)]) == kept
+    claims.hear(ADVERT, 1)
+    claims.expire(2)
+    assert [*claims.rivals(ONE)] == [SENDER]
+
+
+def test_pages_fit_a_frame_and_their_gaps_are_filled() -> None:
+    holdings = Holdings()
+    *first, last = addresses(PAGE_ADDRESSES + 2)
+    assert [*map(holdings.add, first)] == [0] * PAGE_ADDRESSES + [1]
+    assert len(ADVERT._replace(packed=b"".join(holdings.pages[0])).pack()) <= 1280
+    assert holdings.remove(ONE) == holdings.add(last) == 0
+    assert holdings.remove(first[-1]) not in holdings.pages

@@ -1,0 +1,53 @@
+"""Tests which Service addresses a node is eligible to announce on L2."""
+
+import pytest
+
+from cilia.contracts.services import Backend, BackendState, Balancing
+from laboratory.service_maps import service_view
+from services.agent.base.address import parse_packed
+from services.agent.lb.balancer.directory import ServiceView
+from services.agent.lb.l2.candidacy import Candidacy
+
+ADDRESS = "203.0.113.80"
+ANYWHERE = service_view([], announced_ips=(ADDRESS,))
+HERE, THERE = Backend(1, node="here"), Backend(1, node="there")
+
+
+def local(*backends: Backend, prefix: str = "10.0.0.") -> ServiceView:
+    rows = {f"{prefix}{number}": backend for number, backend in enumerate(backends)}
+    return service_view(rows, announced_ips=(ADDRESS,), balancing=Balancing(external_local=True))
+
+
+@pytest.mark.parametrize(
+    ("views", "is_candidate"),
+    [
+        ([ANYWHERE], True),
+        ([service_view([])], False),
+        ([service_view([], announced_ips=("nonsense",))], False),
+        ([local(HERE, THERE)], True),
+        ([local(THERE)], False),
+        ([local()], False),
+        ([local(HERE, prefix="fd00::")], False),
+        ([local(Backend(1, BackendState.TERMINATING, node="here"))], True),
+        ([local(Backend(1, BackendState.QUARANTINED, node="here"))], False),
+        ([local(Backend(1, weight=0, node="here"))], False),
+        ([ANYWHERE, local(THERE)], False),
+        ([ANYWHERE, local()], True),
+        ([ANYWHERE, local(Backend(1, node="b/here", cluster="b"))], True),
+    ],
+)
+def test_a_candidate_can_serve_all_that_anybody_can(views: list[ServiceView], is_candidate: bool) -> None:
+    candidacy = Candidacy("here")
+    for view in views:
+        candidacy.follow(None, view)
+    assert bool(candidacy.addresses) == is_candidate
+
+
+def test_a_shared_address_comes_with_the_first_service_and_goes_with_the_last() -> None:
+    candidacy = Candidacy("here")
+    assert candidacy.follow(None, ANYWHERE) == {parse_packed(ADDRESS)}
+    assert not candidacy.follow(None, local(HERE))
+    assert not candidacy.follow(ANYWHERE, None)
+    assert not candidacy.follow(local(HERE), local(HERE, THERE))
+    assert candidacy.follow(local(HERE, THERE), None) == {parse_packed(ADDRESS)}
+    assert not candidacy.addresses

@@ -1,0 +1,165 @@
+"""Tests the election of the node that announces each address, on a simulated link."""
+
+from collections import Counter
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from services.agent.lb.l2.adverts import MAX_LIFE_SECONDS
+from services.agent.lb.l2.election import BEAT_SECONDS, MAX_ANNOUNCED, Election
+from services.agent.lb.l2.rank import DOUBT_SECONDS, GROUPS, Candidate, Contact, Standing
+from tests.unit.agent.lb.l2.link import STEP_SECONDS, Link, addresses
+
+ALL = addresses(GROUPS)
+
+
+@pytest.fixture
+def link() -> Link:
+    link = Link("abc", ALL)
+    link.run(3)
+    return link
+
+
+def test_addresses_are_spread_and_cost_a_frame_for_each_holder(link: Link) -> None:
+    shares = Counter(link.holders().values())
+    assert shares.total() == len(ALL)
+    assert min(shares[name] for name in "abc") >= 6
+    link.run(10 * BEAT_SECONDS)
+    assert link.frames <= 30
+    assert not link.gains
+
+
+def test_only_a_dead_holders_addresses_move_and_they_return_with_it(link: Link) -> None:
+    before = link.holders()
+    del link.nodes["a"]
+    link.run(1.64)
+    assert all(link.holders()[address] == name for address, name in before.items() if name != "a")
+    assert link.holders().keys() == before.keys()
+    link.start("a")
+    link.run(2)
+    assert link.holders() == before
+    assert link.gains == [name for name in before.values() if name == "a"]
+
+
+def test_two_lost_beats_move_nothing(link: Link) -> None:
+    link.mute = {"a"}
+    link.run(2 * BEAT_SECONDS)
+    assert not link.gains
+    link.mute = set()
+    link.run(2)
+    assert not link.gains
+
+
+def test_a_restart_moves_nothing_though_the_tables_come_in_parts(link: Link) -> None:
+    link.under_way += link.nodes.pop("a").farewell()
+    link.run(2)
+    assert not link.gains
+    link.wanted["a"] = set(ALL[:16])
+    link.start("a")
+    link.run(2)
+    assert set(link.gains) == {"a"}
+    for address in ALL[16:]:
+        link.toggle("a", address)
+    link.run(5)
+    assert set(link.gains) == {"a"}
+
+
+def test_a_farewell_without_a_successor_ends(link: Link) -> None:
+    link.under_way += link.nodes.pop("a").farewell()
+    link.run(MAX_LIFE_SECONDS + 0.5)
+    assert len(link.holders()) == len(ALL)
+
+
+def test_who_is_no_candidate_any_more_hands_over_without_the_wait_for_a_death(link: Link) -> None:
+    holder = link.holders()[ALL[0]]
+    link.toggle(holder, ALL[0])
+    link.run(0.8)
+    assert link.holders()[ALL[0]] != holder
+
+
+@pytest.mark.parametrize("steps", range(0, 15, 2))
+def test_the_winner_has_the_last_word_whoever_hears_the_other_first_after_a_partition(steps: int) -> None:
+    link = Link("ab", ALL)
+    link.run(0.14)
+    link.start("b")
+    link.run(3)
+    before = link.holders()
+    link.deaf, link.mute = {"a"}, {"a"}
+    link.run(4 + steps * STEP_SECONDS)
+    assert link.holders() == dict.fromkeys(ALL, "b")
+    link.deaf, link.mute = set(), set()
+    link.run(0.4)
+    assert link.holders() == before
+
+
+@pytest.mark.parametrize(("away", "holders"), [("a", "bc"), ("abc", "abc")])
+def test_addresses_leave_who_alone_lacks_the_bus_and_stay_if_all_do(link: Link, away: str, holders: str) -> None:
+    """The bus is down for a minute, and the nodes notice it five seconds apart."""
+    contacts, before, moves = {name: Contact() for name in away}, link.holders(), 0
+    for second in range(75 + int(DOUBT_SECONDS)):
+        for index, (name, contact) in enumerate(contacts.items()):
+            link.nodes[name].stand(contact.standing(link.now, is_connected=not 0 <= second - 5 * index < 60))
+        link.run(1)
+        moves += len(link.gains)
+        assert len(link.holders()) == len(ALL)
+        assert second != 59 or set(link.holders().values()) == set(holders)
+    assert link.holders() == before
+    assert bool(moves) == (away == "a")
+
+
+def test_few_of_a_thousand_nodes_claim_an_address() -> None:
+    link = Link(map(str, range(1000)), ALL[:1])
+    link.run(1.2)
+    assert link.holders()
+    assert len(link.gains) < 10
+
+
+def test_each_gain_is_announced_twice_in_bounded_bursts() -> None:
+    many = set(addresses(3 * MAX_ANNOUNCED))
+    election = Election(Candidate(bytes(8), Standing.CONNECTED), many, 0)
+    bursts = [election.step(float(second)).announced for second in range(0, 20, 2)]
+    assert max(map(len, bursts)) == MAX_ANNOUNCED
+    assert Counter(address for burst in bursts for address in burst) == dict.fromkeys(many, 2)
+
+
+ACTS = st.tuples(
+    st.sampled_from(["toggle", "kill", "start", "deaf", "mute"]),
+    st.sampled_from("abc"),
+    st.sampled_from(ALL[:3]),
+    st.floats(0, 2),
+)
+
+
+@settings(max_examples=60, deadline=None)
+@given(st.lists(ACTS, max_size=12))
+def test_after_any_history_the_holders_are_those_of_a_fresh_start(acts: list[tuple[str, str, bytes, float]]) -> None:
+    link = Link("abc", ALL[:3])
+    for act, name, address, seconds in acts:
+        match act:
+            case "toggle":
+                link.toggle(name, address)
+            case "kill":
+                link.nodes.pop(name, None)
+            case "start":
+                link.start(name)
+            case _:
+                getattr(link, act).symmetric_difference_update({name})
+        link.run(seconds)
+    link.deaf, link.mute = set(), set()
+    link.run(3)
+    held = {name: set(node.held) for name, node in link.nodes.items()}
+    for name in held:
+        link.start(name)
+    link.run(3)
+    assert held == {name: set(node.held) for name, node in link.nodes.items()}
+    assert link.holders().keys() == {address for name in held for address in link.wanted[name]}
+
+
+def test_no_address_goes_round_among_nodes_of_all_three_standings(link: Link) -> None:
+    for node, standing in zip(link.nodes.values(), Standing, strict=True):
+        node.stand(standing)
+    link.run(3)
+    link.run(3)
+    assert not link.gains
+    assert link.holders().keys() == {*ALL}

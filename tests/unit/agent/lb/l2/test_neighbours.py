@@ -1,0 +1,77 @@
+"""Frames of ARP and neighbour discovery, byte by byte against scapy's."""
+
+from typing import Any
+
+import pytest
+from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, ICMPv6NDOptSrcLLAddr, IPv6
+from scapy.layers.l2 import ARP, Ether
+
+from services.agent.base.address import parse_packed
+from services.agent.lb.l2.neighbours import announcement, answer_arp, answer_solicitation, solicited_group
+
+OWN, ASKER, ALL = "02:00:00:00:00:01", "02:00:00:00:00:02", "ff:ff:ff:ff:ff:ff"
+MAC = bytes.fromhex(OWN.replace(":", ""))
+IPV4, IPV6, GROUP = "203.0.113.80", "2001:db8::1234:5678", "ff02::1:ff34:5678"
+HELD = [parse_packed(IPV4), parse_packed(IPV6)]
+
+
+def request(**fields: Any) -> bytes:
+    return bytes(Ether(src=ASKER, dst=ALL) / ARP(**{"hwsrc": ASKER, "psrc": "203.0.113.1", "pdst": IPV4} | fields))
+
+
+def solicitation(head: dict[str, Any], **fields: Any) -> bytes:
+    packet = IPv6(**{"src": "fe80::2", "dst": GROUP, "hlim": 255} | head) / ICMPv6ND_NS(**{"tgt": IPV6} | fields)
+    return bytes(Ether(src=ASKER, dst="33:33:ff:34:56:78") / packet / ICMPv6NDOptSrcLLAddr(lladdr=ASKER))
+
+
+def advertisement(mac: str, address: str, *, solicited: int) -> bytes:
+    message = ICMPv6ND_NA(tgt=IPV6, R=0, S=solicited, O=1) / ICMPv6NDOptDstLLAddr(lladdr=OWN)
+    return bytes(Ether(src=OWN, dst=mac) / IPv6(src=IPV6, dst=address, hlim=255) / message)
+
+
+@pytest.mark.parametrize("asker", ["203.0.113.1", "0.0.0.0"])
+def test_requests_and_probes_are_answered(asker: str) -> None:
+    reply = Ether(src=OWN, dst=ASKER) / ARP(op=2, hwsrc=OWN, psrc=IPV4, hwdst=ASKER, pdst=asker)
+    assert answer_arp(request(psrc=asker) + bytes(18), HELD, MAC) == bytes(reply)
+
+
+@pytest.mark.parametrize("to", [GROUP, IPV6])
+def test_solicitations_are_answered(to: str) -> None:
+    assert answer_solicitation(solicitation({"dst": to}), HELD, MAC) == advertisement(ASKER, "fe80::2", solicited=1)
+
+
+def test_announcements_and_the_defence_against_a_duplicate_go_to_all() -> None:
+    assert announcement(HELD[0], MAC) == bytes(Ether(src=OWN, dst=ALL) / ARP(hwsrc=OWN, psrc=IPV4, pdst=IPV4))
+    unsolicited = advertisement("33:33:00:00:00:01", "ff02::1", solicited=0)
+    assert announcement(HELD[1], MAC) == answer_solicitation(solicitation({"src": "::"}), HELD, MAC) == unsolicited
+
+
+@pytest.mark.parametrize("fields", [{"pdst": "203.0.113.81"}, {"op": 2}, {"psrc": IPV4}, {"hwsrc": ALL}])
+def test_other_arp_gets_no_answer(fields: dict[str, Any]) -> None:
+    assert answer_arp(request(**fields), HELD, MAC) is None
+
+
+@pytest.mark.parametrize(
+    ("head", "fields"),
+    [
+        ({"hlim": 254}, {}),
+        ({"plen": 31}, {}),
+        ({"plen": 0}, {}),
+        ({"nh": 17}, {}),
+        ({}, {"cksum": 1}),
+        ({}, {"code": 1}),
+        ({}, {"tgt": "2001:db8::1"}),
+        ({}, {"tgt": f"::ffff:{IPV4}"}),
+    ],
+)
+def test_other_solicitations_get_no_answer(head: dict[str, Any], fields: dict[str, Any]) -> None:
+    assert answer_solicitation(solicitation(head, **fields), HELD, MAC) is None
+
+
+def test_a_frame_that_is_cut_short_gets_no_answer() -> None:
+    for frame, answer in ((request(), answer_arp), (solicitation({}), answer_solicitation)):
+        assert not any(answer(frame[:length], HELD, MAC) for length in range(len(frame)))
+
+
+def test_only_ipv6_has_groups() -> None:
+    assert [*map(solicited_group, HELD)] == [None, parse_packed(GROUP)]

@@ -1,0 +1,63 @@
+"""Tests the rise and fall thresholds of health checks, and which backends a node checks."""
+
+from socket import IPPROTO_TCP, IPPROTO_UDP
+
+import pytest
+
+from cilia.contracts.services import Backend, BackendState, Balancing, HealthCheck, ServicePort
+from laboratory.service_maps import service_view
+from services.agent.lb.service_health.findings import Finding, targets_of
+
+DNS, HTTP = ServicePort("dns", IPPROTO_UDP, 53), ServicePort("http", IPPROTO_TCP, 80, 8080)
+
+
+@pytest.mark.parametrize(
+    ("results", "passes"),
+    [
+        ("+", None),
+        ("--", None),
+        ("--+--+", None),
+        ("++", True),
+        ("---", False),
+        ("++--+--", True),
+        ("+++++---", False),
+        ("---+-+", False),
+        ("------++", True),
+    ],
+)
+def test_a_finding_takes_rise_or_fall_results_in_a_row(results: str, passes: bool | None) -> None:
+    finding = Finding(passes_in_table=True)
+    for result in results:
+        finding.count(HealthCheck(rise=2, fall=3), has_passed=result == "+")
+    assert (finding.passes, finding.is_news) == (passes, passes is False)
+
+
+def test_a_node_checks_its_own_share_and_nothing_that_is_out_of_service() -> None:
+    backends = {state.value: Backend(1, state, checker="here") for state in BackendState}
+    backends["another's"] = Backend(1, node="here", checker="there")
+    targets = targets_of(service_view(backends, balancing=Balancing(check=HealthCheck())), "here")
+    found = {target.backend.address: passes for target, passes in targets.items()}
+    assert found == {"active": True, "terminating": True, "quarantined": False}
+
+
+@pytest.mark.parametrize(
+    ("check", "ports", "checked"),
+    [
+        (HealthCheck(), (DNS, HTTP), [8080]),
+        (HealthCheck(port=9), (DNS, HTTP), [9]),
+        (HealthCheck(port=9), (DNS,), [9]),
+        (HealthCheck(), (DNS,), []),
+        (None, (HTTP,), []),
+    ],
+)
+def test_the_port_is_the_named_one_or_the_first_of_tcp(
+    check: HealthCheck | None, ports: tuple[ServicePort, ...], checked: list[int]
+) -> None:
+    view = service_view({"10.0.0.1": Backend(1, checker="here")}, ports=ports, balancing=Balancing(check=check))
+    assert [target.port for target in targets_of(view, "here")] == checked
+
+
+@pytest.mark.parametrize(("node", "absent"), [("here", ""), ("", ""), ("there", "there")])
+def test_the_checker_of_another_nodes_backend_stands_in(node: str, absent: str) -> None:
+    view = service_view({"10.0.0.1": Backend(1, node=node, checker="here")}, balancing=Balancing(check=HealthCheck()))
+    assert [target.absent_node for target in targets_of(view, "here")] == [absent]

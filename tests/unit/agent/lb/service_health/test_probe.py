@@ -1,0 +1,101 @@
+"""Tests single health probes against healthy, failing and hostile servers."""
+
+import asyncio
+import socket
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from itertools import repeat
+
+import pytest
+
+from cilia.contracts.services import BackendKey, HealthCheck
+from cilia.net.listener import listen
+from services.agent.lb.service_health.findings import Target
+from services.agent.lb.service_health.probe import _judge_answer, probe
+
+
+async def is_alive(node: str) -> bool:
+    return node == "alive"
+
+
+def target_at(server: socket.socket, path: str, seconds: float = 30) -> Target:
+    address, port = server.getsockname()[:2]
+    return Target(BackendKey("shop/web", address, ()), port, HealthCheck(path, timeout_seconds=seconds))
+
+
+async def check(parts: Iterable[bytes], path: str = "/", address: str = "127.0.0.1") -> tuple[str, bytes]:
+    """Return the verdict on an answer, and the request."""
+    request: asyncio.Future[bytes] = asyncio.Future()
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        heard = await reader.readuntil(b"\r\n\r\n")
+        with closing(writer), suppress(OSError):
+            for part in parts:
+                writer.write(part)
+                await writer.drain()
+                await asyncio.sleep(0.002)
+        request.set_result(heard)
+
+    server = listen(address, 0)
+    async with await asyncio.start_server(answer, sock=server):
+        return await probe(target_at(server, path), is_alive), await request
+
+
+@pytest.mark.parametrize(
+    ("parts", "verdict"),
+    [
+        ([b"HTTP/1.1 200 OK\r\n\r\n"], ""),
+        ([b"HTTP/1.0 302\r\nLocation: http://169.254.169.254/\r\n\r\n"], ""),
+        ([b"HTTP/1.1 2", b"04 No Content\r\n"], ""),
+        ([b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", b"HTTP/1.1 200 OK\r\n"], ""),
+        (repeat(b"HTTP/1.1 200 OK\r\n"), ""),
+        ([b"HTTP/1.1 404 Not Found\r\n\r\n"], "status 404"),
+        ([b"HTTP/1.1 503 No\r\n\r\nHTTP/1.1 200 OK\r\n"], "status 503"),
+        ([b"HTTP/1.1 200", b"0 OK\r\n"], "no valid HTTP response"),
+        ([b"SSH-2.0-OpenSSH\r\n"], "no valid HTTP response"),
+        ([], "no valid HTTP response"),
+        (repeat(b"x" * 3000), "no valid HTTP response"),
+        (repeat(b"HTTP/1.1 100 Continue\r\n\r\n" * 100), "no valid HTTP response"),
+    ],
+)
+async def test_the_final_status_decides(parts: Iterable[bytes], verdict: str) -> None:
+    assert (await check(parts))[0] == verdict
+
+
+async def test_a_path_adds_no_line_to_the_request() -> None:
+    _, request = await check([], "/a?b=%20\r\nFLUSHALL ", "::1")
+    assert request.startswith(b"GET /a?b=%20%0D%0AFLUSHALL%20 HTTP/1.1\r\nHost: [::1]:")
+
+
+async def test_a_silent_server_passes_by_tcp_alone_and_a_closed_port_by_neither() -> None:
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        assert await probe(target_at(server, ""), is_alive) == "ECONNREFUSED"
+        server.listen()
+        assert await probe(target_at(server, ""), is_alive) == ""
+        assert await probe(target_at(server, "/", 0.02), is_alive) == "no response within 0.02 s"
+
+
+async def test_a_stand_in_counts_silence_only_if_the_node_is_silent_too() -> None:
+    with listen("127.0.0.1", 0) as server:
+        target = target_at(server, "/", 0.02)
+        assert await probe(target._replace(absent_node="dead"), is_alive)
+        with pytest.raises(TimeoutError):
+            await probe(target._replace(absent_node="alive"), is_alive)
+    assert await probe(target._replace(absent_node="alive"), is_alive) == "ECONNREFUSED"
+
+
+async def test_an_answer_that_trickles_is_read_ever_more_seldom(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+
+    async def trickle(seconds: float) -> None:
+        pauses.append(seconds)
+        server.send(b"x" if sum(pauses) < 2 else bytes(4096))
+
+    server, client = socket.socketpair()
+    with server, client, monkeypatch.context() as patch:
+        patch.setattr(asyncio, "sleep", trickle)
+        client.setblocking(False)
+        server.send(b"x")
+        assert await _judge_answer(client) == "no valid HTTP response"
+    assert len(pauses) < 15

@@ -1,0 +1,61 @@
+"""Tests that the map of pods with socket load balancing follows the pods and is repaired after
+drift.
+"""
+
+from msgspec.structs import replace
+
+from cilia.abi import maps
+from cilia.abi.structs import SocketPod
+from cilia.contracts.ids import EndpointId
+from laboratory.simulation.kernel.maps import MemoryObjects
+from services.agent.base.address import parse_packed
+from services.agent.lb.sockets.pods import SocketPods
+from services.agent.pods.endpoint.store import Pod
+
+POD = Pod(
+    id=EndpointId(1),
+    namespace="shop",
+    name="web",
+    netns="/run/netns/web",
+    interface="eth0",
+    host_interface="lxc1",
+    mac="",
+    ipv4="10.1.0.1",
+    gateway="",
+    labels=(),
+    ifindex=9,
+    netns_cookie=7,
+)
+ENTRY = SocketPod(parse_packed(POD.ipv4), bytes(16))
+
+
+def test_a_pod_is_there_from_its_link_until_it_disconnects() -> None:
+    objects = MemoryObjects().loaded
+    pods, found = SocketPods(objects, ()), []
+    for stage in (replace(POD, ifindex=0), POD, replace(POD, disconnecting=True), replace(POD, netns_cookie=0)):
+        pods.follow(None, stage)
+        found.append(objects.map(maps.SOCKET_PODS).items())
+    assert found == [[], [(7, ENTRY)], [], []]
+
+
+def test_an_agent_that_serves_no_pods_removes_those_of_the_former() -> None:
+    objects = MemoryObjects().loaded
+    for pods in ([POD], []):
+        SocketPods(objects, pods)
+        assert len(objects.map(maps.SOCKET_PODS).items()) == len(pods)
+
+
+def test_a_full_map_keeps_no_pod_from_being_made() -> None:
+    objects = MemoryObjects(cilia_socket_pods=1).loaded
+    SocketPods(objects, [POD]).follow(None, replace(POD, netns_cookie=8))
+    assert objects.map(maps.SOCKET_PODS).items() == [(7, ENTRY)]
+
+
+async def test_changes_of_others_are_drift_and_a_pod_that_vanished_is_none() -> None:
+    objects, present = MemoryObjects().loaded, [POD]
+    pods, table = SocketPods(objects, present), objects.map(maps.SOCKET_PODS)
+    table.delete(7)
+    table.update(1, ENTRY)
+    assert ((await pods.look())[0].total, table.items()) == (2, [(7, ENTRY)])
+    present.clear()
+    assert ((await pods.look())[0].total, table.items()) == (0, [])

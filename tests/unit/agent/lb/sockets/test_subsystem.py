@@ -1,0 +1,76 @@
+"""Tests that socket hooks attach only once a Service exists, and that acknowledgements wait for
+sockets.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from cilia.abi import maps
+from cilia.concurrency.notify import Broadcast
+from cilia.contracts.ids import NodeName
+from laboratory.simulation.kernel.maps import MemoryObjects
+from services.agent.config import Config
+from services.agent.lb.sockets.subsystem import SocketSubsystem
+from services.agent.pods.endpoint.store import Endpoints
+from tests.unit.agent.lb.sockets.test_termination import ONE
+
+
+class Agent:
+    """The subsystem between a balancer, and a kernel that does nothing until it is ``free``."""
+
+    def __init__(self) -> None:
+        self.free = asyncio.Event()
+        self.kernel = SimpleNamespace(
+            objects=MemoryObjects().loaded, hook_sockets=self._work, readers=SimpleNamespace(run=self._work)
+        )
+        self.balancer = SimpleNamespace(
+            barriers=[], maps=SimpleNamespace(services=0, listeners=[]), reconciler=SimpleNamespace(written=Broadcast())
+        )
+        self.subsystem = SocketSubsystem(
+            Config(node=NodeName("here"), ipv4="192.0.2.1"),
+            cast(Any, self.kernel),
+            cast(Any, self.balancer),
+            Endpoints(),
+        )
+
+    async def _work(self, *_: object) -> int:
+        await self.free.wait()
+        return 1
+
+    async def acknowledges(self) -> bool:
+        self.balancer.reconciler.written.notify()
+        waits = [asyncio.create_task(barrier()) for barrier in self.balancer.barriers]
+        for _ in range(20):
+            await asyncio.sleep(0)
+        return not sum(wait.cancel() for wait in waits)
+
+
+@pytest.fixture
+async def agent() -> AsyncIterator[Agent]:
+    agent = Agent()
+    loops = [asyncio.ensure_future(loop()) for loop in agent.subsystem.loops().values()]
+    yield agent
+    assert sum(loop.cancel() for loop in loops) == len(loops)
+    await asyncio.wait(loops)
+
+
+async def test_without_a_service_nothing_is_hooked(agent: Agent) -> None:
+    agent.free.set()
+    assert await agent.acknowledges()
+    assert not list(agent.subsystem.statuses())
+
+
+async def test_the_first_service_waits_for_the_hooks_and_a_removal_for_its_sockets(agent: Agent) -> None:
+    agent.balancer.maps.services = 1
+    agent.kernel.objects.map(maps.CONNECTED).update(ONE, 1)
+    for gone in ([], [ONE]):
+        agent.free.clear()
+        agent.balancer.maps.listeners[0](gone)
+        assert not await agent.acknowledges()
+        agent.free.set()
+        assert await agent.acknowledges()
+        assert [status.desired for status in agent.subsystem.statuses()] == [len(gone)]

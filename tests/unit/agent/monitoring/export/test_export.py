@@ -1,0 +1,124 @@
+"""Tests the flow export's line format, settings and accounting of lost flows."""
+
+import asyncio
+import json
+import threading
+from collections import deque
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.configuration.config import load
+from cilia.contracts.flow_events import DnsDetails
+from cilia.errors import BadConfig
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.events import events_of
+from cilia.hubble.json_lines import LineEncoder, line_of
+from cilia.hubble.masks import read_mask
+from laboratory.wait import wait_until
+from services.agent.config import Config
+from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.hubble.export.subsystem import ExportSubsystem
+from services.agent.monitoring.hubble.export.writer import QUEUE_FLOWS, WARNING_SECONDS, ExportWriter
+from tests.fakes.clock import end
+from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, TRACED
+
+
+def open_export(path: object, **settings: str) -> tuple[ExportSubsystem, Sink]:
+    given = {f"CILIA_HUBBLE_EXPORT_{name.upper()}": text for name, text in {"file_path": str(path), **settings}.items()}
+    config, sinks = load(Config, ["--node=n1", "--ipv4=192.0.2.1"], given), list[Sink]()
+    return ExportSubsystem(config, sinks, unshown=lambda: (5, 7), node_labels=tuple), sinks[0]
+
+
+@pytest.mark.parametrize("paths", ["", "verdict", "time l4.TCP.destination_port l7.dns.query source.pod_name"])
+def test_lines_equal_the_json_of_protobuf(paths: str) -> None:
+    fast = LineEncoder("c", lambda _: ("a=b",), paths=paths.split())
+    plain = FlowEncoder("c", lambda _: ("a=b",), read_mask(paths.split()))
+    answer = replace(TRACED, sequence=3, source_endpoint='a/"\n', dns=DnsDetails("a.test", "A", latency_us=9))
+    for flow in (*FLOWS.values(), answer, replace(ALLOWED, source_port=9, time_ns=10**18)):
+        expected = [json.loads(line_of(plain.encode(event))) for event in events_of(flow)]
+        assert [*map(json.loads, b"".join(fast.encode(flow)).splitlines())] == expected
+
+
+async def test_queued_flows_are_filtered_masked_and_written_when_the_agent_stops(capfd) -> None:
+    allow = '{"verdict":["DROPPED","ERROR"]},\n {"tcpFlags":[{"FIN":true}]}'
+    export, add = open_export(
+        "stdout", allowlist=allow, denylist='{"event_type":[{"type":5}]}', fieldmask="verdict Type"
+    )
+    running = asyncio.create_task(export.loops()["hubble export"]())
+    await asyncio.sleep(0)
+    add((), [ALLOWED, DENIED, TRACED])
+    await end(running)
+    found = [json.loads(line)["flow"] for line in capfd.readouterr().out.splitlines()]
+    assert found == [{"verdict": "DROPPED", "Type": "L3_L4"}, {"verdict": "FORWARDED", "Type": "L3_L4"}]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "reason"),
+    [
+        ("allowlist", "verdict=DROPPED", "filter 1 is not JSON"),
+        ("allowlist", "[{}]", "must be a JSON object"),
+        ("allowlist", '{} {"verdikt":[]}', 'filter 2: .*no field named "verdikt"'),
+        ("denylist", '{"verdict":["DENIED"]}', "filter 1: .*DENIED"),
+        ("denylist", '{"source_ip":["web"]}', "filter 1: .*source_ip"),
+        ("denylist", '{"source_pod":"shop/"}', "filter 1: .*source_pod"),
+        ("denylist", '{"reply":[true],"reply":[false]}', "given twice"),
+        ("denylist", "{}" * 65, "exceed the limit"),
+        ("fieldmask", "time,source.podname", "did you mean pod_name"),
+        ("file_path", "logs/", "path of a file"),
+        ("file_max_size_mb", "0", "must be 1 to"),
+    ],
+)
+def test_a_bad_setting_is_named(name: str, value: str, reason: str) -> None:
+    with pytest.raises(BadConfig, match=rf"hubble_export\.{name}.*{reason}"):
+        open_export("stdout", **{name: value})
+
+
+async def test_failed_writes_show_in_the_status_and_then_in_the_file(tmp_path: Path) -> None:
+    (path := tmp_path / "a.log").mkdir()
+    export, add = open_export(path)
+    running = asyncio.create_task(export.loops()["hubble export"]())
+    await wait_until(lambda: "Is a directory" in export.warnings()[0])
+    for lost in (2, 4):
+        add((), [DENIED])
+        await wait_until(lambda lost=lost: f"failed writes: {lost}" in export.warnings()[0])
+    path.rmdir()
+    add((), [TRACED])
+    await wait_until(lambda: "directory" not in export.warnings()[0])
+    add((), [TRACED])
+    await end(running)
+    notice, *flows = map(json.loads, path.read_text().splitlines())
+    assert (notice["lost_events"]["num_events_lost"], len(flows)) == ("4", 2)
+
+
+async def test_a_hung_disk_loses_only_the_flows_beyond_the_queue() -> None:
+    disk, written, now = threading.Event(), list[bytes](), 0.0
+
+    def append(lines: deque[bytes]) -> None:
+        disk.wait()
+        written.extend(lines)
+        lines.clear()
+
+    writer = ExportWriter(
+        "a.log",
+        append,
+        encode=lambda _: [b"flow"],
+        encode_loss=lambda _, count: b"%d" % count,
+        unshown=lambda: (0, 0),
+        share=1,
+        clock=lambda: now,
+    )
+    running = asyncio.create_task(writer.run())
+    await asyncio.sleep(0)
+    writer.add((), [TRACED] * (QUEUE_FLOWS + 3))
+    now = 60.0
+    assert "blocked for 60 s; flows lost in the full export queue: 3" in writer.warning()
+    disk.set()
+    await wait_until(lambda: writer.counters.written == QUEUE_FLOWS)
+    now += WARNING_SECONDS
+    assert (written, writer.warning()) == ([b"3", *[b"flow"] * QUEUE_FLOWS], "")
+    disk.clear()
+    writer.add((), [TRACED])
+    await end(running)  # it does not wait for the disk
+    disk.set()

@@ -1,0 +1,172 @@
+"""Tests that a flow names the pod that had its address at the time of the event, using the identity
+component's real history and the agent's real caches.
+"""
+
+import asyncio
+import itertools
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from cilia.contracts.identity_service import LocatePods
+from cilia.contracts.tables import Endpoint, EndpointKey
+from cilia.datapath.clock import UnixClock, ktime_ns
+from cilia.errors import Unavailable
+from services.agent.base.address import number, text
+from services.agent.monitoring.flows.local_pods import KEEP_NS, LocalPods
+from services.agent.monitoring.flows.lookups import Lookup
+from services.agent.monitoring.flows.namer import Namer
+from services.agent.network.node.directory import Directory
+from services.agent.network.node.remote_pods import SECOND, RemotePods
+from services.agent.pods.endpoint.store import Endpoints
+from services.identity.address_history import AddressHistory
+from services.identity.endpoints import EndpointIndex
+from services.identity.requests import Requests
+from tests.unit.agent.monitoring.flows.test_naming import event
+from tests.unit.agent.pods.endpoint.test_store import pod
+from tests.unit.agent.scripted_bus import ScriptedBus
+
+ADDRESS = "10.2.0.5"
+
+
+class Cluster:
+    def __init__(self, node="node2"):
+        self.now, self.node, self.requests, self.row = 1000.0, node, 0, None
+        self.history = AddressHistory(lambda: self.now + 777)  # another machine's clock
+        self.history.take()
+        self.index = EndpointIndex(self.history)
+        self.pods = RemotePods(self.locate, lambda: round(self.now * SECOND))
+        self.in_transit = lambda: None
+
+    async def locate(self, addresses):
+        self.requests += 1
+        cache = SimpleNamespace(endpoints=self.index, history=self.history, labels_of=lambda _: "")
+        response = await Requests.locate(SimpleNamespace(cache=cache), LocatePods(tuple(map(text, addresses))))
+        self.in_transit()
+        return response
+
+    def wait(self, seconds=0.01):
+        self.now += seconds
+        return self.now
+
+    def assign(self, name, identity=300, *, announce=True):
+        """Give the address to another pod, or to none; return the time of its first packet."""
+        self.wait()
+        if self.row:
+            self.index.delete(EndpointKey(self.node, 7))
+        self.wait()
+        self.row = name and Endpoint(self.node, 7, identity, ADDRESS, "", "shop", name)
+        if self.row:
+            self.index.put(self.row, 1)
+        if (changes := self.history.take()) and announce:
+            self.pods.invalidate(map(number, changes.addresses))
+        return self.wait()
+
+    async def name(self, seconds, identity=300):
+        await self.pods.learn({number(ADDRESS): identity})
+        found = self.pods.at(number(ADDRESS), round(seconds * SECOND), identity)
+        return found and found.row.name
+
+
+@pytest.mark.parametrize("identity", [0, 300])
+async def test_a_successor_with_the_same_identity_and_id_gets_only_its_own_events(identity):
+    cluster = Cluster()
+    first = cluster.assign("c")
+    assert await cluster.name(first, identity) == "c"
+    times = first, cluster.assign("d"), cluster.assign("e"), cluster.assign(None)
+    assert [await cluster.name(each, identity) for each in times] == ["c", "d", "e", None]
+    assert cluster.requests == 2
+
+
+async def test_an_unchanged_pod_costs_one_request_in_30_seconds():
+    cluster = Cluster()
+    cluster.assign("c")
+    assert {await cluster.name(cluster.wait(0.2)) for _ in range(290)} == {"c"}
+    assert cluster.requests == 2
+
+
+async def test_a_response_that_an_announcement_overtook_is_not_used_for_later_events():
+    cluster = Cluster()
+    cluster.in_transit = lambda: cluster.assign("d")
+    assert await cluster.name(cluster.assign("c")) == "c"
+    cluster.in_transit = lambda: None
+    assert await cluster.name(cluster.wait()) == "d"
+
+
+async def test_names_are_refreshed_after_announcements_may_have_been_lost():
+    cluster = Cluster()
+    await cluster.name(cluster.assign("c"))
+    sent = cluster.assign("d", announce=False)
+    cluster.pods.suspect_loss()
+    assert await cluster.name(sent) == "d"
+
+
+@pytest.mark.parametrize("ending", ["announcement", "identity", "reuse delay"])
+async def test_a_name_outlasts_an_outage_only_while_nothing_contradicts_it(ending):
+    def fail():
+        raise Unavailable("identity", "it is down")
+
+    cluster = Cluster()
+    await cluster.name(cluster.assign("c"))
+    cluster.in_transit = fail
+    assert await cluster.name(cluster.wait(60)) == "c"
+    cluster.assign("d", announce=ending == "announcement")
+    sent = cluster.wait(60 if ending == "reuse delay" else 1)
+    assert await cluster.name(sent, 301 if ending == "identity" else 300) is None
+
+
+@pytest.mark.parametrize(("identity", "expected"), [(300, None), (301, "d")])
+async def test_a_packet_that_preceded_the_import_of_its_pod_is_not_the_predecessors(identity, expected):
+    cluster = Cluster("b/node2")
+    await cluster.name(cluster.assign("c"))
+    sent = cluster.wait(5)
+    assert await cluster.name(sent, 301) is None
+    cluster.assign("d", identity)
+    assert await cluster.name(sent, identity) == expected
+
+
+@given(st.lists(st.tuples(st.sampled_from([0, 0.5, 20, 200]), st.sampled_from([None, 0, 0.05, 0.9])), max_size=12))
+def test_no_event_gets_another_pods_name_whatever_the_delays(steps):
+    async def play():
+        cluster, sent = Cluster(), {}
+        for at, (lifetime, latency) in enumerate(steps):
+            sent[f"p{at}"] = cluster.assign(f"p{at}")
+            if latency is not None:
+                cluster.in_transit = lambda latency=latency: cluster.wait(latency)
+                for name, seconds in sent.items():
+                    assert await cluster.name(seconds) in (name, None)
+            cluster.wait(lifetime)
+
+    asyncio.run(play())
+
+
+def replace_local(endpoints, old, new):
+    endpoints.put(replace(old, disconnecting=True))
+    endpoints.remove(old.id)
+    endpoints.put(new)
+
+
+async def test_events_of_one_shape_are_split_between_local_pods_with_one_id_and_address():
+    old = replace(pod(7), ipv4="10.1.0.5", name="c", ifindex=9, owner="Job/c")
+    endpoints = Endpoints([old])
+    directory = Directory(ScriptedBus().as_bus())
+    lookup = Lookup(endpoints, directory, pools=list, clusters=list, in_force=int, service_at=str)
+    namer, early = Namer("node1", lookup, lambda: 0.0), event()._replace(identity=(300, 2), time_ns=ktime_ns())
+    await namer.name(early.pack(), [0], UnixClock.now())
+    replace_local(endpoints, old, replace(old, name="d", owner="Job/d"))
+    late = early._replace(time_ns=ktime_ns())
+    _, flows = await namer.name(early.pack() + late.pack() + early.pack(), itertools.count(), UnixClock.now())
+    assert [flow.source_owner for flow in flows] == ["Job/c", "Job/d", "Job/c"]
+
+
+def test_a_deleted_local_pod_loses_its_address_immediately_and_is_forgotten_later():
+    endpoints, now = Endpoints([pod(7)]), [10]
+    local, address = LocalPods(endpoints, lambda: now[0]), pod(7).numbers[0]
+    replace_local(endpoints, pod(7), other := replace(pod(8), ipv4="10.1.0.99"))
+    assert (local.at(address, 9).id, local.at(address, 11), local.with_id(7, 11).id) == (7, None, 7)
+    now[0] += KEEP_NS + 1
+    endpoints.put(other)
+    assert local.with_id(7, 9) is None

@@ -1,0 +1,219 @@
+"""Envoy's access log, from the pipe to flows and metrics."""
+
+import asyncio
+import os
+import random
+from contextlib import closing
+
+import msgspec
+import pytest
+
+from cilia.abi.structs import CT_ENTRY, CtEntry, CtTwin
+from cilia.concurrency.notify import Wakeup
+from cilia.contracts.flow_events import HttpDetails
+from cilia.contracts.layer7 import HeaderMatch, HttpRule, Layer7, Layer7Rule, SecretRef
+from cilia.errors import BadConfig
+from cilia.proxy.files import ACCESS_LOG, Listener, ProxyStatus
+from cilia.relay.live import meanwhile
+from services.agent.base.address import number, packed
+from services.agent.datapath.conntrack.twins import key_between
+from services.agent.monitoring.flows.http.discards import follow_discards
+from services.agent.monitoring.flows.http.pipe import LogPipe
+from services.agent.monitoring.flows.http.reader import LogReader
+from services.agent.monitoring.flows.http.secret_headers import SecretHeaders
+from services.agent.monitoring.flows.reader import HTTP_QUEUE_FLOWS
+from services.agent.proxy_config import ProxyConfig
+from tests.unit.agent.monitoring.flows.access_log import START_US, Pipeline, line
+from tests.unit.agent.monitoring.flows.test_dns import agent, syn
+
+__all__ = ["agent"]
+DENIED = line("/admin", route="deny:0", status=403)
+
+
+async def test_a_line_is_a_request_and_a_response_with_the_identities_and_service_of_conntrack():
+    pipeline = Pipeline()
+    client, server, frontend = (packed(number(each)) for each in ("10.0.0.9", "10.0.0.2", "10.96.0.1"))
+    entry = CtEntry.unpack(bytes(CT_ENTRY.size))._replace(
+        initiator=1, identity=(301, 300), twin=CtTwin(frontend, 81, 4000)
+    )
+    pipeline.conntrack[key_between((client, 4000), (server, 80), 6)] = entry
+    request, response = await pipeline.see(line())
+    assert request.http == HttpDetails("http", "GET", "web", "/a", protocol="HTTP/1.1")
+    assert (request.policy, request.direction, request.time_ns) == ("policy 4", "ingress", START_US * 1000)
+    assert (request.source_identity, request.service, request.frontend) == (300, "shop/db", "10.96.0.1")
+    assert (response.source_endpoint, response.source_port, response.destination_identity) == ("shop/db", 80, 300)
+    assert (response.http.status, response.http.latency_us, response.is_reply) == (200, 1500, True)
+    pipeline.conntrack.clear()
+    assert [flow.source_identity for flow in await pipeline.see(line(), line(number=8))] == [300, 0, 301, 301]
+
+
+async def test_http_flows_and_packets_share_one_sequence(agent):
+    for flow in await Pipeline().see(line()):
+        agent.reader.add_http([(syn(), flow)])
+    flows = await agent.see(syn(), syn(second=10**9))
+    assert [(flow.sequence, bool(flow.http)) for flow in flows] == [(1, False), (2, True), (3, True), (4, False)]
+
+
+@pytest.mark.parametrize(
+    ("route", "verdict", "reason"),
+    [("deny:0", "dropped", "policy-denied"), ("audit:0", "audit", ""), ("", "dropped", "invalid-packet")],
+)
+async def test_the_route_gives_the_verdict_of_the_request_only(route, verdict, reason):
+    flows = await Pipeline().see(line(route=route))
+    assert [(flow.verdict, flow.reason) for flow in flows] == [(verdict, reason), ("forwarded", "")]
+
+
+@pytest.mark.parametrize(("status", "early", "late"), [(200, [False, True], []), (0, [False], [True])])
+async def test_an_open_request_shows_early_and_once(status, early, late):
+    pipeline = Pipeline()
+    assert [flow.is_reply for flow in await pipeline.see(line(stage="Periodic", status=status))] == early
+    assert [flow.is_reply for flow in await pipeline.see(line())] == late
+    assert (pipeline.requests.counters.requests, pipeline.summaries) == (1, [("/a", 1)])
+
+
+async def test_a_flood_is_counted_and_hides_no_denial_rare_path_or_other_pod():
+    pipeline = Pipeline(rates=(10, 10))
+    await pipeline.see(line() * 1000, line("/rare"))
+    assert (len(pipeline.flows), pipeline.summaries[0]) == (40, ("/rare", 1))
+    assert sum(count for _, count in pipeline.summaries) == 1001
+    flows = await pipeline.see(line() * 1000, DENIED, line("/quiet", server="10.0.0.3") * 15)
+    assert sorted(flow.http.path for flow in flows if not flow.is_reply) == ["/admin"] + ["/quiet"] * 10
+    assert sum(count for _, count in pipeline.node.scrape("hubble_http_requests_total")) == 2017
+    assert pipeline.reader.observers.unshown_with_layer7() == (0, 2 * (2017 - 31))
+    pipeline.now += 1
+    assert len(await pipeline.see(line() * 1000)) == 10
+
+
+async def test_a_busy_reader_reports_denials_and_counts_the_rest():
+    pipeline = Pipeline()
+    await pipeline.requests.add(line() + DENIED, None, is_busy=True)
+    assert (pipeline.summaries, pipeline.requests.counters.limited) == ([("/admin", 1)], 1)
+
+
+async def test_a_queue_full_of_allowed_requests_takes_a_denial():
+    pipeline = Pipeline(rates=(0, 0))
+    await pipeline.requests.add(line() * (HTTP_QUEUE_FLOWS // 4 + 1), None)
+    assert (await pipeline.see(DENIED))[-1].verdict == "dropped"
+    assert pipeline.reader.observers.unshown_with_layer7() == (3, 0)
+
+
+async def test_a_cut_or_spliced_line_is_counted_and_the_next_is_read():
+    pipeline, first, second = Pipeline(), line(number=17), line(number=28)
+    for at in range(3, len(first) - 4):
+        flows = await pipeline.see(second[at:], first[:at] + second[at:], line("/whole"))
+        assert [flow.http.path for flow in flows] == ["/whole"] * 2
+        assert pipeline.requests.counters.damaged == 2 * (at - 2)
+
+
+async def test_each_mutated_line_is_a_request_or_counted_as_damaged():
+    pipeline, chance = Pipeline(rates=(0, 0), context=["source_pod"]), random.Random(1)
+    for _ in range(1000):
+        at, damaged = chance.randrange(len(DENIED) - 1), pipeline.requests.counters.damaged
+        insert = chance.choice([b"", b"\r", b" ", b"-", b":", b"0", b"9" * 12, b"\xff", b"\0"])
+        flows = await pipeline.see(DENIED[:at] + insert + DENIED[at + 1 :])
+        assert bool(flows) != (pipeline.requests.counters.damaged > damaged)
+
+
+async def test_metrics_have_bounded_labels_and_histograms_end_with_their_pods():
+    pipeline = Pipeline(context=["source_pod"])
+    await pipeline.see(*(line(method=f"M{each}", status=each) for each in range(460, 470)))
+    labels = {"method": "Other", "reporter": "server", "source_pod": "client"}
+    assert pipeline.node.scrape("hubble_http_requests_total") == [
+        (labels | {"protocol": "HTTP/1.1", "status": "4xx"}, 10)
+    ]
+    assert pipeline.node.scrape() == []
+
+    def histograms():
+        return [each for family in pipeline.node.metrics.collect() for each in family.histograms]
+
+    ((found, histogram),) = histograms()
+    assert (found, histogram.counts[2], histogram.sum) == (labels, 10, pytest.approx(0.015))
+    for _ in range(3):
+        await pipeline.node.flows.sweep()
+    assert histograms() == []
+
+
+async def test_version_1_of_the_metrics_counts_responses_from_the_server():
+    pipeline = Pipeline(context=["source_pod"], options=("http:v1", "flow:l7"))
+    await pipeline.see(DENIED)
+    labels, scrape = {"method": "GET", "protocol": "HTTP/1.1", "reporter": "server"}, pipeline.node.scrape
+    assert scrape("hubble_http_requests_total") == [(labels | {"source_pod": "client"}, 1)]
+    assert scrape("hubble_http_responses_total") == [(labels | {"source_pod": "db", "status": "403"}, 1)]
+    assert [(each["subtype"], each["verdict"]) for each, _ in scrape()] == [("HTTP", "DROPPED"), ("HTTP", "FORWARDED")]
+
+
+async def test_a_header_that_a_secret_supplies_is_hidden_even_after_its_rule_is_gone(tmp_path):
+    secret = SecretHeaders(state := tmp_path / "state")
+
+    async def shown():
+        return (await Pipeline().see(line(headers=["x-token:s", "accept:a"]), hidden=secret.names()))[0].http.headers
+
+    assert await shown() == ()
+    rule = Layer7Rule(http=(HttpRule(headers=(HeaderMatch("X-Token", secret=SecretRef("a", "b")),)),))
+    for listeners in ([Listener(id=1, egress=True, subject=9, policy=Layer7((rule,)))], []):
+        (tmp_path / "new").write_bytes(msgspec.json.encode({"listeners": listeners}))
+        (tmp_path / "new").replace(state)
+        assert await shown() == (("accept", "a"),)
+
+
+@pytest.mark.parametrize("names", [(":path",), ("a)%",), ("",), tuple("abcdefghi")])
+def test_header_names_that_cannot_be_logged_are_refused(names):
+    with pytest.raises(BadConfig, match="flow_headers"):
+        ProxyConfig(flow_headers=names)
+
+
+async def test_discarded_lines_are_counted_across_a_restart_of_the_supervisor(tmp_path, monkeypatch):
+    monkeypatch.setattr("services.agent.monitoring.flows.http.discards.ASK_SECONDS", 0)
+    totals, added, has_read, path = [5, 8, 2], asyncio.Queue(), Wakeup(), tmp_path / "s"
+
+    def answer(_, writer):
+        writer.write(msgspec.json.encode(ProxyStatus(discarded_flows=totals.pop(0))))
+        writer.close()
+
+    async with (
+        await asyncio.start_unix_server(answer, path),
+        meanwhile(follow_discards(path, has_read, added.put_nowait)),
+    ):
+        for expected in (5, 3, 2):
+            has_read.set()
+            assert await asyncio.wait_for(added.get(), 20) == expected
+
+
+def test_the_pipe_returns_whole_lines_and_bounds_a_partial_one(tmp_path):
+    os.mkfifo(path := tmp_path / ACCESS_LOG)
+    with closing(LogPipe(path)) as pipe:
+        for written, read in ((b"", b""), (b"a\nb", b"a\n"), (b"c\n" + b"x" * 5000, b"bc\n"), (b"\nd\n", b"?\nd\n")):
+            path.write_bytes(written)
+            assert pipe.read() == read
+
+
+async def test_the_reader_waits_for_the_directory_reports_a_wrong_file_and_follows_a_new_pipe(tmp_path, monkeypatch):
+    monkeypatch.setattr("services.agent.monitoring.flows.http.reader.CHECK_SECONDS", 0.001)
+    pipeline, path = Pipeline(), tmp_path / "proxy" / ACCESS_LOG
+    reader = LogReader(path.parent, pipeline.requests, share=1)
+
+    async def until(holds):
+        while True:
+            await asyncio.sleep(0.001)
+            if holds():
+                return
+
+    async with asyncio.timeout(20), meanwhile(reader.run()):
+        path.parent.mkdir()
+        path.touch()
+        await until(lambda: "not a named pipe" in reader.problem)
+        for _ in range(2):
+            path.unlink()
+            await until(path.is_fifo)
+            path.write_bytes(line())
+            await until(lambda: pipeline.summaries)
+            assert (pipeline.summaries.pop(), reader.problem) == (("/a", 1), "")
+
+
+async def test_a_request_over_a_limit_shows_in_flows_counters_and_status_for_a_minute():
+    pipeline = Pipeline()
+    flows = await pipeline.see(line(route="", status=431), line(status=431))
+    assert [flow.reason for flow in flows if flow.reason] == ["proxy-limit"]
+    assert (pipeline.requests.counters.over_limit, "headers were too large" in pipeline.requests.problem) == (1, True)
+    pipeline.now += 60
+    assert not pipeline.requests.problem

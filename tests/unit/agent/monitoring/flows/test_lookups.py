@@ -1,0 +1,122 @@
+"""Tests how a flow's addresses and IDs are resolved to names of pods, policies and ports."""
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.abi.structs import Event
+from cilia.contracts.identities import Reserved
+from cilia.contracts.identity_service import PodsLocated
+from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.inspection import Isolation, Isolations
+from cilia.contracts.mesh import Cluster
+from cilia.contracts.policies import PoliciesNamed
+from cilia.contracts.tables import Endpoint, Pool, PrefixRow
+from services.agent.base.address import number, packed
+from services.agent.monitoring.flows.lookups import Lookup
+from services.agent.network.node.directory import Directory
+from services.agent.pods.endpoint.store import Endpoints
+from tests.unit.agent.monitoring.flows.test_naming import event
+from tests.unit.agent.pods.endpoint.test_store import pod
+from tests.unit.agent.scripted_bus import ScriptedBus
+
+HTTP, DNS = ("http", "TCP", 80), ("dns", "UDP", 53)
+DB = Endpoint(NodeName("node2"), EndpointId(9), Identity(301), "10.2.0.5", "fd00:2::5", "shop", "db", (DNS,))
+THEIRS = Endpoint(NodeName("b/node2"), EndpointId(9), Identity(0x20100), "172.20.0.5", "", "shop", "db")
+CLUSTERS = (Cluster("a", 1, 8, ("10.0.0.0/8",), is_local=True), Cluster("b", 2, 8, ("172.20.0.0/16",)))
+OF_B = "k8s:io.cilium.k8s.policy.cluster=b"
+
+WEB = replace(pod(7), named_ports=(HTTP,), ifindex=17, identity=Identity(300))
+ISOLATED = Isolations({Identity(301): Isolation(("into db",))}, {Identity(300): Isolation(("out of web",))})
+
+
+async def lookup(*events: Event) -> Lookup:
+    bus = ScriptedBus(
+        identity_locate=lambda _: PodsLocated(
+            (DB, THEIRS), {DB.identity: ("k8s:app=db",), THEIRS.identity: ("k8s:app=db", OF_B)}
+        ),
+        policy_names=lambda _: PoliciesNamed(((0xAB, "NetworkPolicy/shop/web"),)),
+        policy_isolation=lambda _: ISOLATED,
+    )
+    services = iter(("shop/first", "shop/successor"))
+    pools = [Pool("10.0.0.0/8", 24)]
+    lookup = Lookup(
+        Endpoints([WEB]),
+        Directory(bus.as_bus()),
+        pools=lambda: pools,
+        clusters=lambda: CLUSTERS,
+        in_force=lambda _: 1,
+        service_at=lambda *_: next(services),
+        prefixes=lambda: {"192.0.2.0/24": PrefixRow(Identity(1 << 24 | 6))},
+    )
+    await lookup.learn(events or [event(cookie=0xAB)])
+    return lookup
+
+
+@pytest.mark.parametrize(
+    ("address", "seen_as", "expected"),
+    [
+        (WEB.ipv4, 300, (300, "default/web", WEB.labels)),
+        (WEB.ipv4, Reserved.UNKNOWN, (300, "default/web", WEB.labels)),
+        (DB.ipv4, Reserved.POD, (301, "shop/db", ("k8s:app=db",))),
+        (DB.ipv4, Reserved.UNKNOWN, (301, "shop/db", ("k8s:app=db",))),
+        (DB.ipv4, 302, (302, "shop/db", ("k8s:app=db",))),
+        ("10.2.0.6", Reserved.POD, (255, "", ("reserved:unassigned",))),
+        ("10.1.0.99", Reserved.WORLD_IPV4, (9, "", ("reserved:unassigned",))),
+        ("10.1.0.1", Reserved.HOST, (1, "", ("reserved:host",))),
+        ("10.2.0.1", Reserved.REMOTE_NODE, (6, "", ("reserved:remote-node",))),
+        ("192.0.2.1", 1 << 24 | 5, (1 << 24 | 5, "", ("reserved:world",))),
+        ("192.0.2.1", 1 << 24 | 6, (1 << 24 | 6, "", ("reserved:world", "cidr:192.0.2.0/24"))),
+        ("198.51.100.1", 1 << 24 | 6, (1 << 24 | 6, "", ("reserved:world",))),
+        ("192.0.2.1", Reserved.UNKNOWN, (0, "", ("reserved:unknown",))),
+        ("10.2.0.6", Reserved.HEALTH, (4, "", ("reserved:health",))),
+        ("10.2.0.6", Reserved.INIT, (5, "", ("reserved:init",))),
+        ("10.2.0.6", 0x10100, (0x10100, "", ("reserved:pod",))),
+        (THEIRS.ipv4, 0x20100, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
+        (THEIRS.ipv4, 0x200FF, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
+        (THEIRS.ipv4, Reserved.UNKNOWN, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
+        ("172.20.0.6", 0x200FF, (0x200FF, "", (OF_B, "reserved:pod"))),
+        ("172.20.0.6", 0x2FFFF, (0x2FFFF, "", (OF_B, "reserved:pod"))),
+        ("172.20.0.6", Reserved.UNKNOWN, (0, "", (OF_B, "reserved:pod"))),
+        ("172.20.0.1", Reserved.REMOTE_NODE, (6, "", ("reserved:remote-node",))),
+    ],
+)
+async def test_an_end_is_who_has_its_address(address: str, seen_as: int, expected: object) -> None:
+    seen = event()._replace(destination=packed(number(address)), identity=(300, seen_as))
+    assert (await lookup(seen)).peer(seen, 1)[:3] == expected
+
+
+async def test_a_forged_packet_is_told_as_its_senders_and_not_its_victims() -> None:
+    forged = event(2)._replace(source=packed(number(DB.ipv4)), identity=(0, 0), endpoint=(0, 0), ifindex=WEB.ifindex)
+    assert (await lookup(forged)).peer(forged, 0).pod == "default/web"
+
+
+async def test_a_default_deny_names_the_policies_of_the_side_that_denied() -> None:
+    reply = event(2, direction=1)._replace(is_reply=1, identity=(301, 300))
+    events = (event(2), event(2, direction=1), reply, event(1), event(1, audited=1))
+    assert [*map((await lookup(*events)).isolating, events)] == [
+        ("into db",),
+        ("out of web",),
+        ("out of web",),
+        (),
+        ("into db",),
+    ]
+
+
+async def test_named_ports_are_those_of_the_local_pod_or_of_who_has_the_address() -> None:
+    names = await lookup()
+    assert names.named_ports(event(), 0) == (HTTP,)
+    assert names.named_ports(event(), 1) == (DNS,)
+    assert names.named_ports(event()._replace(destination=packed(number("198.51.100.1"))), 1) == ()
+
+
+async def test_policies_are_named_by_their_cookies() -> None:
+    names = await lookup()
+    assert names.policy(0xAB) == "NetworkPolicy/shop/web"
+    assert names.policy(0xAC) == "#000000ac"
+
+
+async def test_a_frontend_is_looked_up_once_for_a_batch_and_anew_for_the_next() -> None:
+    names, balanced = await lookup(), event()._replace(frontend_port=443)
+    assert names.service(balanced) == names.service(balanced._replace(source=bytes(16))) == "shop/first"
+    await names.learn([balanced])
+    assert names.service(balanced) == "shop/successor"

@@ -1,0 +1,160 @@
+from collections.abc import Sequence
+from functools import partial
+
+import pytest
+
+from cilia.abi.enums import DropReason
+from cilia.abi.structs import Event
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.ids import NodeName
+from cilia.datapath.clock import UnixClock
+from services.agent.base.address import number, packed
+from services.agent.monitoring.flows.namer import Namer
+from services.agent.monitoring.flows.naming import Peer, flow_of, reason_name
+
+REMOTE = (packed(number("10.2.0.5")), packed(number("fd00:2::5")))
+
+
+class PlainNames:
+    async def settle(self, events: Sequence[Event]) -> int:
+        return 0
+
+    def changed_ns(self, event: Event) -> float:
+        return -1
+
+    async def learn(self, events: Sequence[Event]) -> None:
+        """Stand in for questions to others."""
+
+    def peer(self, event: Event, end: int) -> Peer:
+        remote = "default/remote" if (event.source, event.destination)[end] in REMOTE else ""
+        return Peer(event.identity[end], f"default/pod{event.endpoint[end]}" if event.endpoint[end] else remote)
+
+    def policy(self, cookie: int) -> str:
+        return f"policy {cookie}"
+
+    def isolating(self, event: Event) -> tuple[str, ...]:
+        return ()
+
+    def service(self, event: Event) -> str:
+        return "shop/db"
+
+    def device(self, index: int) -> str:
+        return f"eth{index}"
+
+
+NAMES = PlainNames()
+
+
+def event(kind: int = 1, *, cookie: int = 0, audited: int = 0, direction: int = 0) -> Event:
+    return Event(
+        time_ns=5,
+        kind=kind,
+        reason=133 if kind == 2 else 0,
+        direction=direction,
+        audited=audited,
+        family=4,
+        protocol=6,
+        tcp_flags=2,
+        hook=0,
+        length=74,
+        ifindex=9,
+        identity=(300, 301),
+        endpoint=(7, 0),
+        port=(40000, 80),
+        cookie=cookie,
+        source=packed(number("10.1.0.5")),
+        destination=packed(number("10.2.0.5")),
+        is_reply=0,
+        icmp_error=0,
+        frontend_port=0,
+        frontend=bytes(16),
+        egress_cookie=0,
+        match=bytes(2),
+        next_hop=0,
+        icmp_code=0,
+    )
+
+
+def named(which: Event) -> Flow:
+    return flow_of(which, NodeName("node1"), UnixClock(1000), NAMES)
+
+
+def test_a_verdict_names_both_ends() -> None:
+    flow = named(event())
+    assert (flow.time_ns, flow.kind, flow.verdict, flow.protocol) == (1005, "verdict", "forwarded", "tcp")
+    assert (flow.source, flow.source_port, flow.source_identity) == ("10.1.0.5", 40000, 300)
+    assert (flow.source_endpoint, flow.destination_endpoint) == ("default/pod7", "default/remote")
+
+
+def test_a_drop_has_its_reason_and_the_policy_that_decided() -> None:
+    flow = named(event(2, cookie=9, direction=1))
+    assert (flow.verdict, flow.reason, flow.policy, flow.direction) == (
+        "dropped",
+        "policy-denied",
+        "policy 9",
+        "egress",
+    )
+
+
+def test_what_would_have_been_dropped_is_an_audit() -> None:
+    assert named(event(audited=1)).verdict == "audit"
+
+
+def test_ipv6_is_shown_and_named_alike() -> None:
+    source, destination = packed(number("fd00:1::5")), packed(number("fd00:2::5"))
+    flow = named(event()._replace(family=6, protocol=58, source=source, destination=destination))
+    assert (flow.protocol, flow.source, flow.destination) == ("icmpv6", "fd00:1::5", "fd00:2::5")
+    assert flow.destination_endpoint == "default/remote"
+
+
+@pytest.mark.parametrize("reason", list(DropReason))
+def test_every_reason_has_a_name_of_small_letters_and_dashes(reason: DropReason) -> None:
+    name = reason_name(reason)
+    assert name == name.lower()
+    assert "_" not in name
+    assert not name.startswith("reason-")
+
+
+def test_a_reason_of_a_newer_program_is_shown_as_its_number() -> None:
+    assert reason_name(9999) == "reason-9999"
+    assert named(event(2)._replace(reason=9999)).reason == "reason-9999"
+
+
+@pytest.mark.parametrize(
+    ("number", "name"), [(1, "icmp"), (6, "tcp"), (17, "udp"), (58, "icmpv6"), (132, "sctp"), (47, "gre"), (253, "253")]
+)
+def test_a_protocol_without_a_name_is_shown_as_its_number(number: int, name: str) -> None:
+    assert named(event()._replace(protocol=number)).protocol == name
+
+
+def test_a_packet_of_no_family_that_we_read_has_no_addresses() -> None:
+    flow = named(event()._replace(family=0))
+    assert (flow.source, flow.destination) == ("", "")
+
+
+def test_a_default_verdict_names_no_policy() -> None:
+    assert named(event(cookie=0)).policy == ""
+
+
+def test_a_packet_that_no_policy_was_asked_about_has_no_side() -> None:
+    assert named(event(3)).direction is None
+    assert named(event(2)._replace(reason=DropReason.MARTIAN)).direction is None
+
+
+async def test_names_in_bulk_are_those_of_each_alone_and_follow_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = event()
+    varied = first._replace(time_ns=9, port=(1, 2), tcp_flags=16, length=99)
+    events = [first, varied, first._replace(identity=(5, 6)), varied._replace(icmp_error=3), event(2)]
+    events += [first._replace(source=REMOTE[0]), first._replace(destination=bytes(16))]
+    namer = Namer(NodeName("node1"), NAMES, lambda: 0.0)
+    for offset in (1000, 600 * 10**9):  # the machine was suspended, or the wall clock has stepped
+        monkeypatch.setattr(UnixClock, "now", partial(UnixClock, offset))
+        alone = [flow_of(each, NodeName("node1"), UnixClock(offset), NAMES) for each in events]
+        assert (await namer.name(b"".join(map(Event.pack, events)), [0] * 7, UnixClock.now()))[1] == alone
+
+
+def test_a_flow_has_a_service_only_if_its_event_has_a_frontend() -> None:
+    flow = named(event()._replace(frontend=packed(number("10.96.0.7")), frontend_port=443))
+    assert (flow.service, flow.frontend, flow.frontend_port) == ("shop/db", "10.96.0.7", 443)
+    assert (flow.destination, flow.destination_port) == ("10.2.0.5", 80)
+    assert (named(event()).service, named(event()).frontend) == ("", "")

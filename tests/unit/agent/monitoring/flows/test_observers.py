@@ -1,0 +1,105 @@
+"""Tests flow subscriptions: renewal, filters, rate limits and reports of lost flows."""
+
+import asyncio
+
+from cilia.abi.structs import Event
+from cilia.contracts.flow_events import FlowBatch, FlowFilter, FlowVerdict, ObserveFlows
+from cilia.contracts.ids import NodeName
+from cilia.flows.observation import announce, decode_batch, encode_batch
+from services.agent.monitoring.flows.observers import MAX_STREAMS, Observers
+from tests.fakes.bus import Broker
+from tests.fakes.clock import end, in_fake_time, now, settle
+from tests.unit.agent.monitoring.flows.test_naming import event, named
+
+NODE = NodeName("node1")
+DROPS = ObserveFlows((FlowFilter(verdicts=(FlowVerdict.DROPPED,)),))
+
+
+class Setting:
+    """Observers of a node, whose time and losses the test tells."""
+
+    def __init__(self) -> None:
+        self.now, self.unshown = 0.0, (100, 7)
+        self.observers = Observers(Broker().bus(), NODE, lambda: self.unshown, lambda: self.now)
+
+    def see(self, *events: Event) -> dict[str, FlowBatch]:
+        for each in events:
+            for stream in self.observers.streams().values():
+                stream.offer([named(each)])
+        return dict(self.observers.batches())
+
+
+def test_each_gets_what_he_wants_and_observers_of_the_same_share_it() -> None:
+    setting = Setting()
+    for wanted in (DROPS, ObserveFlows(), DROPS):
+        setting.observers.hear(wanted)
+    batches = setting.see(event(), event(2))
+    assert {stream: len(batch.flows) for stream, batch in batches.items()} == {
+        DROPS.stream: 1,
+        ObserveFlows().stream: 2,
+    }
+    assert setting.see() == {}
+
+
+def test_an_observer_that_died_is_forgotten_and_one_of_other_nodes_never_heard() -> None:
+    setting = Setting()
+    setting.observers.hear(DROPS)
+    setting.observers.hear(ObserveFlows(nodes=(NodeName("node2"),)))
+    assert list(setting.observers.streams()) == [DROPS.stream]
+    setting.now = 4.0
+    setting.observers.hear(DROPS)
+    setting.now = 8.0
+    assert setting.see(event(2))
+    setting.now = 10.0
+    assert not setting.observers.streams()
+
+
+def test_above_the_rate_flows_are_counted_and_told_and_so_is_what_was_lost_meanwhile() -> None:
+    setting = Setting()
+    setting.observers.hear(ObserveFlows(rate=2))
+    (batch,) = setting.see(*[event()] * 5).values()
+    assert (len(batch.flows), batch.skipped, batch.lost, batch.limited) == (2, 3, 0, 0)
+    setting.now, setting.unshown = 1.0, (103, 11)
+    (batch,) = setting.see().values()
+    assert (len(batch.flows), batch.lost, batch.limited) == (0, 3, 4)
+    (batch,) = setting.see(*[event()] * 2).values()
+    assert (len(batch.flows), batch.skipped, batch.lost) == (2, 0, 0)
+
+
+def test_no_more_streams_are_served_than_there_is_room_for() -> None:
+    setting = Setting()
+    for number in range(MAX_STREAMS + 3):
+        setting.observers.hear(ObserveFlows((FlowFilter(protocols=(number,)),)))
+    assert len(setting.observers.streams()) == MAX_STREAMS
+
+
+@in_fake_time
+async def test_an_agent_that_begins_later_hears_of_an_observer_too_and_garbage_does_no_harm() -> None:
+    broker = Broker()
+    announcing = asyncio.create_task(announce(broker.bus(), lambda: DROPS))
+    await asyncio.sleep(10)
+    observers = Observers(broker.bus(), NODE, lambda: (0, 0), now)
+    running = asyncio.create_task(observers.run())
+    await settle()
+    other = broker.bus()
+    await other.publish(other.subjects.observe(), b'{"filters": [{"source": {"prefixes": ["nowhere"]}}]}')
+    await other.publish(other.subjects.observe(), b"no announcement")
+    await other.publish(other.subjects.observe(), b'{"rate": 1%s}' % (b"0" * 400))
+    await other.publish(other.subjects.observe(), b'{"excluded": [%s{}]}' % (b"{}," * 600))
+    await other.publish(
+        other.subjects.observe(), b'{"filters": [{"source": {"labels": ["a=%s("]}}]}' % (b" " * 250_000)
+    )
+    assert not observers.streams()
+    await asyncio.sleep(1)
+    assert list(observers.streams()) == [DROPS.stream]
+    await end(announcing)
+    await asyncio.sleep(DROPS.seconds + 1)
+    assert not observers.streams()
+    await end(running)
+
+
+def test_large_batches_are_compressed_and_small_ones_are_not() -> None:
+    small, large = (FlowBatch(NODE, (named(event()),) * count) for count in (1, 200))
+    assert encode_batch(small).startswith(b"{")
+    assert len(encode_batch(large)) < 200 * 50
+    assert [decode_batch(encode_batch(each)) for each in (small, large)] == [small, large]

@@ -1,0 +1,60 @@
+"""Tests that the agent tracks a peer identity as long as a desired or enforced policy
+selects it.
+"""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cilia.contracts.ids import Identity
+from services.agent.network.ipcache.interest import Interest
+
+WEB, DB, A, B = map(Identity, (300, 301, 400, 401))
+
+
+def test_peers_are_needed_until_the_policy_that_named_them_is_in_force_no_more() -> None:
+    interest = Interest()
+    interest.announce(WEB, {A})
+    assert interest.take_changes() == {A}
+    interest.settle(WEB)
+    interest.announce(WEB, {B})
+    assert interest.take_changes() == {B}
+    assert {A, B} <= {each for each in (A, B) if each in interest}
+    interest.settle(WEB)
+    assert interest.take_changes() == {A}
+    assert A not in interest
+
+
+def test_a_peer_that_came_and_went_between_two_looks_has_not_changed() -> None:
+    interest = Interest()
+    interest.announce(WEB, {A})
+    interest.announce(WEB, set())
+    assert interest.take_changes() == set()
+
+
+STEPS = st.lists(
+    st.tuples(
+        st.sampled_from(["announce", "settle", "forget"]), st.sampled_from([WEB, DB]), st.frozensets(st.integers(1, 4))
+    )
+)
+
+
+@given(STEPS)
+def test_it_is_what_any_subjects_policies_name(steps: list[tuple[str, Identity, frozenset[int]]]) -> None:
+    interest, next_, in_force = Interest(), dict[Identity, frozenset[int]](), dict[Identity, frozenset[int]]()
+    known = set[int]()
+    for act, subject, peers in steps:
+        match act:
+            case "announce":
+                interest.announce(subject, frozenset(map(Identity, peers)))
+                next_[subject] = peers
+            case "settle":
+                interest.settle(subject)
+                in_force[subject] = next_.get(subject, frozenset())
+            case _:
+                interest.forget(subject)
+                next_.pop(subject, None)
+                in_force.pop(subject, None)
+        needed = set().union(*next_.values(), *in_force.values())
+        known ^= interest.take_changes()
+        assert known == needed
+        assert len(interest) == len(needed)

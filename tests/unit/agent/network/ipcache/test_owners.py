@@ -1,0 +1,99 @@
+"""Tests that the agent looks up the pods behind its flows' addresses, and keeps each result until
+another pod gets the address.
+"""
+
+from collections.abc import Mapping
+
+from cilia.contracts.identities import Reserved
+from cilia.contracts.identity_service import CheckOwners, OwnersChanged
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import NOBODY, Node
+from services.agent.base.address import Prefix, number
+from services.agent.network.ipcache import owners as module
+from services.agent.network.ipcache.desired import Ipcache
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.owners import FlowOwners
+from tests.fakes.clock import in_fake_time
+from tests.unit.agent.scripted_bus import ScriptedBus
+
+A, B = "10.2.0.5", "10.2.0.6"
+
+
+class Setting:
+    def __init__(self) -> None:
+        self.truth = {A: 7, B: 8}
+        self.peers = {number(A), number(B)}
+        self.written: Mapping[int, int] = {}
+        self.bus = ScriptedBus(identity_owners=self.answer)
+        self.owners = FlowOwners(self.bus.as_bus(), lambda: self.peers, self.put, lambda: 5)
+
+    def answer(self, request: CheckOwners) -> OwnersChanged:
+        assert request.at_least == 5
+        now = ((address, self.truth.get(address, NOBODY), believed) for address, believed in request.owners)
+        return OwnersChanged(tuple((address, owner) for address, owner, believed in now if owner != believed))
+
+    def put(self, numbers: Mapping[int, int]) -> None:
+        self.written = dict(numbers)
+
+
+@in_fake_time
+async def test_owners_follow_the_addresses_that_there_are_flows_with() -> None:
+    setting = Setting()
+    await setting.owners.check()
+    assert setting.written == {number(A): 7, number(B): 8}
+    setting.truth[A] = 9
+    setting.peers = {number(A)}
+    await setting.owners.check()
+    assert setting.written == {number(A): 9}
+
+
+@in_fake_time
+async def test_who_has_gone_stays_the_owner_until_somebody_else_comes() -> None:
+    setting = Setting()
+    await setting.owners.check()
+    del setting.truth[A]
+    await setting.owners.check()
+    assert setting.written[number(A)] == 7
+    setting.truth[A] = 9
+    await setting.owners.check()
+    assert setting.written[number(A)] == 9
+
+
+@in_fake_time
+async def test_an_address_that_nobody_had_from_the_first_has_another_owner_then() -> None:
+    setting = Setting()
+    del setting.truth[A]
+    await setting.owners.check()
+    assert setting.written == {number(B): 8}, "a pod may be about to be entered again"
+    await setting.owners.check()
+    assert setting.written[number(A)] == NOBODY
+    setting.truth[A] = 9
+    await setting.owners.check()
+    assert setting.written[number(A)] == 9
+
+
+@in_fake_time
+async def test_many_are_asked_for_a_part_at_a_time() -> None:
+    setting = Setting()
+    setting.peers = set(range(number(A), number(A) + 2 * module.AT_ONCE + 1))
+    await setting.owners.check()
+    assert [len(request.owners) for _, request in setting.bus.asked] == [module.AT_ONCE, module.AT_ONCE, 1]
+    assert setting.written == {number(A): 7, number(B): 8}
+
+
+@in_fake_time
+async def test_a_restarted_agent_keeps_the_owners_of_addresses_whose_pods_are_gone() -> None:
+    setting = Setting()
+    setting.truth.clear()
+    unselected, selected = Prefix(number(A)), Prefix(number(B))
+    left = {unselected: Location(Reserved.POD, owner=7), selected: Location(1000, owner=8)}
+    setting.owners.restore(left)
+
+    ipcache, home = Ipcache(NodeName("node1"), tunnels=False), NodeName("node2")
+    ipcache.set_owners(setting.written)
+    ipcache.feed_nodes({home: Node(home, "192.0.2.2", pod_cidrs=("10.2.0.0/26",))}, ())
+    assert ipcache.desired[unselected] == left[unselected]
+    assert selected not in ipcache.desired, "its entry must keep its identity until the tables are complete"
+
+    await setting.owners.check()
+    assert setting.written == {number(A): 7, number(B): 8}

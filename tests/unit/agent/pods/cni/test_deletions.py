@@ -1,0 +1,70 @@
+"""Tests that CNI deletions queued on disk run once, and never affect a container that was
+re-added.
+"""
+
+import os
+from pathlib import Path
+
+from tests.fakes.clock import in_fake_time, settle
+from tests.unit.agent.loops import running
+from tests.unit.agent.pods.cni.calls import Runtime, message
+
+
+def names(directory: Path) -> set[str]:
+    return {path.name for path in directory.iterdir()}
+
+
+@in_fake_time
+async def test_what_was_kept_is_carried_out_and_forgotten(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD")
+    (tmp_path / "1.del").write_bytes(message("DEL", "one"))
+    (tmp_path / "2.del").write_bytes(message("DEL", "unknown"))
+    async with running(lambda: runtime.deletions.run(runtime.plugin.delete)):
+        await settle()
+    assert (runtime.pods(), names(tmp_path)) == ({}, set())
+
+
+@in_fake_time
+async def test_a_container_that_comes_back_is_not_deleted_later(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD")
+    (former,) = runtime.pods().values()
+    (tmp_path / "1.del").write_bytes(message("DEL", "one"))
+    assert (await runtime.call("ADD")).status == 0
+    (pod,) = runtime.pods().values()
+    assert (pod.id != former.id, names(tmp_path)) == (True, set())
+
+
+@in_fake_time
+async def test_what_is_no_deletion_is_set_aside_and_what_nobody_finished_goes(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD")
+    kept = {
+        "cut.del": message("DEL", "one")[:-5],
+        "add.del": message("ADD", "one"),
+        "odd.del": b"\xff",
+        "empty.del": b"",
+    }
+    for name, data in kept.items():
+        (tmp_path / name).write_bytes(data)
+    for name in ("old.del.7", "new.del.8"):
+        (tmp_path / name).touch()
+    os.utime(tmp_path / "old.del.7", (1, 1))
+    async with running(lambda: runtime.deletions.run(runtime.plugin.delete)):
+        await settle()
+    assert len(runtime.pods()) == 1
+    assert names(tmp_path) == {*(f"{name}.damaged" for name in kept), "new.del.8"}
+
+
+@in_fake_time
+async def test_a_restarted_agent_restores_nothing_that_is_to_go(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD", "one")
+    (tmp_path / "1.del").write_bytes(message("DEL", "one"))
+    runtime.node.kernel.journal.clear()
+    runtime.node.start()
+    runtime.deletions.mark(runtime.node.endpoints)
+    await runtime.node.restore()
+    assert "enter one" not in runtime.node.kernel.journal
+    assert runtime.node.is_clean()

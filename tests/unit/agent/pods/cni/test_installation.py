@@ -1,0 +1,89 @@
+"""Tests that the CNI plugin is installed atomically, without touching third-party files."""
+
+import json
+import os
+import random
+import time
+from pathlib import Path
+
+import pytest
+
+from services.agent.config import CniConfig
+from services.agent.pods.cni.installation import PROGRAM, configuration, install, uninstall
+
+SOCKET, DELETIONS = Path("/run/x.cni"), Path("/var/x")
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> CniConfig:
+    return CniConfig(
+        configuration=str(tmp_path / "net.d/05-cilia.conflist"),
+        programs=str(tmp_path / "bin"),
+        hooks=str(tmp_path / "hooks.d"),
+    )
+
+
+def test_program_and_configuration_are_installed_and_taken_away(config: CniConfig, tmp_path: Path) -> None:
+    (tmp_path / "net.d").mkdir()
+    other = tmp_path / "net.d/10-other.conflist"
+    other.write_text("{}")
+    assert install(config, SOCKET, DELETIONS) == ""
+    program = tmp_path / "bin/cilia-cni"
+    assert (program.read_bytes(), program.stat().st_mode & 0o777) == (PROGRAM.read_bytes(), 0o755)
+    network = json.loads(Path(config.configuration).read_text())
+    assert (network["cniVersion"], network["plugins"][0]["socket"]) == ("0.4.0", "/run/x.cni")
+    called = json.loads((tmp_path / "hooks.d/cilia.json").read_text())["hook"]
+    assert (called["path"], called["args"]) == (str(program), ["cilia-cni", "/run/x.cni"])
+    uninstall(config)
+    assert [path for path in tmp_path.rglob("*") if path.is_file()] == [other]
+
+
+def test_a_damaged_or_older_program_is_replaced_and_a_whole_one_left(config: CniConfig, tmp_path: Path) -> None:
+    program = tmp_path / "bin/cilia-cni"
+    install(config, SOCKET, DELETIONS)
+    first = program.stat().st_ino
+    install(config, SOCKET, DELETIONS)
+    assert program.stat().st_ino == first
+    program.write_bytes(PROGRAM.read_bytes()[:1000])
+    assert install(config, SOCKET, DELETIONS) == ""
+    assert program.read_bytes() == PROGRAM.read_bytes()
+
+
+def test_an_administrators_file_stays_and_is_named(config: CniConfig) -> None:
+    path = Path(config.configuration)
+    path.parent.mkdir()
+    path.write_text('{"name": "mine", "plugins": [{"type": "bridge"}]}')
+    assert f"{path} was not written by Cilia" in install(config, SOCKET, DELETIONS)
+    uninstall(config)
+    assert "mine" in path.read_text()
+    path.write_text('{"name": "mi')
+    assert install(config, SOCKET, DELETIONS) == ""
+    assert path.with_name(path.name + ".damaged").read_text() == '{"name": "mi'
+
+
+def test_a_disk_that_takes_nothing_is_named(config: CniConfig, tmp_path: Path) -> None:
+    (tmp_path / "bin").touch()
+    assert "failed to install the CNI plugin" in install(config, SOCKET, DELETIONS)
+
+
+def test_whoever_looks_while_installers_are_killed_sees_whole_files(config: CniConfig, tmp_path: Path) -> None:
+    chance = random.Random(5)
+    install(config, SOCKET, DELETIONS)
+    program, network = tmp_path / "bin/cilia-cni", Path(config.configuration)
+    whole = {PROGRAM.read_bytes()}
+    for number in range(200):
+        child = os.fork()
+        if not child:
+            install(config, Path(f"/run/{number}.cni"), DELETIONS)
+            os._exit(0)
+        time.sleep(chance.uniform(0, 0.004))
+        os.kill(child, 9)
+        os.waitpid(child, 0)
+        assert json.loads(network.read_bytes())["name"] == "cilia"
+        assert program.read_bytes() in whole
+
+
+@pytest.mark.parametrize(("chained", "asking"), [((), ["cilia-cni"]), (("portmap",), ["portmap"])])
+def test_kubernetes_tells_host_ports_to_one_plugin(chained: tuple[str, ...], asking: list[str]) -> None:
+    plugins = json.loads(configuration(CniConfig(chained=chained), SOCKET, DELETIONS, for_kubernetes=True))["plugins"]
+    assert [each["type"] for each in plugins if each["capabilities"].get("portMappings")] == asking

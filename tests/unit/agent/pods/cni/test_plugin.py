@@ -1,0 +1,198 @@
+"""Tests the agent's handling of CNI commands, with injected failures."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from cilia.contracts.ids import NodeName
+from cilia.errors import Unavailable
+from services.agent.errors import NodeDrains, PoolExhausted
+from tests.fakes.clock import in_fake_time, settle
+from tests.unit.agent.loops import running
+from tests.unit.agent.pods.cni.calls import Runtime
+
+
+@in_fake_time
+async def test_a_pod_has_the_labels_of_its_network_its_arguments_its_annotation_and_its_namespace(
+    tmp_path: Path,
+) -> None:
+    runtime = Runtime(tmp_path)
+    told = await runtime.call(
+        "ADD",
+        arguments="IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0;LABEL.tier=front",
+        labels={"app": "web"},
+        namespaceLabels={"team": "a"},
+        args={"cni": {"labels": [{"key": "zone", "value": "b"}]}},
+        runtimeConfig={"io.kubernetes.cri.pod-annotations": {"cilia.io/labels": "rank=1, plain"}},
+    )
+    assert told.status == 0
+    (pod,) = runtime.pods().values()
+    assert (pod.full_name, pod.attachment) == ("shop/web-0", "cilia/one/eth0")
+    assert pod.labels == (
+        "k8s:app=web",
+        "k8s:io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name=shop",
+        "k8s:io.cilium.k8s.namespace.labels.team=a",
+        "k8s:io.kubernetes.pod.namespace=shop",
+        "k8s:plain",
+        "k8s:rank=1",
+        "k8s:tier=front",
+        "k8s:zone=b",
+    )
+
+
+@in_fake_time
+@pytest.mark.parametrize(
+    ("given", "name"),
+    [
+        ("web-0.db", "web-0.db"),
+        ("Vibrant_Keller", "vibrant-keller"),
+        ("__", "container"),
+        ("", "one"),
+        ("é", "container"),
+    ],
+)
+async def test_a_container_has_the_name_that_its_runtime_gives_as_a_pod_would(
+    tmp_path: Path, given: str, name: str
+) -> None:
+    runtime = Runtime(tmp_path)
+    assert (await runtime.call("ADD", arguments=f"K8S_POD_NAME={given}")).status == 0
+    (pod,) = runtime.pods().values()
+    assert pod.full_name == f"default/{name}"
+
+
+@in_fake_time
+async def test_results_of_plugins_before_us_stay_in_front_of_ours(tmp_path: Path) -> None:
+    former = {
+        "interfaces": [{"name": "lo", "mtu": 65536, "sandbox": "x"}],
+        "ips": [{"address": "127.0.0.1/8", "interface": 0}],
+        "routes": None,
+        "dns": {"nameservers": ["10.0.0.1"]},
+    }
+    result = (await Runtime(tmp_path).call("ADD", prevResult=former)).document
+    assert result["interfaces"][0] == former["interfaces"][0]  # type: ignore[index]
+    assert [each["name"] for each in result["interfaces"]] == ["lo", "lxc1", "eth0"]
+    assert [each["interface"] for each in result["ips"]] == [0, 2]
+    assert (result["dns"], len(result["routes"])) == (former["dns"], 1)
+
+
+@in_fake_time
+async def test_a_deletion_answers_once_the_pod_is_cut_off_and_the_rest_follows(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD")
+    (pod,) = runtime.pods().values()
+    assert await runtime.call("DEL") == (0, {})
+    kernel = runtime.node.kernel
+    assert (kernel.table, kernel.ipcache, list(kernel.links)) == ({}, {}, ["lxc1"])
+    assert runtime.node.renewed == list(pod.numbers)  # flows that are known are decided anew
+    assert runtime.node.pool.used == 1
+    async with running(runtime.removals.run):
+        await settle()
+        assert runtime.node.is_clean()
+
+
+@in_fake_time
+async def test_a_container_waits_for_the_device_of_the_one_before_it(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD", "old")
+    await runtime.call("DEL", "old")
+    assert list(runtime.node.kernel.links) == ["lxc1"]
+    assert (await runtime.call("ADD", "new")).status == 0
+    assert list(runtime.node.kernel.links) == ["lxc2"]
+
+
+@in_fake_time
+async def test_a_deletion_waits_for_the_addition_that_it_undoes(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    runtime.node.kernel.slow = {"publish": 3}
+    adding = asyncio.create_task(runtime.call("ADD"))
+    await asyncio.sleep(1)
+    assert await runtime.call("DEL") == (0, {})
+    assert (await adding).status == 0
+    assert runtime.pods() == {}
+
+
+@in_fake_time
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (Unavailable("identity", "no answer"), 11),
+        (PoolExhausted(("10.1.0.0/28",), 13), 11),
+        (ZeroDivisionError("a bug"), 999),
+    ],
+    ids=["a service is away", "no address is left", "a bug"],
+)
+async def test_a_failed_addition_says_whether_to_try_again(tmp_path: Path, error: Exception, code: int) -> None:
+    runtime = Runtime(tmp_path)
+    runtime.node.kernel.fail = {"publish": error}
+    told = await runtime.call("ADD")
+    assert (told.status, told.document["code"], str(error) in told.document["msg"]) == (1, code, True)
+
+
+@in_fake_time
+@pytest.mark.parametrize("error", [Unavailable("identity", "the bus is away"), NodeDrains(NodeName("node1"))])
+async def test_status_succeeds_while_add_fails_with_its_reason(tmp_path: Path, error: Exception) -> None:
+    runtime = Runtime(tmp_path)
+    runtime.node.kernel.fail = {"publish": error}
+    assert str(error) in (await runtime.call("ADD")).document["msg"]
+    assert await runtime.call("STATUS") == (0, {})
+
+
+@in_fake_time
+async def test_check_says_what_is_wrong(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    result = (await runtime.call("ADD")).document
+    assert await runtime.call("CHECK", prevResult=result) == (0, {})
+    runtime.broken = "it lacks 10.1.0.2"
+    assert (await runtime.call("CHECK", prevResult=result)).document["code"] == 102
+    assert "prevResult lacks 10.1.0.2" in (await runtime.call("CHECK", prevResult={})).document["msg"]
+
+
+@in_fake_time
+async def test_a_container_is_found_after_its_network_was_renamed(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD")
+    assert await runtime.call("DEL", name="renamed") == (0, {})
+    assert runtime.pods() == {}
+
+
+@in_fake_time
+@pytest.mark.parametrize("key", ["cni.dev/valid-attachments", "cni.dev/attachments"])
+async def test_gc_keeps_listed_attachments_and_takes_null_for_an_empty_list(tmp_path: Path, key: str) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD")
+    assert await runtime.call("GC", **{key: [{"containerID": "one", "ifname": "eth0"}]}) == (0, {})
+    assert (await runtime.call("GC")).document["code"] == 7
+    assert list(runtime.pods()) == ["cilia/one/eth0"]
+    assert await runtime.call("GC", **{key: None}) == (0, {})
+    assert runtime.pods() == {}
+
+
+@in_fake_time
+@pytest.mark.parametrize(
+    "members",
+    [
+        dict.fromkeys(("args", "bandwidth", "dns", "ipam", "labels", "namespaceLabels", "prevResult", "runtimeConfig")),
+        {"args": {"cni": None}, "ipam": {"type": None}, "prevResult": dict.fromkeys(("dns", "interfaces", "ips"))},
+        {"args": {"cni": dict.fromkeys(("ips", "labels", "mac"))}},
+        {"runtimeConfig": dict.fromkeys(("bandwidth", "ips", "mac", "portMappings"))},
+    ],
+)
+async def test_a_null_field_counts_as_absent(tmp_path: Path, members: dict[str, object]) -> None:
+    runtime = Runtime(tmp_path)
+    told = await runtime.call("ADD", **members)
+    assert (told.status, told.document["dns"]) == (0, {})
+    assert await runtime.call("DEL", **members) == (0, {})
+    assert runtime.pods() == {}
+
+
+@in_fake_time
+@pytest.mark.parametrize(
+    ("members", "named"),
+    [({"labels": {"app": None}}, "labels"), ({"args": {"cni": 7}}, "args.cni"), ({"prevResult": "x"}, "prevResult")],
+)
+async def test_a_null_label_or_a_wrong_section_is_refused_by_name(
+    tmp_path: Path, members: dict[str, object], named: str
+) -> None:
+    error = (await Runtime(tmp_path).call("ADD", **members)).document
+    assert (error["code"], named in error["details"]) == (7, True)

@@ -1,0 +1,152 @@
+"""Tests that a pod is held back for exactly the nodes that must confirm it and have not."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.messages import Empty
+from cilia.contracts.realisation import ConfirmingNodes, WaitKnown
+from cilia.contracts.subjects import Subjects
+from cilia.contracts.tables import Node
+from cilia.errors import NoResponders
+from services.agent.base.address import cidr_of
+from services.agent.pods.endpoint.hold_map import HoldMap
+from services.agent.pods.endpoint.holds import MAX_UNLISTED_NODES, Holds
+from services.agent.pods.endpoint.previous_owners import PreviousOwners
+from services.agent.pods.endpoint.store import Endpoints
+from tests.fakes.clock import in_fake_time
+from tests.unit.agent.maps import FakeObjects
+from tests.unit.agent.pods.endpoint.test_store import pod
+
+VAULT = pod(7, "vault")
+DEAD_BLOCK = ["10.2.0.0/24"]
+
+
+@pytest.fixture(autouse=True)
+def state_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+class Cluster:
+    """The bus and the nodes table, as n1 sees them. n2 and n3 must confirm, and n2 is dead."""
+
+    subjects = Subjects("test")
+
+    def __init__(self, size=4):
+        self.nodes = {f"n{n}": Node(f"n{n}", f"192.0.2.{n}", pod_cidrs=(f"10.{n}.0.0/24",)) for n in range(1, size + 1)}
+        self.confirming, self.dead, self.questions, self.renewed = ("n1", "n2", "n3"), {"n2"}, [], []
+        self.objects, self.endpoints = FakeObjects().loaded, Endpoints([VAULT])
+        self.restart()
+
+    def restart(self):
+        table = HoldMap(self.objects)
+        self.holds = Holds(
+            self,
+            "n1",
+            table=table,
+            previous=PreviousOwners(Path("owners")),
+            endpoints=self.endpoints,
+            nodes=self,
+            renew_flows=self.renewed.append,
+        )
+
+    async def wait_complete(self): ...
+
+    def rows(self, _shard):
+        return self.nodes
+
+    async def request(self, subject, message, _reply, *, timeout):
+        if self.dead.intersection(subject.split(".")):
+            raise NoResponders("peer", subject)
+        if isinstance(message, WaitKnown):
+            self.questions.append(message)
+            return ConfirmingNodes(5, False, confirming=self.confirming)
+        return Empty()
+
+    async def connect(self, new=VAULT):
+        self.endpoints.put(new)
+        self.holds.begin(new, 9)
+        await self.holds.confirm(new, 9)
+
+    async def run_a_while(self):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(self.holds.run(), 3)
+
+    def held(self):
+        return sorted(cidr_of(block) for blocks in HoldMap(self.objects).entries.values() for block in blocks)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("end", [lambda cluster: cluster.dead.clear(), lambda cluster: cluster.nodes.pop("n2")])
+@in_fake_time
+async def test_a_hold_lasts_until_the_node_confirms_or_is_removed(restarts, end):
+    cluster = Cluster()
+    await cluster.connect()
+    if restarts:
+        cluster.restart()
+    await cluster.run_a_while()
+    assert cluster.held() == DEAD_BLOCK
+    assert "default/vault and the pods on n2" in next(cluster.holds.warnings())
+    end(cluster)
+    await cluster.run_a_while()
+    assert (cluster.held(), list(cluster.holds.warnings())) == ([], [])
+
+
+@in_fake_time
+async def test_a_restarted_agent_narrows_the_hold_of_an_interrupted_creation():
+    cluster = Cluster()
+    cluster.holds.begin(VAULT, 9)
+    cluster.holds.begin(pod(8, "gone"), 9)
+    cluster.restart()
+    assert cluster.held() == ["::/0", "::/0"]
+    await cluster.run_a_while()
+    assert cluster.held() == DEAD_BLOCK
+
+
+@in_fake_time
+async def test_a_relabelled_pod_is_never_held_for_nodes_that_respond():
+    cluster = Cluster()
+    cluster.dead.clear()
+    await cluster.holds.confirm(replace(VAULT, labels=("k8s:app=new",)), 9, VAULT)
+    assert (cluster.questions[0].previous_labels, cluster.renewed) == ((VAULT.labels,), [])
+
+
+@in_fake_time
+async def test_the_next_owner_of_an_address_waits_for_the_nodes_that_missed_the_previous_owner():
+    cluster = Cluster()
+    await cluster.connect()
+    cluster.holds.forget(VAULT)
+    assert cluster.held() == []
+    cluster.restart()
+    cluster.confirming = ()
+    await cluster.connect(replace(pod(8, "heir"), labels=("k8s:app=heir",)))
+    assert (cluster.questions[-1].previous_labels, cluster.held()) == ((VAULT.labels,), DEAD_BLOCK)
+
+
+@in_fake_time
+async def test_without_the_policy_component_a_small_cluster_asks_all_nodes_and_a_large_one_waits():
+    small, large = Cluster(), Cluster(MAX_UNLISTED_NODES + 1)
+    small.dead = large.dead = {"policy", "n4"}
+    await small.connect()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(large.connect(), 10)
+    assert (small.held(), large.held()) == (["10.4.0.0/24"], ["::/0"])
+
+
+@in_fake_time
+async def test_a_hold_that_another_program_deleted_is_repaired():
+    cluster = Cluster()
+    await cluster.connect()
+    HoldMap(cluster.objects).replace(VAULT.id, {})
+    assert [drift.total for _ in range(2) for drift in await cluster.holds.look()] == [1, 0]
+    assert cluster.held() == DEAD_BLOCK
+
+
+@in_fake_time
+async def test_a_hold_of_the_node_that_another_program_added_is_removed():
+    cluster = Cluster()
+    HoldMap(cluster.objects).hold_node(is_held=True)
+    assert [drift.total for _ in range(2) for drift in await cluster.holds.look()] == [1, 0]
+    assert not HoldMap(cluster.objects).holds_node

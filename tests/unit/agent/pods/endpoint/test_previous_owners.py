@@ -1,0 +1,43 @@
+"""Tests that the previous owners of addresses outlast the agent, in a file of bounded size."""
+
+import pytest
+
+from services.agent.pods.endpoint import previous_owners
+from services.agent.pods.endpoint.previous_owners import PreviousOwner, PreviousOwners
+
+WEB, DB = PreviousOwner(("k8s:app=web",), ("n2",)), PreviousOwner(("k8s:app=db",), ())
+
+
+def test_an_owner_stays_until_a_successor_is_confirmed(tmp_path):
+    file = tmp_path / "owners"
+    PreviousOwners(file).add(["10.0.0.2", ""], WEB)
+    PreviousOwners(file).add(["10.0.0.2"], DB)
+    assert PreviousOwners(file).of(["10.0.0.2", ""]) == [WEB]
+    PreviousOwners(file).remove(["10.0.0.2"])
+    assert PreviousOwners(file).of(["10.0.0.2"]) == []
+
+
+@pytest.mark.parametrize("damage", [b'["10.0.0.9",[["k8s', b"\0\0", b'["\xff",null]', b"{}"])
+def test_a_damaged_line_loses_no_other(tmp_path, damage):
+    file = tmp_path / "owners"
+    file.write_bytes(b'["10.0.0.2",[["k8s:app=web"],["n2"]]]\n' + damage)
+    PreviousOwners(file).add(["10.0.0.3"], DB)
+    assert PreviousOwners(file).of(["10.0.0.2", "10.0.0.3"]) == [WEB, DB]
+    assert len(file.read_bytes().split()) == 2
+
+
+def test_only_the_latest_addresses_are_kept(tmp_path, monkeypatch):
+    monkeypatch.setattr(previous_owners, "MAX_ADDRESSES", 3)
+    owners, addresses = PreviousOwners(file := tmp_path / "owners"), [f"10.0.0.{n}" for n in range(20)]
+    for address in addresses:
+        owners.add([address], WEB)
+        assert len(file.read_bytes().split()) <= 6
+    assert [each for each in addresses if PreviousOwners(file).of([each])] == addresses[-3:]
+
+
+def test_a_failed_write_is_made_up_for(tmp_path):
+    owners = PreviousOwners(file := tmp_path / "missing" / "owners")
+    owners.add(["10.0.0.2"], WEB)
+    file.parent.mkdir()
+    owners.add(["10.0.0.3"], DB)
+    assert PreviousOwners(file).of(["10.0.0.2", "10.0.0.3"]) == [WEB, DB]

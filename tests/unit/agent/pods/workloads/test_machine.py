@@ -1,0 +1,162 @@
+"""Tests which data of its Kubernetes Node an agent waits for and registers with."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cilia.configuration.config import load
+from cilia.contracts.ipam import RegisterNode
+from cilia.contracts.workloads import Machine
+from cilia.errors import BadConfig
+from services.agent.config import Config, KubernetesConfig
+from services.agent.errors import AddressTaken, PoolExhausted
+from services.agent.network.node.pool import SPARE_SECONDS, Wish
+from services.agent.pods.workloads.desired import description_of
+from services.agent.pods.workloads.machine import MACHINE_FILE, OwnMachine
+from tests.fakes.clock import in_fake_time
+from tests.unit.agent.loops import running
+from tests.unit.agent.network.node.test_membership import N1
+from tests.unit.agent.network.node.test_registration import Setting, at_once
+
+ZONE = "topology.kubernetes.io/zone"
+CIDR = "10.1.0.0/28"
+
+
+def machine(zone: str = "a", *cidrs: str, name: str = "n1") -> Machine:
+    labels = ("kubernetes.io/hostname", name), ("node-role.kubernetes.io/edge", ""), (ZONE, zone)
+    return Machine(labels, cidrs or (CIDR,))
+
+
+def config_with(**settings: Any) -> Config:
+    return Config(
+        **{"node": N1, "ipv4": "192.0.2.1", "kubernetes": KubernetesConfig(enabled=True, pod_cidrs=True), **settings}
+    )
+
+
+class Agent(Setting):
+    """A node that registers as Kubernetes says."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.zones: list[str] = []
+        self.machine = OwnMachine(
+            config_with(state_directory=str(directory)), self.registration, self.zones.append, at_once
+        )
+
+    def registrations(self) -> list[RegisterNode]:
+        return [message for call, message in self.bus.asked if call == "ipam.register"]
+
+
+def test_nodes_of_one_zone_and_role_have_the_same_labels_unless_more_are_wanted() -> None:
+    one, other = (description_of(machine(name=name), config_with()) for name in ("n1", "n2"))
+    assert one.labels == other.labels == ("node-role.kubernetes.io/edge=", f"{ZONE}=a")
+    wanting = config_with(kubernetes=KubernetesConfig(enabled=True, node_labels=("*/hostname",)), labels=(f"{ZONE}=b",))
+    assert description_of(machine(), wanting) == (("kubernetes.io/hostname=n1", f"{ZONE}=b"), "b", ())
+
+
+def test_a_node_takes_the_pod_cidrs_of_its_own_families() -> None:
+    dual = machine("a", "fd00:0::/64", CIDR)
+    assert description_of(dual, config_with()).assigned == (CIDR,)
+    assert description_of(dual, config_with(pool6="six")).assigned == (CIDR, "fd00::/64")
+    with pytest.raises(ValueError, match="no IPv6 podCIDR"):
+        description_of(machine(), config_with(pool6="six"))
+
+
+def test_a_node_may_be_named_as_kubernetes_names_it() -> None:
+    flags = ["--node", "ip-10-0-0-1.ec2.internal", "--ipv4", "192.0.2.1"]
+    assert load(Config, flags, {"CILIA_KUBERNETES_ENABLED": "true"}).node == "ip-10-0-0-1-ec2-internal"
+    with pytest.raises(BadConfig, match=r"ec2\.internal"):
+        load(Config, flags, {})
+
+
+@pytest.mark.parametrize(
+    ("flags", "field"),
+    [
+        ("--kubernetes-pod-cidrs true", "kubernetes.pod_cidrs"),
+        ("--kubernetes-wait-seconds 0", "kubernetes.wait_seconds"),
+        ("--kubernetes-enabled true --cni-hooks /hooks.d", "cni.hooks"),
+        ("--kubernetes-enabled true --node A.b", "node"),
+    ],
+)
+def test_an_impossible_setting_is_refused_by_name(flags: str, field: str) -> None:
+    with pytest.raises(BadConfig) as caught:
+        load(Config, ["--node", "n1", "--ipv4", "192.0.2.1", *flags.split()], {})
+    assert caught.value.field == field
+
+
+@in_fake_time
+async def test_a_new_node_waits_for_its_row_and_its_pod_cidr_and_says_for_which(tmp_path: Path) -> None:
+    agent = Agent(tmp_path)
+    async with running(agent.registration.run):
+        await asyncio.sleep(60)
+        assert "has not published Node 'node1'" in agent.registration.last_error
+        await agent.machine.follow(Machine())
+        await asyncio.sleep(60)
+        assert "no IPv4 podCIDR" in agent.registration.last_error
+        assert agent.bus.asked == []
+        await agent.machine.follow(machine())
+        await agent.registration.incarnation()
+    assert [(each.labels[-1], each.assigned) for each in agent.registrations()] == [(f"{ZONE}=a", (CIDR,))]
+    assert (agent.registration.last_error, agent.machine.last_error, agent.zones) == ("", "", ["a"])
+
+
+@in_fake_time
+async def test_only_a_change_of_what_the_node_takes_is_registered_and_a_restart_knows_it(tmp_path: Path) -> None:
+    agent = Agent(tmp_path)
+    async with running(agent.registration.run):
+        for each in (machine(), machine(name="renamed"), machine("b"), Machine(pod_cidrs=("nonsense",))):
+            await agent.machine.follow(each)
+            await asyncio.sleep(1)
+    assert [each.labels[-1] for each in agent.registrations()] == [f"{ZONE}=a", f"{ZONE}=b"]
+    assert agent.registration.is_registered
+    assert "nonsense" in agent.machine.last_error
+    again = Agent(tmp_path)
+    async with running(again.registration.run):
+        await again.registration.incarnation()
+    assert [(each.labels[-1], each.assigned) for each in again.registrations()] == [(f"{ZONE}=b", (CIDR,))]
+    assert again.zones == ["b"]
+
+
+@in_fake_time
+async def test_a_change_while_the_node_registers_is_registered_too(tmp_path: Path) -> None:
+    agent = Agent(tmp_path)
+    await agent.machine.follow(machine())
+    answer = agent.bus.answers["ipam.register"]
+
+    def changing(request: RegisterNode) -> Any:
+        agent.registration.describe(("late=1",), (CIDR,))
+        return answer(request)
+
+    agent.bus.answers["ipam.register"] = changing
+    async with running(agent.registration.run):
+        await asyncio.sleep(1)
+    assert agent.registrations()[-1].labels == ("late=1",)
+
+
+@in_fake_time
+async def test_a_damaged_file_is_set_aside_and_a_disk_that_takes_none_stops_nothing(tmp_path: Path) -> None:
+    (tmp_path / MACHINE_FILE).write_bytes(b"[\xff")
+    agent = Agent(tmp_path)
+    assert "has not published" in agent.registration.last_error
+    (tmp_path / MACHINE_FILE).mkdir()
+    await agent.machine.follow(machine())
+    assert agent.zones == ["a"]
+
+
+@in_fake_time
+async def test_pod_cidrs_neither_grow_nor_go_back(tmp_path: Path) -> None:
+    agent = Agent(tmp_path)
+    registration = agent.registration
+    await agent.machine.follow(machine())
+    async with running(registration.run, registration.request_blocks, registration.return_blocks):
+        await registration.incarnation()
+        for _ in range(agent.pool.free(4)):
+            await registration.addresses()
+        with pytest.raises(PoolExhausted, match="podCIDRs"):
+            await registration.addresses()
+        with pytest.raises(AddressTaken, match="podCIDRs"):
+            await registration.addresses(Wish(fixed={4: "10.2.0.5"}))
+        await asyncio.sleep(2 * SPARE_SECONDS)
+    assert set(agent.bus.calls()) == {"ipam.register", "ipam.heartbeat"}

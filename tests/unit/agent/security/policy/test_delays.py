@@ -1,0 +1,31 @@
+"""Tests how the agent measures the delay between a policy change and its enforcement."""
+
+from cilia.contracts.ids import Identity
+from services.agent.security.policy.delays import Delays
+
+WEB, DB = Identity(300), Identity(301)
+
+
+def test_a_hand_over_is_as_late_as_its_oldest_change() -> None:
+    delays = Delays(iter([1.0, 2.0, 3.0, 5.0]).__next__)
+    for identity in (WEB, DB, WEB):
+        delays.begin(identity)
+    delays.end([WEB, DB])
+    assert (sum(delays.histogram.counts), delays.histogram.sum) == (1, 4)
+
+
+def test_a_change_that_found_no_room_waits_on() -> None:
+    delays = Delays(iter([0.0, 0.0, 1.0, 60.0]).__next__)
+    delays.begin(WEB)
+    delays.begin(DB)
+    delays.end([WEB])
+    delays.end([WEB, DB])
+    assert (sum(delays.histogram.counts), delays.histogram.sum) == (2, 61)
+
+
+def test_an_identity_that_left_and_came_back_has_not_waited_meanwhile() -> None:
+    delays = Delays()
+    delays.begin(WEB)
+    delays.forget(WEB)
+    delays.end([WEB])
+    assert not any(delays.histogram.counts)

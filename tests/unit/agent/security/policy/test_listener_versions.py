@@ -1,0 +1,189 @@
+"""Follows a change of both peers and HTTP rules through each step of the kernel and of Envoy."""
+
+from itertools import permutations
+
+import pytest
+
+from cilia.abi.enums import PolicyPrecedence, ProxyRule
+from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule, Unmatched
+from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
+from services.agent.config import Config
+from services.agent.security.proxy import subsystem
+from services.agent.security.proxy.listener_ids import without_version
+from services.agent.security.proxy.listeners import LINGER_SECONDS, ListenerTable
+from services.agent.security.proxy.overlaps import hash_steering
+
+WEB, PEERS, PATHS = 1000, (300, 301), "abc"
+
+
+def http(paths, peer=0, others=()):
+    rules = Layer7((Layer7Rule(7, peer, tuple(HttpRule(path=each) for each in paths)), *others))
+    return {PolicyKey(False, peer, PROXY_PROTOCOL, 80, 16): PolicyEntry(False, 0, 7, layer7=rules)}
+
+
+def plain(peer, *, deny=False, port=80):
+    precedence = PolicyPrecedence.DENY if deny else PolicyPrecedence.ALLOW
+    return {PolicyKey(False, peer, 6, port, 16): PolicyEntry(deny, precedence, 7)}
+
+
+POLICIES = (
+    http("a"),
+    http("ab"),
+    http("ab") | plain(300, deny=True),
+    http("ac") | plain(301, deny=True),
+    http("a") | http("ab", 300),
+    http("a") | plain(300),
+    http("a") | plain(0),
+    http("a") | plain(0) | plain(300, deny=True),
+)
+
+
+class Node:
+    """The agent's proxy subsystem between a model of the kernel and a model of cilia-proxy."""
+
+    closed = idle = frozenset()
+    problem = ""
+
+    def __init__(self, monkeypatch):
+        self.written, self.is_frozen, self.envoy, self.kernel = None, False, {}, {}
+        monkeypatch.setattr(subsystem, "ProxyProcess", lambda _: self)
+        monkeypatch.setattr(subsystem, "MAX_WAIT_SECONDS", 0)
+        self.restart()
+
+    def restart(self):
+        config = Config(node="node1", ipv4="192.0.2.1")
+        self.proxy = subsystem.ProxySubsystem(
+            config, None, enforced=[WEB], audited=set, mtu_bytes=lambda: 1500, changed=lambda: None
+        )
+
+    async def sync(self, state):
+        self.written = state
+        if not self.is_frozen:
+            self.envoy = {each.id: each.policy for each in state.listeners}
+        return not self.is_frozen
+
+    async def apply(self, policy, *, restarts=False):
+        """Return, after each step, the allowed requests on new and on old connections."""
+        opened, steps = {peer: self.listener(peer) for peer in PEERS}, []
+
+        def look():
+            now = {peer: self.listener(peer) for peer in PEERS}
+            kept = {peer: old for peer, old in opened.items() if without_version(old) == without_version(now[peer])}
+            steps.extend((self.allowed(each), self.proxy.is_confirmed(WEB)) for each in (now, now | kept))
+
+        for is_restart in range(1 + restarts):
+            if is_restart:
+                self.restart()
+            self.proxy.announce(WEB, policy)
+            await self.proxy.reconcile()
+            look()
+        self.kernel = policy | self.proxy.redirects(WEB).entries
+        self.proxy.settle(WEB)
+        look()
+        await self.proxy.reconcile()
+        look()
+        return steps
+
+    def listener(self, peer):
+        proxied, other = (
+            self.kernel.get(PolicyKey(False, peer, each, 80, 16)) or self.kernel.get(PolicyKey(False, 0, each, 80, 16))
+            for each in (PROXY_PROTOCOL, 6)
+        )
+        if not proxied or (other and other.deny):
+            return 0
+        return proxied.precedence ^ (ProxyRule.OPEN if other else 0)
+
+    def allowed(self, listeners):
+        return {
+            (peer, path)
+            for peer, number in listeners.items()
+            if (policy := self.envoy.get(number))
+            for path in PATHS
+            if policy.unmatched is Unmatched.ALLOW or HttpRule(path=path) in policy.rules[0].http
+        }
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_every_request_gets_its_old_or_its_new_verdict_during_a_change(monkeypatch, restarts):
+    for first, second in permutations(POLICIES, 2):
+        new, _ = (await Node(monkeypatch).apply(second))[-1]
+        old, _ = (await (node := Node(monkeypatch)).apply(first))[-1]
+        steps = await node.apply(second, restarts=restarts)
+        assert all(old & new <= allowed <= old | new for allowed, _ in steps), (first, second)
+        assert all(allowed == new for allowed, is_confirmed in steps[-4:] if is_confirmed), (first, second)
+        assert steps[-1] == (new, True)
+
+
+@pytest.mark.parametrize("in_two_changes", [False, True])
+async def test_a_new_peer_does_not_get_a_removed_path_while_cilia_proxy_is_frozen(monkeypatch, in_two_changes):
+    node, denial = Node(monkeypatch), plain(300, deny=True)
+    await node.apply(http("ab") | denial)
+    node.is_frozen = True
+    if in_two_changes:
+        await node.apply(http("a") | denial)
+    assert not any((300, "b") in allowed or is_confirmed for allowed, is_confirmed in await node.apply(http("a")))
+    assert "keep their previous rules" in "".join(node.proxy.warnings())
+
+
+async def test_a_change_of_only_rules_or_only_peers_adds_no_listener(monkeypatch):
+    node = Node(monkeypatch)
+    for policy in http("a"), http("b") | plain(300, port=81), http("b") | plain(300, deny=True), http("b"), http("c"):
+        await node.apply(policy)
+        assert len(node.envoy) == 1
+
+
+async def test_status_warns_if_names_with_header_actions_overlap_in_too_many_ways(monkeypatch):
+    deleting = HttpRule(headers=(HeaderMatch("authorization", "x", mismatch=HeaderMismatch.DELETE),))
+    rules = [Layer7Rule(7, ord(each), (deleting,), fqdns=(f"*{each}*.test",)) for each in "abcdefgh"]
+    node = Node(monkeypatch)
+    for count in 7, 8:
+        await node.apply(http("a", others=rules[:count]))
+        assert ("overlap in too many ways" in "".join(node.proxy.warnings())) == (count == 8)
+
+
+def change(table, path):
+    (entry,) = table.assign(WEB, http([path]), {}, moves_peers=True).entries.values()
+    table.settle(WEB, 0)
+    return entry.precedence
+
+
+def test_a_superseded_version_stays_until_it_is_idle_even_if_its_rules_are_gone():
+    table = ListenerTable()
+    first, second, third = (change(table, path) for path in PATHS)
+    assert (table.retiring(1), table.retiring(LINGER_SECONDS)) == ((), (first, second))
+    table.expire(LINGER_SECONDS, idle={first})
+    assert table.retiring(LINGER_SECONDS) == (second,)
+    table.assign(WEB, {}, {})
+    table.settle(WEB, 0)
+    assert not table.expire(LINGER_SECONDS)
+    table.expire(LINGER_SECONDS, idle={second, third})
+    assert not table.listeners()
+
+
+def test_a_listener_without_a_free_version_is_replaced():
+    table = ListenerTable()
+    ids = [change(table, str(each)) for each in range(65)]
+    assert (len(set(ids)), len(set(map(without_version, ids[:64])))) == (65, 1)
+
+
+async def test_listeners_without_rules_do_not_wait_for_a_dead_cilia_proxy(monkeypatch):
+    monkeypatch.setattr("services.agent.security.proxy.listeners.LINGER_SECONDS", 0)
+    await (node := Node(monkeypatch)).apply(http("a"))
+    await node.apply({})
+    assert node.written.listeners
+    node.is_frozen = True
+    await node.apply({})
+    assert not node.written.listeners
+
+
+def test_a_renumbered_peer_set_needs_another_version_only_if_its_members_or_verdicts_change():
+    def in_set(number, paths, members=(300,)):
+        (entry,) = http(paths).values()
+        membership = {PolicyKey(False, each, 0, 0, 0): PolicyEntry(False, 0, peer_set=number) for each in members}
+        return membership | {PolicyKey(False, number, PROXY_PROTOCOL, 80, 16): entry}
+
+    before = hash_steering(in_set(9000, "a"))
+    assert hash_steering(in_set(9001, "ab")) == before
+    assert hash_steering(in_set(9001, "ab", PEERS)) != before
+    assert hash_steering(in_set(9001, "ab") | plain(9001)) != before
+    assert hash_steering(in_set(9001, "ab") | plain(301, deny=True)) != before

@@ -1,0 +1,80 @@
+"""With lockdown, an identity whose policy does not fit loses all traffic until it fits."""
+
+import pytest
+
+from cilia.contracts.agent import AwaitPolicy, EndpointState
+from cilia.contracts.messages import Empty
+from cilia.errors import Refused
+from tests.unit.agent.api.test_calls import Setting
+from tests.unit.agent.loops import running, until
+from tests.unit.agent.pods.endpoint.node import request
+from tests.unit.agent.security.policy.fake_maps import FakePolicyMaps
+from tests.unit.agent.security.policy.test_reconciler import DB, WEB, Agent, left, many
+from tests.unit.agent.security.policy.test_shared_sets import LIMITED, publish
+from tests.unit.agent.tables import turns
+
+
+@pytest.fixture
+def agent():
+    agent = Agent(FakePolicyMaps({1: (WEB, left(many(2))), 2: (DB, left(many(3)))}, capacity=10))
+    agent.reconciler.locks_down = True
+    for each in (WEB, DB):
+        agent.reconciler.ensure(each)
+    return agent
+
+
+async def test_only_the_overflowing_identity_is_locked_down_and_only_until_it_fits(agent):
+    async with running(*agent.loops):
+        agent.resolve(5, web=many(9), db=many(3))
+        await until(lambda: agent.maps.kernel.count() == 3)
+        assert (agent.reconciler.locked_down, agent.in_force(WEB), agent.in_force(DB)) == ([WEB], {}, many(3))
+        assert agent.maps.kernel.version(1).revision == 4, "open flows are evaluated again"
+        assert agent.acknowledged == [{DB: 5}]
+        agent.reconciler.release(DB)
+        await until(lambda: agent.acknowledged[-1] == {WEB: 5})
+        assert (agent.reconciler.locked_down, agent.in_force(WEB)) == ([], many(9))
+
+
+async def test_a_policy_that_fits_only_without_its_predecessor_is_enforced(agent):
+    async with running(*agent.loops):
+        agent.resolve(5, web=many(7))
+        await until(lambda: agent.in_force(WEB) == many(7))
+
+
+async def test_entries_that_are_about_to_be_freed_cause_no_lockdown(agent):
+    async with running(*agent.loops):
+        await turns()
+        agent.grace.clear()
+        agent.resolve(5, db=many(3, 2000))
+        await until(lambda: agent.reconciler.cleanups.entries)
+        agent.resolve(6, web=many(4))
+        await until(lambda: agent.reconciler.refused)
+        assert agent.in_force(WEB) == many(2)
+        agent.grace.set()
+        await until(lambda: agent.in_force(WEB) == many(4))
+
+
+async def test_a_shared_set_that_overflows_locks_its_subjects_down(agent):
+    async with running(*agent.loops):
+        agent.resolve(5, web=LIMITED)
+        await publish(agent, 5, 1)
+        await publish(agent, 6, *[1] * 20)
+        await until(lambda: agent.reconciler.locked_down == [WEB] and not agent.reconciler.cleanups.busy)
+        await publish(agent, 7, 1)
+        await until(lambda: agent.reconciler.in_force(WEB))
+
+
+async def test_a_wait_fails_and_the_endpoint_says_why_until_the_lockdown_ends(agent):
+    """``--wait`` ends when a node acknowledges the revision, or answers ``policy-wait``."""
+    api = Setting(agent.reconciler)
+    async with running(*agent.loops):
+        agent.resolve(5, web=many(9), db=many(3))
+        await until(lambda: agent.reconciler.locked_down and not agent.reconciler.cleanups.busy)
+        with pytest.raises(Refused) as refused:
+            await api.call("policy-wait", AwaitPolicy(5, 30))
+        assert not any(WEB in each for each in agent.acknowledged)
+        pod = await api.call("endpoint-create", request("web"))
+        assert (pod.state, pod.policy_problem) == (EndpointState.WAITING_FOR_POLICY, refused.value.problem.message)
+        agent.resolve(6, web=many(2), db=many(3))
+        await until(lambda: any(each.get(WEB) == 6 for each in agent.acknowledged))
+        assert await api.call("policy-wait", AwaitPolicy(6, 30)) == Empty()

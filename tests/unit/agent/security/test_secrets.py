@@ -1,0 +1,72 @@
+"""The agent's cache of secrets, against scripted responses."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from msgspec.json import encode
+
+from cilia.contracts.layer7 import SecretRef
+from cilia.contracts.secrets import Secret, SecretsBeacon, SecretsFetched
+from cilia.contracts.subjects import Subjects
+from cilia.errors import Unavailable
+from laboratory.wait import wait_until
+from services.agent.security.proxy.secrets import SecretCache
+from tests.fakes.clock import end
+
+OLD, NEW = SecretRef("a", "old"), SecretRef("a", "new")
+KNOWN = {"a/old": {"x": b"1"}}
+FETCHED = SecretsFetched(5, ((4, Secret("a/new", {"x": b"2"})),))
+
+
+@pytest.fixture
+async def rig():
+    bus, changed = AsyncMock(subjects=Subjects("c"), connected=True), Mock()
+    cache = SecretCache(bus, "n1", KNOWN, changed)
+    task = asyncio.create_task(cache.run())
+    yield cache, bus, changed
+    await end(task)
+
+
+async def test_the_bus_is_used_only_while_a_secret_is_wanted(rig):
+    cache, bus, _ = rig
+    cache.want(())
+    await asyncio.sleep(0)
+    assert bus.mock_calls == []
+    bus.request.return_value = FETCHED
+    cache.want([NEW])
+    await wait_until(cache.values)
+    cache.want(())
+    await wait_until(lambda: bus.unsubscribe.called)
+    assert (cache.values(), bus.request.call_count) == ({}, 1)
+
+
+async def test_known_values_stay_and_others_settle_while_the_bus_is_down(rig):
+    cache, bus, changed = rig
+    bus.connected, bus.request.side_effect = False, Unavailable("bus", "down")
+    cache.want([OLD, NEW])
+    await wait_until(lambda: changed.called)
+    assert cache.are_settled([OLD, NEW])
+    assert (cache.values(), cache.unknown()) == (KNOWN, {"a/new": {}})
+    assert cache.problems() == ("secret a/new could not be fetched: bus is unavailable: down",)
+
+
+async def test_a_denial_by_a_lagging_replica_does_not_settle_the_secret(rig):
+    cache, bus, changed = rig
+    bus.request.side_effect = [SecretsFetched(5, denied=("a/new",)), FETCHED]
+    cache.want([NEW])
+    await wait_until(lambda: cache.are_settled([NEW]))
+    assert (cache.values(), changed.call_count) == ({"a/new": {"x": b"2"}}, 1)
+
+
+async def test_only_a_beacon_with_another_version_causes_a_request(rig):
+    cache, bus, _ = rig
+    bus.request.side_effect = [FETCHED, SecretsFetched(9, missing=("a/new",))]
+    cache.want([NEW])
+    await wait_until(cache.values)
+    for version, requests in ((5, 1), (9, 2)):
+        await bus.subscribe.call_args.args[1](SimpleNamespace(data=encode(SecretsBeacon(version))))
+        await asyncio.sleep(0)
+        assert bus.request.call_count == requests
+    assert (cache.values(), bus.request.call_args.args[1].known) == ({}, {"a/new": 4})
