@@ -35,7 +35,7 @@ from laboratory.kubernetes.double.objects import namespace
 from laboratory.programs.services import start_service
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
-from services.kubernetes.api.resources import NETWORK_POLICIES
+from services.kubernetes.api.resources import IMPORTED
 from services.kubernetes.api.writer import Writer
 
 SELECTED: Final = {"app": "server"}
@@ -93,13 +93,13 @@ async def _measure(cluster: LocalCluster, kubeconfig: Path, changes: int) -> tup
         await stack.enter_async_context(
             start_service("kubernetes", settings | {"CILIA_API_KUBECONFIG": str(kubeconfig)}, log)
         )
-        known = await api.create(NETWORK_POLICIES, policy("bench", "through", SELECTED, 1), "bench")
+        known = await api.create(IMPORTED["NetworkPolicy"], policy("bench", "through", SELECTED, 1), "bench")
         stored = await stack.enter_async_context(aclosing(etcd.watch(keys.policy("NetworkPolicy/bench/through"), 1)))
         await _next_revision(stored)
         for port in range(10_000, 10_000 + changes):
             await asyncio.sleep(PAUSE_SECONDS)
             began = time.perf_counter()
-            known = await api.patch(NETWORK_POLICIES, known, policy("bench", "through", SELECTED, port))
+            known = await api.patch(IMPORTED["NetworkPolicy"], known, policy("bench", "through", SELECTED, port))
             through.append(await _realised(bus, await _next_revision(stored), began))
             await asyncio.sleep(PAUSE_SECONDS)
             began = time.perf_counter()

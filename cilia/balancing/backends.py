@@ -19,6 +19,7 @@ from cilia.balancing.ports import MAX_PORTS
 from cilia.contracts.service_objects import ListedBackend, SliceSpec
 from cilia.contracts.services import DEFAULT_WEIGHT, MAX_BACKENDS, BackendState
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
 from cilia.policy.language.selectors import read_label_value
 
 SERVICE_NAME: Final = "kubernetes.io/service-name"
@@ -133,3 +134,6 @@ def _hints(at: Field) -> tuple[tuple[str, ...], tuple[str, ...]]:
         body.each("forZones", lambda hint: read_label_value(hint.mapping().only("name").require("name"))),
         body.each("forNodes", lambda hint: read_subdomain(hint.mapping().only("name").require("name"))),
     )
+
+
+FORMAT: Final = Format(read_slice, annotations=(WEIGHT,))

@@ -8,6 +8,9 @@ from cilia.balancing.fields import limit, read_selector_text, read_spec
 from cilia.contracts.announcement_objects import L2PolicySpec
 from cilia.contracts.announcements import L2_CLASS, L2Rule, ServiceChoice
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import BOOLEAN, TEXT, closed_spec, items
+from cilia.policy.language.schemas.selectors import SELECTOR
 
 MAX_PATTERNS: Final = 32
 """Maximum number of interface patterns in an L2 announcement policy."""
@@ -48,3 +51,13 @@ def _read_pattern(at: Field) -> str:
     except (re.error, OverflowError, Warning) as error:
         at.refuse(f"is not a supported regular expression: {error}")
     return text
+
+
+_SCHEMA: Final = closed_spec(
+    serviceSelector=SELECTOR,
+    nodeSelector=SELECTOR,
+    interfaces=items(TEXT),
+    loadBalancerIPs=BOOLEAN,
+    externalIPs=BOOLEAN,
+)
+FORMAT: Final = Format(read_l2_policy, _SCHEMA)

@@ -11,6 +11,9 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.tables import Pool
 from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import BOOLEAN, Schema, integer, items, mapping
+from cilia.policy.language.schemas.selectors import ADDRESS, CIDR, SELECTOR
 
 MAX_CIDRS: Final = 32
 """Maximum number of networks of a CiliumPodIPPool, per IP family."""
@@ -93,3 +96,26 @@ def _read_reserved(entry: Mapping, networks: Sequence[Network]) -> Iterator[str]
         if int(last) < int(first):
             ends[1].refuse(f"must not be less than start ({first})")
         yield from map(str, summarize_address_range(first, last))
+
+
+_RANGE: Final = mapping({"start": ADDRESS, "end": ADDRESS}, required=("start", "end"))
+_RESERVED: Final = mapping({"cidr": CIDR, "reservedRanges": items(_RANGE)}, required=("cidr",))
+
+
+def _family_schema(version: int) -> Schema:
+    fields = {
+        "cidrs": items(CIDR, MAX_CIDRS) | {"minItems": 1},
+        "maskSize": integer(1, MASK_LENGTH_LIMITS[version]),
+        "pool": items(_RESERVED, MAX_CIDRS),
+    }
+    return mapping(fields, required=("cidrs", "maskSize"))
+
+
+_FIELDS: Final = {
+    "ipv4": _family_schema(4),
+    "ipv6": _family_schema(6),
+    "podSelector": SELECTOR,
+    "namespaceSelector": SELECTOR,
+}
+_SCHEMA: Final = mapping(_FIELDS | dict.fromkeys(EDGE_FIELDS, BOOLEAN), rare=EDGE_FIELDS)
+FORMAT: Final = Format(read_pod_pool, {"spec": _SCHEMA})

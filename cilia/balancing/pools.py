@@ -10,6 +10,9 @@ from cilia.balancing.fields import limit, read_selector_text
 from cilia.contracts.service_objects import PoolSpec
 from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import ANYTHING, BOOLEAN, column, exactly_one, having, items, mapping, never
+from cilia.policy.language.schemas.selectors import ADDRESS, CIDR, SELECTOR
 
 MAX_BLOCKS: Final = 256
 """Maximum number of address blocks in a load balancer pool."""
@@ -63,3 +66,17 @@ def _block(at: Field, has_ends: bool) -> tuple[Address, Address]:
         stop.refuse(f"must not be less than start ({first})")
     refuse_special(stop, first, last)
     return first, last
+
+
+_BLOCK: Final = mapping(
+    {"cidr": CIDR, "start": ADDRESS, "stop": ADDRESS}, exactly_one("cidr", "start"), never(having(cidr={}, stop={}))
+)
+_FIELDS: Final = {
+    "blocks": items(_BLOCK, MAX_BLOCKS) | {"minItems": 1},
+    "serviceSelector": SELECTOR,
+    "disabled": BOOLEAN,
+    "allowFirstLastIPs": ANYTHING | {"enum": ["Yes", "No", True, False]},  # YAML makes booleans of them
+    "announce": BOOLEAN,
+}
+_SCHEMA: Final = mapping(_FIELDS, required=("blocks",))
+FORMAT: Final = Format(read_pool, {"spec": _SCHEMA}, columns=(column("Disabled", ".spec.disabled", "boolean"),))

@@ -17,6 +17,9 @@ from cilia.balancing.fields import (
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.redirects import RedirectPort, RedirectSpec
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import BOOLEAN, NUMBER_OR_TEXT, TEXT, choice, exactly_one, items, mapping
+from cilia.policy.language.schemas.selectors import ADDRESS, SELECTOR
 
 MAX_PORTS: Final = 64
 """Maximum number of ports in a local redirect policy."""
@@ -105,3 +108,22 @@ def _pair(port: _Port, targets: tuple[_Port, ...], *, is_alone: bool) -> Redirec
         named = "" if is_alone else f" named {port.name!r}"
         port.at.refuse(f"redirectBackend.toPorts has no {protocol_name(port.protocol).upper()} port{named}")
     return RedirectPort(port.protocol, port.number, found[0].number, port.name)
+
+
+_PORT: Final = mapping(
+    {"port": NUMBER_OR_TEXT, "protocol": choice("TCP", "UDP"), "name": TEXT}, required=("port", "protocol")
+)
+_PORTS: Final = items(_PORT, MAX_PORTS)
+_MATCHERS: Final = {
+    "addressMatcher": mapping({"ip": ADDRESS, "toPorts": _PORTS}, required=("ip", "toPorts")),
+    "serviceMatcher": mapping({"serviceName": TEXT, "namespace": TEXT, "toPorts": _PORTS}, required=("serviceName",)),
+}
+_BACKEND: Final = {"localEndpointSelector": SELECTOR, "toPorts": _PORTS}
+_FIELDS: Final = {
+    "redirectFrontend": mapping(_MATCHERS, exactly_one(*_MATCHERS)),
+    "redirectBackend": mapping(_BACKEND, required=tuple(_BACKEND)),
+    "skipRedirectFromBackend": BOOLEAN,
+    "description": TEXT,
+}
+_SCHEMA: Final = mapping(_FIELDS, required=("redirectFrontend", "redirectBackend"))
+FORMAT: Final = Format(read_redirect, {"spec": _SCHEMA}, category="ciliumpolicy")

@@ -17,6 +17,7 @@ from cilia.contracts.announcements import BGP_CLASS, L2_CLASS
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import ServiceType
 from cilia.policy.language.documents import Field, Mapping, read_each
+from cilia.policy.language.formats import Format
 from cilia.policy.language.objects import name_field
 from cilia.policy.language.selectors import kubernetes_key, read_label_value
 
@@ -138,3 +139,6 @@ def _ingress(at: Field) -> Field | None:
     """
     body = at.mapping()
     return None if body.read("ipMode", Field.text, "") == "Proxy" else body.get("ip")
+
+
+FORMAT: Final = Format(read_service)

@@ -2,13 +2,13 @@
 
 from collections.abc import Container, Iterator, Mapping
 
-from cilia.balancing.annotations import WEIGHT, used_by_service
+from cilia.balancing.annotations import used_by_service
 from cilia.balancing.bgp.advertisement import describe_idle_entries
-from cilia.balancing.bgp.peer_config import BFD
-from cilia.contracts.announcement_objects import AdvertisementSpec, L2PolicySpec, PeerConfigSpec
+from cilia.balancing.parse import FORMATS
+from cilia.contracts.announcement_objects import AdvertisementSpec, L2PolicySpec
 from cilia.contracts.names import display_key
 from cilia.contracts.pod_pools import PodPoolSpec
-from cilia.contracts.service_objects import AnySpec, ServiceObject, ServiceSpec, SliceSpec
+from cilia.contracts.service_objects import AnySpec, ServiceObject, ServiceSpec
 from cilia.contracts.services import ServiceType
 from cilia.policy.language.warnings import document_warnings
 
@@ -21,9 +21,7 @@ def object_warnings(found: ServiceObject) -> tuple[str, ...]:
         if isinstance(spec, ServiceSpec):
             uses_pools = spec.type is ServiceType.LOAD_BALANCER and not spec.balancer_class
             return used_by_service(annotations, uses_pools=uses_pools)
-        if isinstance(spec, PeerConfigSpec):
-            return (BFD,)
-        return (WEIGHT,) if isinstance(spec, SliceSpec) else ()
+        return FORMATS[spec.kind].annotations
 
     texts = (*document_warnings(found.document, used), *describe_idle_parts(spec))
     return tuple(f"{display_key(spec.key)}: {text}" for text in texts)

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from cilia.contracts import kinds
+
 
 class Noun(NamedTuple):
     """A top-level command. Its module is imported only when the command is used."""
@@ -18,37 +20,13 @@ class Noun(NamedTuple):
     """Plural and short names, for commands that list objects."""
 
 
-def _aliases(kind: str, *short: str) -> dict[str, str]:
-    """Return the names that kubectl accepts for a kind, each mapped to the kind."""
-    name = kind.lower()
-    return dict.fromkeys((*short, name, f"{name[:-1]}ies" if name.endswith("y") else f"{name}s"), kind)
-
-
-KINDS: Final = {
-    **_aliases("CiliumNetworkPolicy", "cnp"),
-    **_aliases("CiliumClusterwideNetworkPolicy", "ccnp"),
-    **_aliases("NetworkPolicy", "netpol"),
-    **_aliases("CiliumCIDRGroup", "ccg"),
-    **_aliases("CiliaEnforcement"),
-}
+KINDS: Final = {alias: name for name, kind in kinds.kinds_of("policy").items() for alias in kind.aliases}
 """kubectl's names for the policy kinds. As a command, each means ``policy`` limited to its kind."""
-OBJECT_KINDS: Final = {
-    **KINDS,
-    **_aliases("Service", "svc"),
-    **_aliases("EndpointSlice"),
-    **_aliases("CiliumLoadBalancerIPPool", "ippool", "ippools", "lbippool", "lbippools"),
-    **_aliases("CiliumL2AnnouncementPolicy", "l2announcement"),
-    **_aliases("CiliumBGPClusterConfig", "cbgpcluster"),
-    **_aliases("CiliumBGPPeerConfig", "cbgppeer"),
-    **_aliases("CiliumBGPAdvertisement", "cbgpadvert"),
-    **_aliases("CiliumBGPNodeConfigOverride", "cbgpnodeoverride"),
-    **_aliases("CiliumPodIPPool", "cpip"),
-    **_aliases("CiliumLocalRedirectPolicy", "clrp"),
-}
+OBJECT_KINDS: Final = {alias: name for name, kind in kinds.KINDS.items() for alias in kind.aliases}
 """Names of all kinds that ``cilia apply`` stores."""
 OBJECT_COMMANDS: Final = {
     "get": Noun("list or show objects of any kind"),
-    "apply": Noun("create or update policies, Services and pools from files"),
+    "apply": Noun("create or update objects of any kind from files"),
     "delete": Noun("delete objects by file or by name"),
     "validate": Noun("check files for errors; needs no cluster"),
 }

@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from cilia.contracts.agent_events import AgentEvent, AgentEventKind
+from cilia.contracts.kinds import KINDS
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.policy_edits import PolicyEdit
 from cilia.contracts.times import format_rfc3339
@@ -16,11 +17,7 @@ LOSS_SOURCES: Final = {
     LossCause.LIMITED: "PERF_EVENT_RING_BUFFER",
     LossCause.OVERWRITTEN: "HUBBLE_RING_BUFFER",
 }
-RESOURCE_KINDS: Final = {
-    "CiliumNetworkPolicy": "cnp",
-    "CiliumClusterwideNetworkPolicy": "ccnp",
-    "NetworkPolicy": "netpol",
-}
+RESOURCE_KINDS: Final = {name: kind.aliases[0] for name, kind in KINDS.items()}
 """Cilium's short names of kinds, in the label of a deleted policy."""
 
 

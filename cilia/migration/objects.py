@@ -8,6 +8,7 @@ from typing import Final
 
 from cilia.balancing import parse as balancing
 from cilia.balancing.warnings import object_warnings
+from cilia.contracts.kinds import KINDS
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.dns.patterns import EVERY_NAME
 from cilia.migration.annotations import Result, check_annotations
@@ -24,7 +25,7 @@ from cilia.policy.language.documents import Field, describe_enforced_part
 from cilia.policy.language.name_warnings import ONLY_TCP
 from cilia.policy.language.warnings import NO_EXEMPTION, policy_warnings
 
-_GROUPS: Final = ("", "cilium.io", "discovery.k8s.io", "networking.k8s.io")
+_GROUPS: Final = {kind.group for kind in KINDS.values() if kind.is_imported}
 """Knative's Service and Calico's NetworkPolicy are in other groups."""
 _EMPTY_ENTITIES: Final = ("ingress", "unmanaged")
 
@@ -42,7 +43,7 @@ def check_objects(documents: Sequence[Field]) -> Iterator[MigrationFinding]:
 
 def _check(at: Field, classes: Collection[str]) -> list[Result]:
     kind = text_at(at, "kind")
-    if group_of(at) not in _GROUPS or (kind not in policies.KINDS and kind not in balancing.KINDS):
+    if group_of(at) not in _GROUPS or kind not in KINDS:
         return [*check_unparsed(at, classes), *check_annotations(at)]
     at.document.is_imported = at.document.allow_unenforced = True
     at.document.unenforced.clear()
@@ -50,6 +51,8 @@ def _check(at: Field, classes: Collection[str]) -> list[Result]:
     results: list[Result] = []
     try:
         results.extend(check(at))
+        if note := KINDS[kind].migration_note:
+            results.append((Support.DIFFERENT, note, at))
     except BadPolicy as error:
         results += [_rejection(at, each) for each in (error, *error.others)]
     for path in dict.fromkeys(at.document.unenforced):
@@ -122,8 +125,6 @@ def _check_balancing(at: Field) -> Iterator[Result]:
         )
     if list_at(at, "spec", "interfaces"):
         yield Support.DIFFERENT, "spec.interfaces selects only among the agent's uplinks", at
-    if text_at(at, "kind") == "CiliumLocalRedirectPolicy":
-        yield Support.DIFFERENT, "pods with hostNetwork are not used as its backends", at
 
 
 def _warning(text: str, at: Field) -> Result:

@@ -13,7 +13,7 @@ from laboratory.wait import wait_until
 from services.kubernetes.api.client import Request, connect_api
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.errors import Rejected
-from services.kubernetes.api.resources import CILIUM_POLICIES, Resource
+from services.kubernetes.api.resources import IMPORTED, Resource
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION_LABEL
 from services.kubernetes.definitions.subsystem import register
@@ -139,7 +139,9 @@ async def test_a_former_definition_is_taken_over_with_its_objects(
     apiserver.kubectl("wait", "--for=condition=Established", "crd", name)
     kafka = {"ingress": [{"toPorts": [{"rules": {"kafka": []}}], "unknown": 1}]}
     peers = {"conditions": [{"type": "Valid", "status": "True"}], "derivativePolicies": {"a": {}}}
-    known = await api.create(CILIUM_POLICIES, POLICY | {"spec": SOUND | kafka, "status": peers}, "default")
+    known = await api.create(
+        IMPORTED["CiliumNetworkPolicy"], POLICY | {"spec": SOUND | kafka, "status": peers}, "default"
+    )
     assert (await offer(api, logged | {"metadata": {"name": "q"}}))["spec"] == SOUND  # type: ignore[index]
 
     await register(api, DEFINITIONS[0])
@@ -151,7 +153,7 @@ async def test_a_former_definition_is_taken_over_with_its_objects(
     await wait_until(survives)
     condition = {"reason": "Refused", "message": "kafka", "lastTransitionTime": "2026-01-01T00:00:00Z"}
     conditions = [{"type": kind, "status": "False", **condition} for kind in ("Valid", "InForce")]
-    await api.patch(CILIUM_POLICIES, known, {"status": {"conditions": conditions}}, of="status")
+    await api.patch(IMPORTED["CiliumNetworkPolicy"], known, {"status": {"conditions": conditions}}, of="status")
     assert apiserver.get(f"{DEFINITIONS[0].plural}.v2.cilium.io", "p")["spec"] == SOUND | kafka
     head, row = (line.split() for line in apiserver.kubectl("get", "cnp").splitlines())
     assert (head[2:], row[2:]) == (["VALID", "INFORCE"], ["False", "False"])

@@ -4,7 +4,7 @@ import json
 
 from cilia.balancing.parse import parse_objects
 from services.kubernetes.api.client import Request
-from services.kubernetes.api.resources import POD_POOLS, REDIRECTS
+from services.kubernetes.api.resources import IMPORTED
 from services.kubernetes.api.writer import Writer
 from tests.kubernetes.test_definitions import api
 from tests.unit.balancing.objects import pod_pool, redirect
@@ -14,9 +14,9 @@ __all__ = ["api"]
 
 async def test_the_server_stores_pod_pools_and_redirects_unchanged(api: Writer) -> None:
     for path, manifest in (
-        (POD_POOLS.path(), pod_pool(podSelector={}, allowFirstIP=False)),
-        (REDIRECTS.path("default/"), redirect(namespace="default")),
-        (REDIRECTS.path("default/"), redirect(ip="2001:db8::53")),
+        (IMPORTED["CiliumPodIPPool"].path(), pod_pool(podSelector={}, allowFirstIP=False)),
+        (IMPORTED["CiliumLocalRedirectPolicy"].path("default/"), redirect(namespace="default")),
+        (IMPORTED["CiliumLocalRedirectPolicy"].path("default/"), redirect(ip="2001:db8::53")),
     ):
         manifest["metadata"].pop("namespace", None)
         stored = await api.client.call(Request("POST", path, {"dryRun": "All"}, manifest), dict)

@@ -9,6 +9,9 @@ from cilia.balancing.fields import forbid, limit, read_labels, read_selector_tex
 from cilia.contracts.announcement_objects import Advertisement, AdvertisementSpec, AdvertisementType
 from cilia.contracts.announcements import Attributes
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import TEXT, UINT32, choice, closed_spec, integer, items, named, open_object
+from cilia.policy.language.schemas.selectors import SELECTOR
 
 MAX_ENTRIES: Final = 256
 """Maximum number of entries in a CiliumBGPAdvertisement."""
@@ -111,3 +114,20 @@ def _read_large(at: Field) -> tuple[int, ...]:
     if len(numbers) != 3 or max(numbers) > ALL_32_BITS:
         at.refuse('must be three 32-bit numbers, such as "65000:1:100"')
     return numbers
+
+
+_ENTRY: Final = open_object(
+    advertisementType=choice(*(each.value for each in AdvertisementType)),
+    selector=SELECTOR,
+    service=open_object(
+        addresses=items(choice(*ADDRESS_TYPES)),
+        aggregationLengthIPv4=integer(0, 32),
+        aggregationLengthIPv6=integer(0, 128),
+    ),
+    interface=named(),
+    attributes=open_object(
+        communities=open_object(standard=items(TEXT), wellKnown=items(choice(*WELL_KNOWN)), large=items(TEXT)),
+        localPreference=UINT32,
+    ),
+)
+FORMAT: Final = Format(read_advertisement, closed_spec(advertisements=items(_ENTRY)), category="ciliumbgp")

@@ -5,11 +5,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.balancing.bgp.values import ALL_32_BITS, read_asn, read_family, read_name, read_session_address
+from cilia.balancing.bgp.values import ALL_32_BITS, FAMILIES, read_asn, read_family, read_name, read_session_address
 from cilia.balancing.fields import limit, read_port, read_selector_text, read_spec, read_subdomain, refuse_twice
 from cilia.contracts.announcement_objects import ClusterConfigSpec, InstanceOverride, OverrideSpec, PeerConfigSpec
 from cilia.contracts.announcements import Peering
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import PORT, UINT32, choice, closed_spec, items, named, open_object
+from cilia.policy.language.schemas.selectors import ADDRESS, SELECTOR
 
 MAX_INSTANCES: Final = 16
 """Maximum number of BGP instances in a CiliumBGPClusterConfig."""
@@ -103,3 +106,22 @@ def _read_router_id(at: Field) -> str:
     if router_id.is_unspecified:
         at.refuse("must not be zero")
     return str(router_id)
+
+
+_PEER: Final = named(
+    peerAddress=ADDRESS,
+    peerASN=UINT32,
+    peerConfigRef=named(),
+    autoDiscovery=open_object(
+        mode=choice("DefaultGateway"), defaultGateway=open_object(addressFamily=choice(*FAMILIES))
+    ),
+)
+_CLUSTER_SCHEMA: Final = closed_spec(
+    nodeSelector=SELECTOR, bgpInstances=items(named(localASN=UINT32, localPort=PORT, peers=items(_PEER)))
+)
+_OWN_PEER: Final = named(localAddress=ADDRESS, localPort=PORT)
+_OVERRIDE_SCHEMA: Final = closed_spec(
+    bgpInstances=items(named(routerID=ADDRESS, localASN=UINT32, localPort=PORT, peers=items(_OWN_PEER)))
+)
+CLUSTER_CONFIG: Final = Format(read_cluster_config, _CLUSTER_SCHEMA, category="ciliumbgp")
+OVERRIDE: Final = Format(read_override, _OVERRIDE_SCHEMA, category="ciliumbgp")

@@ -3,11 +3,24 @@
 import re
 from typing import Final
 
-from cilia.balancing.bgp.values import read_family, read_interface
+from cilia.balancing.bgp.values import FAMILIES, read_family, read_interface
 from cilia.balancing.fields import read_port, read_selector_text, read_spec, read_subdomain, refuse_twice
 from cilia.contracts.announcement_objects import PeerConfigSpec
 from cilia.contracts.announcements import Bfd, PeerOptions
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import (
+    BOOLEAN,
+    PORT,
+    TEXT,
+    UINT32,
+    choice,
+    closed_spec,
+    integer,
+    items,
+    open_object,
+)
+from cilia.policy.language.schemas.selectors import SELECTOR
 
 BFD: Final = "cilia.io/bfd"
 """Annotation that turns BFD on. It is not a field, because Cilium would reject an unknown field."""
@@ -67,3 +80,14 @@ def _read_bfd(at: Field) -> Bfd | None:
     if not (found and 2 <= int(found[1]) <= 255 and 10 <= int(found[2]) <= 60_000):
         at.refuse('must be "true", "false", or a multiplier (2 to 255) and an interval (10 to 60000 ms), as in 3x300ms')
     return Bfd(int(found[2]), int(found[1]))
+
+
+_SCHEMA: Final = closed_spec(
+    transport=open_object(peerPort=PORT, sourceInterface=TEXT),
+    timers=open_object(connectRetryTimeSeconds=UINT32, holdTimeSeconds=UINT32, keepAliveTimeSeconds=UINT32),
+    authSecretRef=TEXT,
+    gracefulRestart=open_object(enabled=BOOLEAN, restartTimeSeconds=integer(1, 4095)),
+    ebgpMultihop=integer(1, 255),
+    families=items(open_object(afi=choice(*FAMILIES), safi=choice("unicast"), advertisements=SELECTOR)),
+)
+FORMAT: Final = Format(read_peer_config, _SCHEMA, category="ciliumbgp", annotations=(BFD,))

@@ -5,6 +5,7 @@ from typing import Final
 import msgspec
 
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs
+from cilia.contracts.kinds import KINDS
 from cilia.contracts.migration import MigrationFinding, Support
 from cilia.migration.fields import child, list_at, text_at
 from cilia.migration.values.given import Installation
@@ -33,7 +34,8 @@ def list_objects(programs: Programs, resource: str, *options: str) -> list[Field
 def read_objects(programs: Programs) -> tuple[list[Field], list[MigrationFinding]]:
     """Return all objects that concern Cilium, and a finding for each resource that failed."""
     defined = [each.partition("/")[2] for each in programs.kubectl("get", "crd", "--output=name").split()]
-    custom = [each for each in defined if each.partition(".")[2] in _GROUPS or each in _GATEWAYS]
+    known = {*_GATEWAYS, *(f"{kind.plural}.{kind.group}" for kind in KINDS.values())}
+    custom = [each for each in defined if each.partition(".")[2] in _GROUPS or each in known]
     objects, unread = [], []
     for resource in (*_BUILT_IN, *(each for each in custom if each.partition(".")[0] not in _STATE)):
         try:

@@ -5,16 +5,14 @@ from collections.abc import AsyncIterator, Mapping, Sequence, Set
 
 from msgspec import Struct
 
-from cilia.balancing.parse import CLUSTER_KINDS
 from cilia.balancing.parse import KINDS as SERVICE_KINDS
 from cilia.client.session import Session
-from cilia.commands.grammar import OBJECT_KINDS
+from cilia.contracts.kinds import KINDS
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.names import display_key, suggest
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput, Failure
-from cilia.policy.language.parse import CLUSTERWIDE
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
 
@@ -41,9 +39,9 @@ def key_of(name: str, kind: str, namespace: str | None) -> str:
     A kind in the name must be capitalised, which distinguishes it from a namespace.
     """
     first, _, rest = name.partition("/")
-    if rest and first in OBJECT_KINDS.values():
+    if rest and first in KINDS:
         kind, name = first, rest
-    scope = "" if kind in (*CLUSTERWIDE, *CLUSTER_KINDS) else namespace or "default"
+    scope = "" if kind in KINDS and not KINDS[kind].is_namespaced else namespace or "default"
     return f"{kind}/{name}" if "/" in name else f"{kind}/{scope}/{name}"
 
 

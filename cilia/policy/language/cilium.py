@@ -23,6 +23,8 @@ from cilia.policy.language.selectors import cilium_key, read_selector, read_subj
 from cilia.policy.language.services import read_service
 
 SECTIONS: Final = ("ingress", "ingressDeny", "egress", "egressDeny")
+MAX_RULES: Final = 5000
+"""Maximum number of rules in one policy."""
 _PEER_KINDS: Final = ("Endpoints", "CIDR", "CIDRSet", "Entities", "Groups", "Nodes", "Services", "FQDNs")
 _EGRESS_ONLY: Final = ("Services", "FQDNs")
 _PROTECTION: Final = re.compile(

@@ -20,10 +20,13 @@ from cilia.policy.engine.events import ModeSet
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.rules import Clusters
 from cilia.policy.language.documents import Mapping
+from cilia.policy.language.formats import Format
 
 ENFORCEMENT: Final = "CiliaEnforcement"
 NAME: Final = "cluster"
 KEY: Final = policy_object_key(ENFORCEMENT, "", NAME)
+SHADOW: Final = "cilia.io/shadow"
+"""If this annotation is ``"true"``, the policy's effect on flows is reported but not enforced."""
 AUDIT: Final = "cilia.io/audit"
 """If this annotation is ``"true"``, traffic that only the policy denies is forwarded and
 reported.
@@ -87,3 +90,7 @@ def is_audited(body: Mapping) -> bool:
     annotations = body.require("metadata").mapping().get("annotations")
     wanted = annotations.mapping().get(AUDIT) if annotations is not None else None
     return wanted is not None and wanted.one_of(("true", "false")) == "true"
+
+
+FORMAT: Final = Format(lambda *_: ())
+"""A CiliaEnforcement has no rules."""

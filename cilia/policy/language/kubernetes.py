@@ -3,9 +3,13 @@
 Where Cilium deviates from the Kubernetes specification, Cilia follows the specification.
 """
 
+from typing import Final
+
 from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Rule, Selector, Spec, split_names
 from cilia.policy.language.addresses import read_ip_block
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
+from cilia.policy.language.enforcement import AUDIT, SHADOW
+from cilia.policy.language.formats import Format
 from cilia.policy.language.ports import kubernetes_port
 from cilia.policy.language.selectors import (
     in_namespace,
@@ -80,3 +84,8 @@ def _peer(at: Field, namespace: str) -> Selector:
     if namespaces is None:
         return require(selector, in_namespace(namespace))
     return require(selector, NAMESPACED, *read_selector(namespaces, namespace_key).requirements)
+
+
+FORMAT: Final = Format(
+    lambda body, _, namespace: (read_spec(body.require("spec"), namespace),), annotations=(AUDIT, SHADOW)
+)

@@ -6,13 +6,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from cilia.contracts.kinds import kinds_of
 from cilia.contracts.tables import PolicyObject, policy_object_key
-from cilia.policy.engine.rules import Policy, PrefixGroup, Spec
+from cilia.policy.engine.rules import Policy, PrefixGroup
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language import cilium, kubernetes
 from cilia.policy.language.addresses import read_prefix_group
+from cilia.policy.language.cilium import MAX_RULES
 from cilia.policy.language.documents import Field, Mapping
-from cilia.policy.language.enforcement import ENFORCEMENT, Enforcement, is_audited, read_enforcement
+from cilia.policy.language.enforcement import ENFORCEMENT, SHADOW, Enforcement, is_audited, read_enforcement
+from cilia.policy.language.formats import load_format
 from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME
 from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_json, write_object
 from cilia.policy.language.texts import read_documents
@@ -21,18 +23,8 @@ CNP: Final = "CiliumNetworkPolicy"
 CCNP: Final = "CiliumClusterwideNetworkPolicy"
 CIDR_GROUP: Final = "CiliumCIDRGroup"
 NP: Final = "NetworkPolicy"
-KINDS: Final = {
-    CNP: ("cilium.io/v2",),
-    CCNP: ("cilium.io/v2",),
-    CIDR_GROUP: ("cilium.io/v2", "cilium.io/v2alpha1"),
-    NP: ("networking.k8s.io/v1",),
-    ENFORCEMENT: ("cilia.io/v1",),
-}
-CLUSTERWIDE: Final = (CCNP, CIDR_GROUP, ENFORCEMENT)
-SHADOW: Final = "cilia.io/shadow"
-"""If this annotation is ``"true"``, the policy's effect on flows is reported but not enforced."""
-MAX_RULES: Final = 5000
-"""Maximum number of rules in one policy."""
+KINDS: Final = kinds_of("policy")
+FORMATS: Final = {name: load_format(kind) for name, kind in KINDS.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +163,7 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
     kind, namespace, name = read_header(body, default_namespace)
     shadow = is_shadow(body)
     marked = len(at.document.unenforced)
-    specs = _specs(body, kind, namespace)
+    specs = FORMATS[kind].read(body, name, namespace)
     if is_audited(body):
         specs = tuple(replace(spec, audit=True) for spec in specs)
     key = policy_object_key(kind, namespace, name)
@@ -193,9 +185,9 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
 def read_header(body: Mapping, default_namespace: str) -> tuple[str, str, str]:
     """Check all fields of an object outside of its specs. Return its kind, namespace and name."""
     kind = body.require("kind").one_of(tuple(KINDS))
-    body.require("apiVersion").one_of(KINDS[kind])
-    body.only("apiVersion", "kind", "metadata", "spec", "status", *(("specs",) if kind in (CNP, CCNP) else ()))
-    name, namespace = read_name(body, "" if kind in CLUSTERWIDE else default_namespace)
+    body.require("apiVersion").one_of(KINDS[kind].versions)
+    body.only("apiVersion", "kind", "metadata", "spec", "status", *(FORMATS[kind].fields.keys() - {"spec"}))
+    name, namespace = read_name(body, default_namespace if KINDS[kind].is_namespaced else "")
     is_shadow(body)
     return kind, namespace, name
 
@@ -209,19 +201,6 @@ def is_shadow(body: Mapping) -> bool:
     annotations = body.require("metadata").mapping().get("annotations")
     value = annotations.mapping().get(SHADOW) if annotations is not None else None
     return value is not None and value.one_of(("true", "false")) == "true"
-
-
-def _specs(body: Mapping, kind: str, namespace: str) -> tuple[Spec, ...]:
-    match kind:
-        case "NetworkPolicy":
-            spec = body.get("spec")
-            return (kubernetes.read_spec(spec or body.require("spec"), namespace),)
-        case "CiliumCIDRGroup":
-            return ()
-        case "CiliaEnforcement":
-            return ()
-        case _:
-            return cilium.read_specs(body, namespace)
 
 
 def _prefix_group(body: Mapping, name: str) -> PrefixGroup:

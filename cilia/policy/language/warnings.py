@@ -7,10 +7,9 @@ from itertools import islice
 from typing import Final
 
 from cilia.policy.language.documents import Value, join
-from cilia.policy.language.enforcement import AUDIT
 from cilia.policy.language.left_out import LEFT_OUT, ORIGINAL_NAME, REDUCED_FROM
 from cilia.policy.language.name_warnings import describe_idle_names
-from cilia.policy.language.parse import CCNP, CNP, NP, SHADOW
+from cilia.policy.language.parse import FORMATS
 
 MAX_WARNINGS: Final = 10
 """Maximum number of warnings about one object."""
@@ -37,7 +36,7 @@ def describe_unused_annotations(keys: Iterable[str], used: Container[str]) -> It
 
 def policy_annotations(kind: str) -> tuple[str, ...]:
     """Return the annotations that have an effect on a kind of the policy language."""
-    return (LEFT_OUT, ORIGINAL_NAME, REDUCED_FROM, *((AUDIT, SHADOW) if kind in (CNP, CCNP, NP) else ()))
+    return (LEFT_OUT, ORIGINAL_NAME, REDUCED_FROM, *(FORMATS[kind].annotations if kind in FORMATS else ()))
 
 
 def policy_warnings(kind: str, document: str) -> tuple[str, ...]:

@@ -9,10 +9,10 @@ from typing import Final
 from cilia.contracts.names import is_label, is_subdomain
 from cilia.contracts.tables import policy_object_key
 from cilia.policy.language.documents import Value
-from cilia.policy.language.enforcement import AUDIT
+from cilia.policy.language.enforcement import AUDIT, SHADOW
 from cilia.policy.language.left_out import DENY_ONLY, LEFT_OUT, ORIGINAL_NAME, REDUCED_FROM
 from cilia.policy.language.objects import write_json
-from cilia.policy.language.parse import CCNP, CIDR_GROUP, CLUSTERWIDE, CNP, KINDS, NP, SHADOW, parse_object
+from cilia.policy.language.parse import CCNP, CIDR_GROUP, CNP, KINDS, NP, parse_object
 from cilia.policy.reduction.denials import cover_prefixes
 from cilia.policy.reduction.rules import Form
 from cilia.policy.reduction.specs import SpecOutline, outline_cilium, outline_kubernetes
@@ -26,10 +26,11 @@ def key_of(source: Value, namespace: str) -> str:
     """Return the key of an object; empty if it is not a policy or has no valid name."""
     body = fields_of(source)
     kind, metadata = str(body.get("kind")), fields_of(body.get("metadata"))
-    name, place = metadata.get("name"), "" if kind in CLUSTERWIDE else str(metadata.get("namespace") or namespace)
+    if kind not in KINDS or body.get("apiVersion") not in KINDS[kind].versions:
+        return ""
+    name, place = metadata.get("name"), str(metadata.get("namespace") or namespace) if KINDS[kind].is_namespaced else ""
     is_named = isinstance(name, str) and is_subdomain(name) and (not place or is_label(place))
-    is_ours = body.get("apiVersion") in KINDS.get(kind, ())
-    return policy_object_key(kind, place, str(name)) if is_named and is_ours else ""
+    return policy_object_key(kind, place, str(name)) if is_named else ""
 
 
 def digest_of(source: Value) -> str:
@@ -100,7 +101,7 @@ def _write_specs(specs: dict[str, SpecOutline], chosen: Iterator[Form]) -> Body:
 
 
 def _metadata_notes(body: Body) -> list[str]:
-    alone: Body = {"apiVersion": KINDS[NP][0], "kind": NP, "metadata": body["metadata"], "spec": {}}
+    alone: Body = {"apiVersion": KINDS[NP].versions[0], "kind": NP, "metadata": body["metadata"], "spec": {}}
     errors = errors_of(partial(parse_object, default_namespace="default"), alone, "")
     return [f"invalid metadata is left out ({each.without_place})" for each in errors[:1]]
 

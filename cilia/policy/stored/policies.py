@@ -8,7 +8,8 @@ from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.events import ModeSet, PolicyPut
 from cilia.policy.engine.node_criteria import criteria_of
 from cilia.policy.engine.rules import Policy, ServiceReference
-from cilia.policy.language.parse import NP, SHADOW, ParsedPolicy
+from cilia.policy.language.enforcement import SHADOW
+from cilia.policy.language.parse import NP, ParsedPolicy
 from cilia.policy.stored.recovery import load_policy
 
 log = logging.getLogger(__name__)

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Final
 
+from cilia.contracts.kinds import KINDS
+
 
 @dataclass(frozen=True, slots=True)
 class Resource:
@@ -22,31 +24,19 @@ class Resource:
         return "/" + "/".join(filter(None, parts))
 
 
+IMPORTED: Final = {
+    name: Resource(kind.versions[0], name, kind.plural) for name, kind in KINDS.items() if kind.is_imported
+}
+"""The resources that Cilia imports, by kind."""
+SERVICES: Final = IMPORTED["Service"]
+ENDPOINT_SLICES: Final = IMPORTED["EndpointSlice"]
 NAMESPACES: Final = Resource("v1", "Namespace", "namespaces")
 PODS: Final = Resource("v1", "Pod", "pods")
 NODES: Final = Resource("v1", "Node", "nodes")
-SERVICES: Final = Resource("v1", "Service", "services")
 SECRETS: Final = Resource("v1", "Secret", "secrets")
 EVENTS: Final = Resource("v1", "Event", "events")
-ENDPOINT_SLICES: Final = Resource("discovery.k8s.io/v1", "EndpointSlice", "endpointslices")
-NETWORK_POLICIES: Final = Resource("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies")
 DEFINITIONS: Final = Resource("apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions")
 
-CILIUM_POLICIES: Final = Resource("cilium.io/v2", "CiliumNetworkPolicy", "ciliumnetworkpolicies")
-CLUSTERWIDE_POLICIES: Final = Resource(
-    "cilium.io/v2", "CiliumClusterwideNetworkPolicy", "ciliumclusterwidenetworkpolicies"
-)
-CIDR_GROUPS: Final = Resource("cilium.io/v2", "CiliumCIDRGroup", "ciliumcidrgroups")
-BALANCER_POOLS: Final = Resource("cilium.io/v2", "CiliumLoadBalancerIPPool", "ciliumloadbalancerippools")
-ANNOUNCEMENT_RESOURCES: Final = (
-    Resource("cilium.io/v2alpha1", "CiliumL2AnnouncementPolicy", "ciliuml2announcementpolicies"),
-    Resource("cilium.io/v2", "CiliumBGPClusterConfig", "ciliumbgpclusterconfigs"),
-    Resource("cilium.io/v2", "CiliumBGPPeerConfig", "ciliumbgppeerconfigs"),
-    Resource("cilium.io/v2", "CiliumBGPAdvertisement", "ciliumbgpadvertisements"),
-    Resource("cilium.io/v2", "CiliumBGPNodeConfigOverride", "ciliumbgpnodeconfigoverrides"),
-)
-POD_POOLS: Final = Resource("cilium.io/v2alpha1", "CiliumPodIPPool", "ciliumpodippools")
-REDIRECTS: Final = Resource("cilium.io/v2", "CiliumLocalRedirectPolicy", "ciliumlocalredirectpolicies")
 CILIUM_ENDPOINTS: Final = Resource("cilium.io/v2", "CiliumEndpoint", "ciliumendpoints")
 CILIUM_IDENTITIES: Final = Resource("cilium.io/v2", "CiliumIdentity", "ciliumidentities")
 CILIUM_NODES: Final = Resource("cilium.io/v2", "CiliumNode", "ciliumnodes")

@@ -1,18 +1,13 @@
 """The custom resource definitions, with Cilium's names and versions."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from services.kubernetes.definitions import announcements
-from services.kubernetes.definitions.blocks import TEXT, Schema, choice, explained, items, lenient
-from services.kubernetes.definitions.pod_pools import POD_POOL
-from services.kubernetes.definitions.policies import CIDR_GROUP, HAS_SPEC, policy_fields
-from services.kubernetes.definitions.pools import POOL
-from services.kubernetes.definitions.redirects import REDIRECT
+from cilia.contracts.kinds import KINDS, Kind
+from cilia.policy.language.formats import load_format
+from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, column, explained, items, lenient
 
-GROUP: Final = "cilium.io"
-STORED: Final = "v2"
 EDITION: Final = 4
 """The version of these CRDs. Raise it with each change, so that installed CRDs are replaced."""
 EDITION_LABEL: Final = "cilia.io/schema-edition"
@@ -34,28 +29,17 @@ _STATUS: Final = lenient(
 _HEAD: Final[dict[str, Schema]] = {"apiVersion": TEXT, "kind": TEXT, "metadata": {"type": "object"}}
 
 
-def _column(name: str, path: str, kind: str = "string", *, wide: bool = False) -> Schema:
-    return {"name": name, "jsonPath": path, "type": kind} | ({"priority": 1} if wide else {})
-
-
 def _condition(name: str, field: str = "status") -> str:
     return f".status.conditions[?(@.type=='{name}')].{field}"
 
 
-_AGE: Final = _column("Age", ".metadata.creationTimestamp", "date")
-_VALID: Final = _column("Valid", _condition("Valid"))
-_READY: Final = _column("Ready", _condition("Ready"))
+_AGE: Final = column("Age", ".metadata.creationTimestamp", "date")
 _OF_POLICIES: Final = (
     _AGE,
-    _VALID,
-    _column("InForce", _condition("InForce")),
-    _column("Nodes", _condition("InForce", "message"), wide=True),
+    column("Valid", _condition("Valid")),
+    column("InForce", _condition("InForce")),
+    column("Nodes", _condition("InForce", "message"), wide=True),
 )
-
-
-def _imported(fields: Mapping[str, Schema], rules: Mapping[str, str] | None = None) -> Schema:
-    """Return the schema of objects that users write; without rules, ``spec`` is required."""
-    return explained(lenient({**_HEAD, **fields, "status": _STATUS}, () if rules else ("spec",)), rules or {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +53,15 @@ class Definition:
     columns: Sequence[Schema]
     is_namespaced: bool = False
     has_status: bool = True
-    versions: Sequence[str] = (STORED,)
+    versions: Sequence[str] = ("v2",)
     """The first is the storage version. It matches Cilium's, so that Cilium can be reinstalled."""
     categories: Sequence[str] = ("cilium",)
+    group: str = "cilium.io"
 
     @property
     def name(self) -> str:
         """Name of its CustomResourceDefinition."""
-        return f"{self.plural}.{GROUP}"
+        return f"{self.plural}.{self.group}"
 
     def manifest(self) -> dict[str, Any]:
         """Return its CustomResourceDefinition."""
@@ -87,7 +72,7 @@ class Definition:
             "kind": "CustomResourceDefinition",
             "metadata": {"name": self.name, "labels": {EDITION_LABEL: str(EDITION)}},
             "spec": {
-                "group": GROUP,
+                "group": self.group,
                 "names": names | called,
                 "scope": "Namespaced" if self.is_namespaced else "Cluster",
                 "versions": [self._version(name) for name in self.versions],
@@ -105,94 +90,36 @@ class Definition:
         }
 
 
-def _of_bgp(kind: str, short_name: str, spec: Schema) -> Definition:
-    schema, versions = _imported({"spec": spec}), (STORED, "v2alpha1")
+def _define(kind: Kind) -> Definition:
+    found = load_format(kind)
+    schema = lenient({**_HEAD, **found.fields, "status": _STATUS}, () if found.rules else ("spec",))
+    conditions = (column(name, _condition(name)) for name in kind.status)
     return Definition(
-        kind,
-        f"{kind.lower()}s",
-        (short_name,),
-        schema,
-        (_VALID, _AGE),
-        versions=versions,
-        categories=("cilium", "ciliumbgp"),
+        kind.name,
+        kind.plural,
+        kind.short_names,
+        explained(schema, found.rules),
+        (*found.columns, *(_OF_POLICIES if kind.owner == "policy" else (*conditions, _AGE))),
+        is_namespaced=kind.is_namespaced,
+        versions=[each.rpartition("/")[2] for each in kind.versions],
+        categories=[*filter(None, ("cilium", found.category))],
+        group=kind.group,
     )
 
 
 _EXPORTED: Final = lenient(_HEAD)
 """Schema of objects that only Cilia writes; Cilium's objects keep all their fields."""
-DEFINITIONS: Final = (
-    Definition(
-        "CiliumNetworkPolicy",
-        "ciliumnetworkpolicies",
-        ("cnp", "ciliumnp"),
-        _imported(policy_fields(clusterwide=False), HAS_SPEC),
-        _OF_POLICIES,
-        is_namespaced=True,
-        categories=("cilium", "ciliumpolicy"),
-    ),
-    Definition(
-        "CiliumClusterwideNetworkPolicy",
-        "ciliumclusterwidenetworkpolicies",
-        ("ccnp",),
-        _imported(policy_fields(clusterwide=True), HAS_SPEC),
-        _OF_POLICIES,
-        categories=("cilium", "ciliumpolicy"),
-    ),
-    Definition(
-        "CiliumCIDRGroup",
-        "ciliumcidrgroups",
-        ("ccg",),
-        _imported({"spec": CIDR_GROUP}),
-        _OF_POLICIES,
-        versions=(STORED, "v2alpha1"),
-    ),
-    Definition(
-        "CiliumLoadBalancerIPPool",
-        "ciliumloadbalancerippools",
-        ("ippools", "ippool", "lbippool", "lbippools"),
-        _imported({"spec": POOL}),
-        (_column("Disabled", ".spec.disabled", "boolean"), _VALID, _AGE),
-        versions=(STORED, "v2alpha1"),
-    ),
-    Definition(
-        "CiliumL2AnnouncementPolicy",
-        "ciliuml2announcementpolicies",
-        ("l2announcement",),
-        _imported({"spec": announcements.L2_POLICY}),
-        (_VALID, _AGE),
-        versions=("v2alpha1", STORED),
-    ),
-    _of_bgp("CiliumBGPClusterConfig", "cbgpcluster", announcements.CLUSTER_CONFIG),
-    _of_bgp("CiliumBGPPeerConfig", "cbgppeer", announcements.PEER_CONFIG),
-    _of_bgp("CiliumBGPAdvertisement", "cbgpadvert", announcements.ADVERTISEMENT),
-    _of_bgp("CiliumBGPNodeConfigOverride", "cbgpnodeoverride", announcements.OVERRIDE),
-    Definition(
-        "CiliumPodIPPool",
-        "ciliumpodippools",
-        ("cpip",),
-        _imported({"spec": POD_POOL}),
-        (_VALID, _READY, _AGE),
-        versions=("v2alpha1", STORED),
-    ),
-    Definition(
-        "CiliumLocalRedirectPolicy",
-        "ciliumlocalredirectpolicies",
-        ("clrp",),
-        _imported({"spec": REDIRECT}),
-        (_VALID, _READY, _AGE),
-        is_namespaced=True,
-        categories=("cilium", "ciliumpolicy"),
-    ),
+EXPORTED_DEFINITIONS: Final = (
     Definition(
         "CiliumEndpoint",
         "ciliumendpoints",
         ("cep", "ciliumep"),
         _EXPORTED,
         (
-            _column("Security Identity", ".status.identity.id", "integer"),
-            _column("Endpoint State", ".status.state"),
-            _column("IPv4", ".status.networking.addressing[0].ipv4"),
-            _column("IPv6", ".status.networking.addressing[0].ipv6"),
+            column("Security Identity", ".status.identity.id", "integer"),
+            column("Endpoint State", ".status.state"),
+            column("IPv4", ".status.networking.addressing[0].ipv4"),
+            column("IPv6", ".status.networking.addressing[0].ipv6"),
         ),
         is_namespaced=True,
         has_status=False,
@@ -202,7 +129,7 @@ DEFINITIONS: Final = (
         "ciliumidentities",
         ("ciliumid",),
         _EXPORTED,
-        (_column("Namespace", r".metadata.labels.io\.kubernetes\.pod\.namespace"), _AGE),
+        (column("Namespace", r".metadata.labels.io\.kubernetes\.pod\.namespace"), _AGE),
     ),
     Definition(
         "CiliumNode",
@@ -210,9 +137,10 @@ DEFINITIONS: Final = (
         ("cn", "ciliumn"),
         _EXPORTED,
         (
-            _column("CiliumInternalIP", ".spec.addresses[?(@.type=='CiliumInternalIP')].ip"),
-            _column("InternalIP", ".spec.addresses[?(@.type=='InternalIP')].ip"),
+            column("CiliumInternalIP", ".spec.addresses[?(@.type=='CiliumInternalIP')].ip"),
+            column("InternalIP", ".spec.addresses[?(@.type=='InternalIP')].ip"),
             _AGE,
         ),
     ),
 )
+DEFINITIONS: Final = (*(_define(each) for each in KINDS.values() if load_format(each).fields), *EXPORTED_DEFINITIONS)

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.pace import Pace
+from cilia.contracts.kinds import kind_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.recovery import KUBERNETES
 from cilia.contracts.service_objects import ServiceSpec
@@ -27,7 +28,7 @@ from services.kubernetes.imports.owners import POLICY, Client, TermOver
 from services.kubernetes.imports.reduction import store_reduced
 from services.kubernetes.imports.rounds import Rounds
 from services.kubernetes.imports.services import reduced, text_of
-from services.kubernetes.imports.sources import Sources, kind_of
+from services.kubernetes.imports.sources import Sources
 
 log = logging.getLogger(__name__)
 

@@ -12,8 +12,7 @@ from typing import Final
 import msgspec
 from msgspec import Raw, Struct
 
-from cilia.balancing.bgp.peer_config import BFD
-from cilia.contracts.announcement_objects import PeerConfigSpec
+from cilia.balancing.parse import FORMATS
 from cilia.contracts.service_objects import PoolSpec
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations, policy_annotations
@@ -135,6 +134,6 @@ def read_specified(resource: Resource, text: Raw | bytes | str) -> Imported:
     )
     fields = {name: json.loads(bytes(raw)) for name, raw in _FIELDS.decode(text).items() if name not in _FRAME}
     document = write_document(resource, about, about.labels, annotations, **fields)
-    used = (BFD,) if resource.kind == PeerConfigSpec.kind else policy_annotations(resource.kind)
+    used = FORMATS[resource.kind].annotations if resource.kind in FORMATS else policy_annotations(resource.kind)
     unused = tuple(describe_unused_annotations(about.annotations, used))
     return Imported(about.brief, document, found.status, Rank.POOL if is_pool else Rank.USUAL, unused)

@@ -8,31 +8,17 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain
-from typing import Final
+
+from msgspec import Raw
 
 from cilia.concurrency.pace import Pace
+from cilia.contracts.kinds import kind_of
+from cilia.contracts.service_objects import PoolSpec
 from services.kubernetes.api import resources
-from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.imports.objects import Imported, Rank, read_specified
 from services.kubernetes.imports.services import read_service
 from services.kubernetes.imports.slices import read_slice
 from services.kubernetes.watches import Watches
-
-_SPECIFIED: Final = (
-    resources.NETWORK_POLICIES,
-    resources.CILIUM_POLICIES,
-    resources.CLUSTERWIDE_POLICIES,
-    resources.CIDR_GROUPS,
-    resources.BALANCER_POOLS,
-    *resources.ANNOUNCEMENT_RESOURCES,
-    resources.POD_POOLS,
-    resources.REDIRECTS,
-)
-
-
-def kind_of(key: str) -> str:
-    """Return the kind in ``<kind>/<namespace>/<name>``."""
-    return key.partition("/")[0]
 
 
 def _name_of(key: str) -> str:
@@ -51,10 +37,12 @@ class Sources:
     """
 
     def __init__(self, watches: Watches, service_defaults: Mapping[str, str]) -> None:
-        found = [watches.watch(each, partial(read_specified, each)) for each in _SPECIFIED]
-        found.append(watches.watch(resources.SERVICES, partial(read_service, defaults=service_defaults)))
-        found.append(watches.watch(resources.ENDPOINT_SLICES, read_slice))
-        self.reflectors: dict[str, Reflector[Imported]] = {each.resource.kind: each for each in found}
+        readers: dict[resources.Resource, Callable[[Raw], Imported | None]] = {
+            **{each: partial(read_specified, each) for each in resources.IMPORTED.values()},
+            resources.SERVICES: partial(read_service, defaults=service_defaults),
+            resources.ENDPOINT_SLICES: read_slice,
+        }
+        self.reflectors = {each.kind: watches.watch(each, read) for each, read in readers.items()}
         self.turn = asyncio.Lock()
         """Held while the keys of a kind are reported, and while an importer collects a round."""
         self._listed: set[str] = set()
@@ -77,7 +65,7 @@ class Sources:
         """
         found, kinds = self.get(key), [kind_of(key)]
         if found and found.rank in (Rank.HOLDER, Rank.BALANCER):
-            kinds.append(resources.BALANCER_POOLS.kind)
+            kinds.append(PoolSpec.kind)
         return self._listed.issuperset(kinds)
 
     async def is_unwanted(self, key: str) -> bool:
@@ -105,7 +93,7 @@ class Sources:
 
         async def await_list(kind: str) -> None:
             await self.reflectors[kind].complete.wait()
-            kinds = (kind, resources.SERVICES.kind) if kind == resources.BALANCER_POOLS.kind else (kind,)
+            kinds = (kind, resources.SERVICES.kind) if kind == PoolSpec.kind else (kind,)
             async with self.turn:
                 self._listed.add(kind)
                 listed = (_key_of(each, name) for each in kinds for name in self.reflectors[each].objects)

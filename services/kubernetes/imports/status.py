@@ -12,8 +12,8 @@ from functools import partial
 from typing import Final
 
 from cilia.contracts.announcements import Condition
-from cilia.contracts.service_objects import ServiceSpec, SliceSpec
-from cilia.policy.language.parse import NP
+from cilia.contracts.kinds import KINDS, kind_of
+from cilia.contracts.service_objects import ServiceSpec
 from services.kubernetes.api.errors import Conflict
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.events import Events
@@ -22,13 +22,12 @@ from services.kubernetes.imports.conditions import ACCEPTED, VALID, patch_condit
 from services.kubernetes.imports.importer import Refusal
 from services.kubernetes.imports.inventory import Addresses, Inventory
 from services.kubernetes.imports.objects import Imported
-from services.kubernetes.imports.sources import Sources, kind_of
+from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.survey import SETTLE_SECONDS, SURVEYED, Survey
 from services.kubernetes.workqueue import WorkQueue
 
 MAX_PAUSE_SECONDS: Final = 30.0
 WRITTEN_AT_ONCE: Final = 8
-WITHOUT_STATUS: Final = (NP, SliceSpec.kind)
 
 
 class StatusWriter:
@@ -86,7 +85,7 @@ class StatusWriter:
 
     def _patch(self, key: str, found: Imported, refusal: Refusal | None) -> dict[str, object]:
         kind, now = kind_of(key), datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        if kind in WITHOUT_STATUS or found.is_foreign:
+        if not KINDS[kind].status or found.is_foreign:
             return {}
         if kind == ServiceSpec.kind:
             return patch_service(found, self._addresses(key), now)

@@ -9,6 +9,7 @@ from typing import Final
 from cilia.concurrency.pace import Pace
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
+from cilia.contracts.kinds import kind_of
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import PoolSpec
 from cilia.diagnostics.metrics import Metrics
@@ -19,7 +20,7 @@ from services.kubernetes.imports.importer import ImportCounters, Importer, Refus
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
 from services.kubernetes.imports.services import default_annotations
-from services.kubernetes.imports.sources import Sources, kind_of
+from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.status import StatusWriter
 from services.kubernetes.imports.survey import Survey
 from services.kubernetes.tables import TableStore

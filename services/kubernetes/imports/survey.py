@@ -13,17 +13,16 @@ from typing import Final, NamedTuple
 
 from cilia.bus import Bus
 from cilia.contracts.inspection import InspectPolicies, PolicyState, PolicyStates, Spread
+from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.principals import Role
 from cilia.errors import Refused, Unavailable
 from cilia.policy.language import enforcement
-from cilia.policy.language.parse import CCNP, CNP
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.rounds import Rounds
-from services.kubernetes.imports.sources import kind_of
 
 log = logging.getLogger(__name__)
 
-SURVEYED: Final = (CNP, CCNP)
+SURVEYED: Final = frozenset(name for name, kind in KINDS.items() if "InForce" in kind.status)
 BATCH_SIZE: Final = 500
 ANSWER_SECONDS: Final = 20.0
 GRACE_SECONDS: Final = 3.0

@@ -37,21 +37,21 @@ ANNOUNCING = (
     cluster_config(),
     peer_config(),
     advertisement(),
-    {"spec": {"bgpInstances": [{"name": "a"}]}},
+    {"kind": "CiliumBGPNodeConfigOverride", "spec": {"bgpInstances": [{"name": "a"}]}},
 )
 REDIRECT = {
     "redirectFrontend": {"serviceMatcher": {"serviceName": "dns", "namespace": "default"}},
     "redirectBackend": {"localEndpointSelector": {}, "toPorts": [{"port": "53", "protocol": "UDP"}]},
 }
 IMPORTED: dict[Resource, tuple[str, Json]] = {
-    kinds.NETWORK_POLICIES: ("default/", {"spec": {"podSelector": {}}}),
-    kinds.CILIUM_POLICIES: ("default/", POLICY),
-    kinds.CLUSTERWIDE_POLICIES: ("", POLICY),
-    kinds.CIDR_GROUPS: ("", {"spec": {"externalCIDRs": ["192.0.2.0/24"]}}),
-    kinds.BALANCER_POOLS: ("", {"spec": {"blocks": [{"cidr": "198.51.100.0/24"}]}}),
-    **{kind: ("", {"spec": each["spec"]}) for kind, each in zip(kinds.ANNOUNCEMENT_RESOURCES, ANNOUNCING, strict=True)},
-    kinds.POD_POOLS: ("", {"spec": {"ipv4": {"cidrs": ["10.77.0.0/16"], "maskSize": 24}}}),
-    kinds.REDIRECTS: ("default/", {"spec": REDIRECT}),
+    kinds.IMPORTED["NetworkPolicy"]: ("default/", {"spec": {"podSelector": {}}}),
+    kinds.IMPORTED["CiliumNetworkPolicy"]: ("default/", POLICY),
+    kinds.IMPORTED["CiliumClusterwideNetworkPolicy"]: ("", POLICY),
+    kinds.IMPORTED["CiliumCIDRGroup"]: ("", {"spec": {"externalCIDRs": ["192.0.2.0/24"]}}),
+    kinds.IMPORTED["CiliumLoadBalancerIPPool"]: ("", {"spec": {"blocks": [{"cidr": "198.51.100.0/24"}]}}),
+    **{kinds.IMPORTED[each["kind"]]: ("", {"spec": each["spec"]}) for each in ANNOUNCING},
+    kinds.IMPORTED["CiliumPodIPPool"]: ("", {"spec": {"ipv4": {"cidrs": ["10.77.0.0/16"], "maskSize": 24}}}),
+    kinds.IMPORTED["CiliumLocalRedirectPolicy"]: ("default/", {"spec": REDIRECT}),
     kinds.SERVICES: ("default/", {"spec": {"ports": PORTS}}),
     kinds.ENDPOINT_SLICES: (
         "default/",
@@ -79,7 +79,9 @@ async def an_object_comes_and_goes(kind: Resource, trial: Trial) -> None:
 
 async def a_load_balancer_shows_its_address(trial: Trial) -> None:
     await trial.watch(*OWNERS)
-    await trial.create(kinds.BALANCER_POOLS, trial.name, IMPORTED[kinds.BALANCER_POOLS][1])
+    await trial.create(
+        kinds.IMPORTED["CiliumLoadBalancerIPPool"], trial.name, IMPORTED[kinds.IMPORTED["CiliumLoadBalancerIPPool"]][1]
+    )
     await trial.create(
         kinds.SERVICES, key := f"default/{trial.name}", {"spec": {"type": "LoadBalancer", "ports": PORTS}}
     )
@@ -89,7 +91,11 @@ async def a_load_balancer_shows_its_address(trial: Trial) -> None:
 async def a_policy_that_is_partly_enforced_has_an_event(trial: Trial) -> None:
     rule = {"toGroups": [{"aws": {"region": "west"}}]}
     await trial.watch(*OWNERS)
-    await trial.create(kinds.CLUSTERWIDE_POLICIES, trial.name, {"spec": {"endpointSelector": {}, "egress": [rule]}})
+    await trial.create(
+        kinds.IMPORTED["CiliumClusterwideNetworkPolicy"],
+        trial.name,
+        {"spec": {"endpointSelector": {}, "egress": [rule]}},
+    )
     await trial.until(kinds.EVENTS, "default/", lambda found: trial.name in json.dumps(found))
 
 

@@ -159,7 +159,7 @@ async def test_the_charts_account_passes(apiserver: ApiServer, stage: Stage, nam
 
 @pytest.mark.usefixtures("objects")
 async def test_the_charts_own_policy_is_valid_and_wholly_enforced(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
-    kind = resources.CLUSTERWIDE_POLICIES
+    kind = resources.IMPORTED["CiliumClusterwideNetworkPolicy"]
     policy = render(apiserver, values(), POLICY_KIND)[f"{kind.kind}/cilia-control-plane"]
     async with open_trial(apiserver, stage, "cilia-kubernetes", as_process=False) as trial:
         await trial.watch(*OWNERS)

@@ -8,7 +8,7 @@ import yaml
 from cilia.balancing.parse import parse_objects
 from cilia.balancing.warnings import object_warnings
 from cilia.policy.errors import BadPolicy
-from services.kubernetes.api.resources import CILIUM_POLICIES
+from services.kubernetes.api.resources import IMPORTED
 from services.kubernetes.imports.objects import read_specified
 from services.kubernetes.imports.services import read_service
 from services.kubernetes.workloads.pods import read_pod
@@ -69,7 +69,7 @@ def test_annotations_of_slices_policies_and_pods_get_a_warning(caplog):
     )
     metadata = {"name": "p", "annotations": {"policy.cilium.io/of-a-test": "x", "cilia.io/audit": "true"}}
     text = json.dumps({"metadata": metadata, "spec": {"nodeName": "n1"}})
-    assert read_specified(CILIUM_POLICIES, text).omissions == (
+    assert read_specified(IMPORTED["CiliumNetworkPolicy"], text).omissions == (
         "the annotation policy.cilium.io/of-a-test has no effect",
     )
     read_pod(text.encode())

@@ -8,7 +8,7 @@ import pytest
 from cilia.contracts.ids import NodeName
 from cilia.contracts.inspection import Condition, PolicyState, Spread
 from laboratory.kubernetes.double.storage import Json
-from services.kubernetes.api.resources import CILIUM_POLICIES
+from services.kubernetes.api.resources import IMPORTED
 from services.kubernetes.imports.conditions import describe_unenforced, of_policy, patch_conditions, patch_service
 from services.kubernetes.imports.inventory import Addresses
 from services.kubernetes.imports.objects import read_specified
@@ -20,7 +20,7 @@ def judged(status: Json, now: str, late: int = 0, generation: int = 1, *conditio
     """Return the patch of a policy on three nodes."""
     body = cnp() | {"status": status, "metadata": {"name": "db", "generation": generation}}
     found, state = (
-        read_specified(CILIUM_POLICIES, json.dumps(body)),
+        read_specified(IMPORTED["CiliumNetworkPolicy"], json.dumps(body)),
         PolicyState(conditions, 3, (NodeName("n1"),) * late),
     )
     patch: Json = msgspec.json.decode(

@@ -14,7 +14,7 @@ from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes
 from cilia.policy.language.parse import parse_policies
 from laboratory.kubernetes.double.storage import Json
-from services.kubernetes.api.resources import CILIUM_POLICIES
+from services.kubernetes.api.resources import IMPORTED
 from services.kubernetes.imports.objects import Imported, read_specified
 from services.kubernetes.imports.services import HEADLESS, OTHER_PROXY, read_service, reduced, text_of
 from services.kubernetes.imports.slices import read_slice
@@ -140,7 +140,8 @@ def test_what_doesnt_concern_an_owner_changes_no_document() -> None:
     noisy = marked(cnp(), annotations={"cilia.io/audit": "true", "example.com/a": "b"}) | {"status": {"conditions": []}}
     noisy["metadata"] |= {"managedFields": [{"manager": "kubectl"}], "resourceVersion": "7"}
     assert (
-        read_specified(CILIUM_POLICIES, json.dumps(noisy)).document == parse_policies(json.dumps(audited))[0].document
+        read_specified(IMPORTED["CiliumNetworkPolicy"], json.dumps(noisy)).document
+        == parse_policies(json.dumps(audited))[0].document
     )
 
 

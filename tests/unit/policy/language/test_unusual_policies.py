@@ -12,7 +12,7 @@ from cilia.policy.engine.events import IdentityPut, PolicyPut
 from cilia.policy.engine.rules import NAMESPACED, Clusters, PortRange, Selector
 from cilia.policy.engine.verdict import StateLookup
 from cilia.policy.language.parse import parse_policies
-from services.kubernetes.definitions.ports import port_rule
+from cilia.policy.language.schemas.ports import port_rule
 from tests.unit.kubernetes.imports.manifests import cnp
 
 PORT = {"port": "53", "protocol": "TCP"}

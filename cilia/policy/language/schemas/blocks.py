@@ -111,3 +111,27 @@ def count_of(conditions: Iterable[str]) -> str:
 def is_filled(name: str) -> str:
     """Return a CEL condition that a list is present and not empty."""
     return f"(has(self.{name}) && size(self.{name}) > 0)"
+
+
+def open_object(**fields: Schema) -> Schema:
+    """Return the schema of a mapping whose unknown fields only Cilia's parser rejects."""
+    return lenient(fields)
+
+
+def named(**fields: Schema) -> Schema:
+    """Return the schema of an :func:`open_object` that must have a ``name``."""
+    return lenient({"name": TEXT, **fields}, ("name",))
+
+
+def closed_spec(**fields: Schema) -> dict[str, Schema]:
+    """Return the top-level fields of an object whose ``spec`` may have only the given fields."""
+    return {"spec": explained(lenient(fields), {})}
+
+
+def column(name: str, path: str, kind: str = "string", *, wide: bool = False) -> Schema:
+    """Return a column of ``kubectl get``."""
+    return {"name": name, "jsonPath": path, "type": kind} | ({"priority": 1} if wide else {})
+
+
+UINT32: Final = integer(0, 0xFFFF_FFFF) | {"format": "int64"}
+PORT: Final = integer(1, 65535)

@@ -8,7 +8,7 @@ from typing import Final
 
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS
 from cilia.policy.language.ports import ICMP_TYPES, ICMPV6_TYPES, LAST_PORT, MAX_PORTS
-from services.kubernetes.definitions.blocks import (
+from cilia.policy.language.schemas.blocks import (
     ANYTHING,
     NUMBER_OR_TEXT,
     TEXT,

@@ -1,15 +1,17 @@
-"""CRD schemas of Cilium's network policies and CIDR groups.
+"""The formats of Cilium's network policies and CIDR groups.
 
-They mirror the parser in :mod:`cilia.policy.language.cilium`.
+Their CRD schemas mirror the parser in :mod:`cilia.policy.language.cilium`.
 """
 
 from typing import Final
 
 from cilia.contracts.names import LABEL
-from cilia.policy.language.cilium import SECTIONS
+from cilia.policy.engine.rules import Spec
+from cilia.policy.language.cilium import MAX_RULES, SECTIONS, read_specs
+from cilia.policy.language.enforcement import AUDIT, SHADOW
 from cilia.policy.language.entities import ENTITIES
-from cilia.policy.language.parse import MAX_RULES
-from services.kubernetes.definitions.blocks import (
+from cilia.policy.language.formats import Format
+from cilia.policy.language.schemas.blocks import (
     ANYTHING,
     BOOLEAN,
     TEXT,
@@ -24,8 +26,8 @@ from services.kubernetes.definitions.blocks import (
     mapping,
     matching,
 )
-from services.kubernetes.definitions.ports import FQDN, ICMP_RULE, port_rule
-from services.kubernetes.definitions.selectors import CIDR, CIDR_OR_ADDRESS, SELECTOR
+from cilia.policy.language.schemas.ports import FQDN, ICMP_RULE, port_rule
+from cilia.policy.language.schemas.selectors import CIDR, CIDR_OR_ADDRESS, SELECTOR
 
 _CIDR_SET: Final = mapping(
     {"cidr": CIDR, "except": items(CIDR), "cidrGroupRef": TEXT, "cidrGroupSelector": SELECTOR},
@@ -91,16 +93,27 @@ def _spec(*, clusterwide: bool, rules_with_cel: bool) -> Schema:
     return explained(lenient(fields), rules)
 
 
-def policy_fields(*, clusterwide: bool) -> dict[str, Schema]:
-    """Return the schemas of ``spec`` and ``specs``.
+def _build_format(*, clusterwide: bool) -> Format[tuple[Spec, ...]]:
+    """Return the format of a policy, which has ``spec`` or ``specs``.
 
     The rules in ``specs`` have no CEL checks, because nested lists exceed the server's cost limit.
     """
-    return {
+    fields = {
         "spec": _spec(clusterwide=clusterwide, rules_with_cel=True),
         "specs": items(_spec(clusterwide=clusterwide, rules_with_cel=False), MAX_RULES),
     }
+    rules = {"the object has neither spec nor specs": f"has(self.spec) || {is_filled('specs')}"}
+    return Format(
+        lambda body, _, namespace: read_specs(body, namespace),
+        fields,
+        rules,
+        "ciliumpolicy",
+        annotations=(AUDIT, SHADOW),
+    )
 
 
-HAS_SPEC: Final = {"the object has neither spec nor specs": f"has(self.spec) || {is_filled('specs')}"}
-CIDR_GROUP: Final = mapping({"externalCIDRs": items(CIDR_OR_ADDRESS)}, required=("externalCIDRs",))
+NAMESPACED: Final = _build_format(clusterwide=False)
+CLUSTERWIDE: Final = _build_format(clusterwide=True)
+_GROUP: Final = mapping({"externalCIDRs": items(CIDR_OR_ADDRESS)}, required=("externalCIDRs",))
+CIDR_GROUP: Final = Format(lambda *_: (), {"spec": _GROUP})
+"""A CiliumCIDRGroup has no rules."""

@@ -3,7 +3,7 @@
 from typing import Final
 
 from cilia.policy.engine.rules import Operator
-from services.kubernetes.definitions.blocks import TEXT, Schema, choice, having, items, mapping, matching, never
+from cilia.policy.language.schemas.blocks import TEXT, Schema, choice, having, items, mapping, matching, never
 
 _NAME: Final = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
 _VALUE: Final = matching(f"({_NAME})?")

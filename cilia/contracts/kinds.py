@@ -1,0 +1,124 @@
+"""Declares each kind of object that Cilia stores. CONTRIBUTING.md shows how to add one.
+
+Command line names, parsers, etcd keys, watches, CRDs, RBAC and ``migrate check`` derive from
+:data:`KINDS`. This module imports nothing of Cilia, because every command loads it.
+"""
+
+from typing import Final, NamedTuple
+
+
+class Kind(NamedTuple):
+    """A kind of object that users write."""
+
+    name: str
+    owner: str
+    """The component that stores its objects."""
+    format: str
+    """Its parser and schema, as ``module:name`` below the package ``cilia``."""
+    short_names: tuple[str, ...] = ()
+    versions: tuple[str, ...] = ("cilium.io/v2", "cilium.io/v2alpha1")
+    """The first is the version that Kubernetes stores, and that Cilia watches."""
+    is_namespaced: bool = False
+    is_imported: bool = True
+    """Cilia reads its objects from Kubernetes."""
+    status: tuple[str, ...] = ("Valid",)
+    """The conditions, or other fields, that Cilia writes into its status in Kubernetes."""
+    migration_note: str = ""
+    """How all its objects behave differently from Cilium's, for ``cilia migrate check``."""
+    edition: int = 0
+    """0 for the kinds of release 0.3. A new kind needs a higher number than any released kind,
+    which keeps its objects away from older processes (docs/internals/state.md).
+    """
+
+    @property
+    def group(self) -> str:
+        """Its API group; empty for the core group."""
+        return self.versions[0].rpartition("/")[0]
+
+    @property
+    def plural(self) -> str:
+        """Its resource name in Kubernetes."""
+        name = self.name.lower()
+        if name.endswith("y") and name[-2] not in "aeou":
+            return f"{name[:-1]}ies"
+        return f"{name}es" if name.endswith("s") else f"{name}s"
+
+    @property
+    def aliases(self) -> tuple[str, ...]:
+        """The names that kubectl and ``cilia`` accept for it."""
+        return *self.short_names, self.name.lower(), self.plural
+
+
+_POLICY, _LB = "policy", "loadbalancer"
+_V2, _ALPHA = ("cilium.io/v2",), ("cilium.io/v2alpha1", "cilium.io/v2")
+_ENFORCED, _READY = ("Valid", "InForce"), ("Valid", "Ready")
+_CILIUM = "policy.language.schemas.policies"
+_DECLARED = [
+    Kind(
+        "CiliumNetworkPolicy",
+        _POLICY,
+        f"{_CILIUM}:NAMESPACED",
+        ("cnp", "ciliumnp"),
+        _V2,
+        is_namespaced=True,
+        status=_ENFORCED,
+    ),
+    Kind("CiliumClusterwideNetworkPolicy", _POLICY, f"{_CILIUM}:CLUSTERWIDE", ("ccnp",), _V2, status=_ENFORCED),
+    Kind("CiliumCIDRGroup", _POLICY, f"{_CILIUM}:CIDR_GROUP", ("ccg",)),
+    Kind(
+        "NetworkPolicy",
+        _POLICY,
+        "policy.language.kubernetes:FORMAT",
+        ("netpol",),
+        ("networking.k8s.io/v1",),
+        is_namespaced=True,
+        status=(),
+    ),
+    Kind(
+        "CiliaEnforcement",
+        _POLICY,
+        "policy.language.enforcement:FORMAT",
+        versions=("cilia.io/v1",),
+        is_imported=False,
+        status=(),
+    ),
+    Kind("Service", _LB, "balancing.services:FORMAT", ("svc",), ("v1",), is_namespaced=True, status=("loadBalancer",)),
+    Kind(
+        "EndpointSlice", _LB, "balancing.backends:FORMAT", (), ("discovery.k8s.io/v1",), is_namespaced=True, status=()
+    ),
+    Kind("CiliumLoadBalancerIPPool", _LB, "balancing.pools:FORMAT", ("ippools", "ippool", "lbippool", "lbippools")),
+    Kind("CiliumL2AnnouncementPolicy", _LB, "balancing.l2:FORMAT", ("l2announcement",), _ALPHA),
+    Kind("CiliumBGPClusterConfig", _LB, "balancing.bgp.instances:CLUSTER_CONFIG", ("cbgpcluster",)),
+    Kind("CiliumBGPPeerConfig", _LB, "balancing.bgp.peer_config:FORMAT", ("cbgppeer",)),
+    Kind("CiliumBGPAdvertisement", _LB, "balancing.bgp.advertisement:FORMAT", ("cbgpadvert",)),
+    Kind("CiliumBGPNodeConfigOverride", _LB, "balancing.bgp.instances:OVERRIDE", ("cbgpnodeoverride",)),
+    Kind("CiliumPodIPPool", _LB, "balancing.pod_pools:FORMAT", ("cpip",), _ALPHA, status=_READY),
+    Kind(
+        "CiliumLocalRedirectPolicy",
+        _LB,
+        "balancing.redirects:FORMAT",
+        ("clrp",),
+        _V2,
+        is_namespaced=True,
+        status=_READY,
+        migration_note="pods with hostNetwork are not used as its backends",
+    ),
+]
+KINDS: Final = {kind.name: kind for kind in _DECLARED}
+OWNERS: Final = tuple(dict.fromkeys(kind.owner for kind in _DECLARED))
+"""The components that store objects. Policy is first, because its objects protect the others."""
+
+
+def kinds_of(owner: str) -> dict[str, Kind]:
+    """Return the kinds that a component stores, by name."""
+    return {name: kind for name, kind in KINDS.items() if kind.owner == owner}
+
+
+def kind_of(key: str) -> str:
+    """Return the kind in an object's key, ``<kind>/<namespace>/<name>``."""
+    return key.partition("/")[0]
+
+
+def edition_of(key: str) -> int:
+    """Return the edition of an object's kind; 0 if this release does not know the kind."""
+    return kind.edition if (kind := KINDS.get(kind_of(key))) else 0
