@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from tools.reference import commands, drop_reasons, helm_values, limits, metrics, settings
+from tools.reference import commands, drop_reasons, helm_values, kinds, limits, metrics, settings
 from tools.tree import ROOT
 
 DIRECTORY: Final = ROOT / "docs/reference"
@@ -12,6 +12,7 @@ _PAGES: Final = {
     "commands.md": commands.render,
     "drop-reasons.md": drop_reasons.render,
     "helm-values.md": helm_values.render,
+    "kinds.md": kinds.render,
     "limits.md": limits.render,
     "metrics.md": metrics.render,
 }
@@ -26,3 +27,4 @@ if __name__ == "__main__":
     DIRECTORY.mkdir(exist_ok=True)
     for file, page in render_pages().items():
         (DIRECTORY / file).write_text(page)
+    kinds.CHART_FILE.write_text(kinds.render_chart_file())

@@ -1,8 +1,5 @@
 {{- if not .Values.cleanup }}
-{{- $imported := list "ciliumnetworkpolicies" "ciliumclusterwidenetworkpolicies" "ciliumcidrgroups" "ciliumloadbalancerippools" }}
-{{- $imported = concat $imported (list "ciliuml2announcementpolicies" "ciliumbgpclusterconfigs" "ciliumbgppeerconfigs" "ciliumbgpadvertisements" "ciliumbgpnodeconfigoverrides") }}
-{{- $imported = concat $imported (list "ciliumpodippools" "ciliumlocalredirectpolicies") }}
-{{- $exported := list "ciliumendpoints" "ciliumidentities" "ciliumnodes" }}
+{{- $kinds := .Files.Get "files/kinds.yaml" | fromYaml }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "cilia.metadata" (list . "kubernetes") | nindent 2 }}
@@ -16,29 +13,18 @@ rules:
   # tests/kubernetes/installation/test_rbac.py shows that each verb is needed.
   - {apiGroups: [""], resources: [namespaces, pods], verbs: [list, watch]}
   # Before Cilia removes an object that is missing from a list, it confirms that with `get`.
-  - {apiGroups: [""], resources: [nodes, services], verbs: [get, list, watch]}
-  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
-  - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [get, list, watch]}
-  - {apiGroups: [cilium.io], resources: {{ toJson $imported }}, verbs: [get, list, watch]}
-  - apiGroups: [cilium.io]
-    resources:
-      {{- range $imported }}
-      - {{ . }}/status
-      {{- end }}
-    verbs: [patch]
-  - {apiGroups: [""], resources: [nodes, nodes/status, services/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  {{- toYaml $kinds.rules | nindent 2 }}
+  - {apiGroups: [""], resources: [nodes, nodes/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   # RBAC cannot restrict `create` to resource names.
   - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [create]}
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames:
-      {{- range concat $imported $exported }}
-      - {{ . }}.cilium.io
-      {{- end }}
+    resourceNames: {{ toJson $kinds.definitions }}
     verbs: [get, update]
   {{- if has (dig "exports" false .Values.services.kubernetes.settings | toString | lower) (list "true" "1") }}
-  - {apiGroups: [cilium.io], resources: {{ toJson $exported }}, verbs: [list, watch, create, update, delete]}
+  - {apiGroups: [cilium.io], resources: {{ toJson $kinds.exported }}, verbs: [list, watch, create, update, delete]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
