@@ -37,6 +37,8 @@ key                                            value                      lease 
 <namespace>/<name>``                           read only by policy
 ``<root>/services/<kind>/<namespace>/<name>``  :class:`~.service_objects. none       loadbalancer
                                                ServiceObject`
+``<root>/objects/<kind>/<namespace>/<name>``   ``PolicyObject``, for      none       the kind's
+                                               kinds with an edition                 owner
 ``<root>/loadbalancer/...``                    allocations, marks and     none       loadbalancer
                                                health; the Kubernetes
                                                watcher reads allocations
@@ -88,6 +90,7 @@ key                                                         value
 from msgspec import Struct
 
 from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.kinds import KINDS, edition_of, kind_of, kinds_of
 
 
 class Block(Struct, frozen=True):
@@ -173,6 +176,10 @@ class Keys:
         """Prefix of secrets. It is outside the root, because every component may read the root."""
         self.secrets_version = self.root + "secrets-version"
         self.services = self.root + "services/"
+        self.objects = self.root + "objects/"
+        """Prefix of the kinds with an edition. A release enforces only the kinds that it knows."""
+        self._first_stores = {"policy": self.policies, "loadbalancer": self.services}
+        self.policy_prefixes = self.object_prefixes("policy")
         self.loadbalancer = self.root + "loadbalancer/"
         self.allocations = self.loadbalancer + "allocations/"
         """Prefix followed by ``<namespace>/<name>``. The value's ``service`` is a service row."""
@@ -248,7 +255,21 @@ class Keys:
 
     def policy(self, object_key: str) -> str:
         """Key of a policy object (:func:`~.tables.policy_object_key`)."""
-        return self.policies + object_key
+        return self.stored_object("policy", object_key)
+
+    def stored_object(self, owner: str, object_key: str) -> str:
+        """Key under which a component stores ``<kind>/<namespace>/<name>``."""
+        is_later = edition_of(object_key) and KINDS[kind_of(object_key)].owner == owner
+        return (self.objects if is_later else self._first_stores[owner]) + object_key
+
+    def object_prefixes(self, owner: str) -> tuple[str, ...]:
+        """Prefixes of all objects that a component stores."""
+        later = tuple(f"{self.objects}{name}/" for name, kind in kinds_of(owner).items() if kind.edition)
+        return (self._first_stores[owner], *later) if owner in self._first_stores else later
+
+    def object_key(self, etcd_key: str) -> str:
+        """Return the ``<kind>/<namespace>/<name>`` in the key of a stored object."""
+        return etcd_key.removeprefix(self.root).partition("/")[2]
 
     def policy_revision(self, name: str) -> str:
         """Key of one revision of the policies."""

@@ -16,10 +16,11 @@ from itertools import islice
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from cilia.contracts.history import HistoryQuery, HistoryRow, PolicyHistory, PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
+from cilia.contracts.kinds import KINDS, edition_of, kind_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.names import MAX_TEXT_LENGTH, TEXT_IN_WORDS, is_text
 from cilia.contracts.tables import is_policy_called
@@ -30,7 +31,15 @@ log = logging.getLogger(__name__)
 
 MAX_REVISIONS: Final = 500
 PRUNE_SECONDS: Final = 60.0
-_DECODER: Final = msgspec.json.Decoder(PolicyRevision)
+
+
+class _Entry(PolicyRevision, frozen=True):
+    """A stored revision."""
+
+    later_steps: tuple[PolicyStep, ...] = ()
+    """The steps of kinds with an edition. If an older release saw them, its ``policy rollback``
+    would store them as unreadable policies, which deny all traffic.
+    """
 
 
 class HistoryTooShort(Refused):
@@ -67,6 +76,9 @@ def record_change(prefix: str, change: PolicyRevision) -> Op:
     their etcd revision.
     """
     key = f"{prefix}{change.applied_ns:020}-{secrets.token_hex(4)}"
+    if later := tuple(step for step in change.steps if edition_of(step.key)):
+        steps = tuple(step for step in change.steps if not edition_of(step.key))
+        change = _Entry(**asdict(change) | {"steps": steps, "later_steps": later})
     return put(key, zlib.compress(msgspec.json.encode(change)))
 
 
@@ -142,10 +154,11 @@ class History:
 
 def _read_row(record: Record) -> HistoryRow:
     try:
-        change = _DECODER.decode(zlib.decompress(record.value))
+        fields = asdict(msgspec.json.decode(zlib.decompress(record.value), type=_Entry))
     except (zlib.error, msgspec.DecodeError) as error:
         raise HistoryDamaged(record.mod_revision) from error
-    return HistoryRow(Revision(record.mod_revision), change)
+    fields["steps"] += tuple(step for step in fields.pop("later_steps") if kind_of(step.key) in KINDS)
+    return HistoryRow(Revision(record.mod_revision), PolicyRevision(**fields))
 
 
 def _show_row(record: Record) -> HistoryRow:

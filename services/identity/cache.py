@@ -76,7 +76,7 @@ class IdentityCache:
             keys.identity_refs,
             keys.identities_unused,
             keys.endpoints,
-            keys.policies,
+            *keys.policy_prefixes,
             keys.nodes,
             keys.services,
             keys.numbering,
@@ -212,7 +212,7 @@ class IdentityCache:
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
             self._marks[identity] = revision
             return self._prefix_changes(identity)
-        elif key.startswith(keys.policies):
+        elif key.startswith(keys.policy_prefixes):
             policy = _POLICY.decode(value)
             self._require(key, tuple(map(prefix_labels, stored_prefixes(policy))))
             self._put_criteria(key, node_criteria_of(policy))
@@ -246,7 +246,7 @@ class IdentityCache:
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
             self._marks.pop(identity, None)
             return self._prefix_changes(identity)
-        elif key.startswith(keys.policies):
+        elif key.startswith(keys.policy_prefixes):
             self._require(key, ())
             self._put_criteria(key, ())
             self._require_listed(self._services.refer(key, frozenset()))

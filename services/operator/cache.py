@@ -24,11 +24,13 @@ class OperatorCache:
         self.nodes: dict[str, Node] = {}
         self.pools: dict[str, Pool] = {}
         self.policies: dict[str, PolicyObject] = {}
+        self.objects: dict[str, PolicyObject] = {}
         self._rows: dict[str, tuple[type[Any], dict[str, Any]]] = {
             keys.findings: (Finding, self.findings),
             keys.nodes: (Node, self.nodes),
             keys.pools: (Pool, self.pools),
             keys.policies: (PolicyObject, self.policies),
+            keys.objects: (PolicyObject, self.objects),
         }
         self.prefixes = tuple(self._rows)
         """The etcd key prefixes that this cache needs."""

@@ -5,6 +5,7 @@ The checks run in a thread, and their results are cached.
 
 import asyncio
 
+from cilia.contracts.kinds import KINDS, kinds_of
 from cilia.contracts.tables import Node, PolicyObject, Pool
 from services.operator.cache import OperatorCache
 from services.operator.findings import Found, of_blocks, of_policies
@@ -30,10 +31,13 @@ class RowChecks:
 
     async def check_policies(self, cache: OperatorCache) -> Found:
         """Return the findings about policies. Only new and changed policies are parsed."""
-        if cache.policies != self._policies:
-            rows = dict(cache.policies)
+        known = kinds_of("policy")
+        rows = cache.policies | {key: row for key, row in cache.objects.items() if row.kind in known}
+        if rows != self._policies:
             changed = {key: row for key, row in rows.items() if self._policies.get(key) != row}
             kept = {key: text for key, text in self._of_policies.items() if key in rows and key not in changed}
             self._of_policies = {**kept, **await asyncio.to_thread(of_policies, changed)}
             self._policies = rows
-        return self._of_policies
+        unknown = {row.kind for row in cache.objects.values()} - KINDS.keys()
+        text = "is a kind of a later release; its stored objects have no effect until you upgrade again"
+        return {**self._of_policies, **dict.fromkeys(sorted(unknown), text)}

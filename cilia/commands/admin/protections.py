@@ -60,6 +60,7 @@ def _exposure(value: bytes) -> str:
 
 
 _ROOT: Final = r"cilia/v1/[^/]+/"
+_ANY_OBJECT: Final = ("{name} is removed", "{name} returns to an earlier version", "deleted {name} returns")
 _KINDS: Final = (
     _Kind(
         _ROOT + "policies/(CiliaEnforcement)//cluster",
@@ -81,13 +82,8 @@ _KINDS: Final = (
         returns="deleted Service {name} returns, as {then}",
         read=_exposure,
     ),
-    _Kind(
-        _ROOT + "services/(?!Endpoint)(.+)",
-        "{name} is removed",
-        "{name} returns to an earlier version",
-        "deleted {name} returns",
-        _object,
-    ),
+    _Kind(_ROOT + "services/(?!Endpoint)(.+)", *_ANY_OBJECT, _object),
+    _Kind(_ROOT + "objects/(.+)", *_ANY_OBJECT, _policy),
     _Kind(
         "cilia/policy-secrets/v1/[^/]+/(.+)",
         "secret {name} is removed",

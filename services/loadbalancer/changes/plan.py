@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.concurrency.pace import Steps
+from cilia.contracts.kinds import edition_of
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange
@@ -22,11 +23,12 @@ from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import Missing, NoCapacity
 from services.loadbalancer.state.catalog import Catalog, service_of
+from services.loadbalancer.state.readers import to_row
 from services.loadbalancer.state.records import OwnKeys
 from services.loadbalancer.tables.cache import Cache
 
 MAX_OBJECTS: Final = 131_072
-"""Maximum total number of Services, EndpointSlices and pools in a cluster."""
+"""Maximum total number of objects that the loadbalancer component stores."""
 MAX_SERVED: Final = 500
 """Maximum number of pending Services that get their addresses in one transaction."""
 OVERHEAD: Final = 2
@@ -72,7 +74,10 @@ def plan_objects(
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from admit_pod_pools(cache, draft, specs)
     warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
-    writes: dict[str, Struct | None] = {keys.services + key: new for key, new in changed.items()}
+    writes: dict[str, Struct | None] = {
+        keys.stored_object("loadbalancer", key): to_row(new) if new and edition_of(key) else new
+        for key, new in changed.items()
+    }
     writes |= {keys.allocations + name: new for name, new in draft.allocations.items()}
     return Plan(writes, draft.cursors, changes, forecast, warnings)
 

@@ -9,14 +9,19 @@ from typing import NamedTuple
 from msgspec.json import decode
 from msgspec.structs import replace
 
+from cilia.balancing.parse import parse_object
 from cilia.contracts.announcement_objects import AdvertisementSpec, ClusterConfigSpec, L2PolicySpec, PeerConfigSpec
 from cilia.contracts.announcements import selects
+from cilia.contracts.kinds import edition_of
+from cilia.contracts.origins import is_imported
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
-from cilia.contracts.tables import Endpoint, Pool
+from cilia.contracts.tables import Endpoint, PolicyObject, Pool
 from cilia.net.spans import Span, number_of
 from cilia.owner.pod_pools import check_stored
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language.documents import Document, Field
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 from services.loadbalancer.state.catalog import BalancerPool
 from services.loadbalancer.state.records import Allocation
@@ -45,7 +50,7 @@ class PodPool(NamedTuple):
 
 def read_object(key: str, value: bytes) -> ServiceObject:
     """Read an object, which must be the one that its key names."""
-    found = decode(value, type=ServiceObject)
+    found = _parse_row(decode(value, type=PolicyObject)) if edition_of(key) else decode(value, type=ServiceObject)
     if found.spec.key != key:
         raise ValueError(f"the etcd key contains a different object, {found.spec.key}")
     if isinstance(found.spec, PoolSpec):
@@ -62,6 +67,21 @@ def read_object(key: str, value: bytes) -> ServiceObject:
     for selector in _selectors_of(found.spec):
         selects(selector, {})
     return found
+
+
+def to_row(found: ServiceObject) -> PolicyObject:
+    """Return an object without its spec, which is how kinds with an edition are stored and sent."""
+    spec = found.spec
+    return PolicyObject(spec.kind, spec.namespace, spec.name, found.document, found.author, found.applied_ns)
+
+
+def _parse_row(row: PolicyObject) -> ServiceObject:
+    source = Document("etcd", is_stored=True, is_imported=is_imported(row.author))
+    try:
+        spec = parse_object(Field(source, "", decode_document(row.document)), row.namespace).spec
+    except BadPolicy as error:
+        raise ValueError(error.without_place) from error
+    return ServiceObject(spec, row.document, row.author, row.applied_ns)
 
 
 def _selectors_of(spec: AnySpec) -> list[str]:

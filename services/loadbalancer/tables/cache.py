@@ -58,10 +58,11 @@ class Cache:
 
     def __init__(self, keys: OwnKeys) -> None:
         self.unreadable = Unreadable()
-        self._folds = {
+        self._keys = keys
+        self._folds: dict[str, Callable[[str, Event], None]] = {
             keys.endpoints: self._fold_pod,
             keys.identities: self._fold_identity,
-            keys.services: self._fold_object,
+            **dict.fromkeys(keys.object_prefixes("loadbalancer"), self._fold_object),
             keys.allocations: self._fold_allocation,
             keys.marks: self._fold_mark,
             keys.head: self._fold_head,
@@ -154,7 +155,8 @@ class Cache:
         if number.isdecimal():
             self.tables.outdated.update(self.pods.set_identity(int(number), self._read(event, read_terms)))
 
-    def _fold_object(self, key: str, event: Event) -> None:
+    def _fold_object(self, _: str, event: Event) -> None:
+        key = self._keys.object_key(event.key)
         found = self._read(event, partial(read_object, key))
         (self.catalog.damaged.discard if found or event.removed else self.catalog.damaged.add)(key)
         self.tables.outdated.update(self.catalog.set_object(key, found))

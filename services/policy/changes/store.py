@@ -124,6 +124,8 @@ class Store:
             Unavailable: A dependency did not respond. The change may have been stored.
         """
         records, revision = await self.etcd.range(self.keys.policies)
+        for prefix in self.keys.policy_prefixes[1:]:
+            records += (await self.etcd.range(prefix))[0]
         planned = plan_sync(request, rows, read_stored(self.keys, records))
         changed = {
             change.key: rows.get(change.key) for change in planned if change.action is not ChangeAction.UNCHANGED

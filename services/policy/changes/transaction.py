@@ -60,7 +60,7 @@ def _operations(keys: Keys, plan: ChangePlan) -> list[Op]:
 
 def read_stored(keys: Keys, records: Iterable[Record]) -> dict[str, StoredPolicy]:
     """Decode etcd records into policies, by key."""
-    names = ((record, record.key.removeprefix(keys.policies)) for record in records)
+    names = ((record, keys.object_key(record.key)) for record in records)
     return {name: StoredPolicy(_read(name, record.value), Revision(record.mod_revision)) for record, name in names}
 
 

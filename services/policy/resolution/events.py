@@ -75,8 +75,8 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         if not 0 <= number <= MAX_ID:
             raise ValueError(f"{text} is not a valid endpoint ID")
         return EndpointEvent(EndpointKey(NodeName(node), EndpointId(number)), row)
-    if key.startswith(keys.policies):
-        return PolicyEvent(key.removeprefix(keys.policies), None if value is None else _POLICY.decode(value))
+    if key.startswith(keys.policy_prefixes):
+        return PolicyEvent(keys.object_key(key), None if value is None else _POLICY.decode(value))
     if key.startswith(keys.identities):
         identity = Identity(int(key.removeprefix(keys.identities)))
         return IdentityEvent(identity, None if value is None else _read_labels(value))
@@ -93,8 +93,8 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
 
 def unreadable_event(keys: Keys, key: str) -> Event | None:
     """Return the event for a value that cannot be decoded, if skipping it would open traffic."""
-    if key.startswith(keys.policies):
-        name = key.removeprefix(keys.policies)
+    if key.startswith(keys.policy_prefixes):
+        name = keys.object_key(key)
         return PolicyEvent(name, unreadable_row(name))
     if key.startswith(keys.services):
         name = key.removeprefix(keys.services)

@@ -140,7 +140,7 @@ class PolicyInformer(BaseInformer):
     def _watch(self) -> AsyncIterator[Reset | Changes]:
         keys = self.keys
         prefixes = (
-            keys.policies,
+            *keys.policy_prefixes,
             keys.policy_cause,
             keys.identities,
             keys.endpoints,

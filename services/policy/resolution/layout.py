@@ -12,6 +12,7 @@ therefore repeats the write. The last one starts when no old replica is left.
 from typing import Final
 
 from cilia.contracts.keys import Keys
+from cilia.contracts.kinds import kinds_of
 from cilia.kvstore import Etcd, Txn, get, put
 from services.policy.config import Config
 
@@ -38,6 +39,7 @@ async def record_layout(etcd: Etcd, keys: Keys, config: Config, now_seconds: flo
     layout = f"{LAYOUT_VERSION} {config.probes_pass} {','.join(sorted(config.shared_secret_namespaces))}".encode()
     if not config.http_normalize_path:
         layout += b" raw-paths"
+    layout += "".join(f" {name}" for name, kind in kinds_of("policy").items() if kind.edition).encode()
     found = {each.key: each.value for each in (await etcd.txn(Txn((), (get(key), get(keys.policy_cause))))).records}
     since, _, recorded = found.get(key, b"").partition(b" ")
     if recorded != layout or not since.isdigit():
