@@ -22,6 +22,8 @@ from tools.tree import ROOT
 PAGES = sorted(str(path.relative_to(ROOT)) for pattern in PAPERS for path in ROOT.glob(pattern))
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"(?:^|\| |&& )cilia ([^|&<>\n]*)", re.MULTILINE)
+READING_FOLDERS = ("getting-started", "concepts", "guides", "operations")
+MAX_READING_WORDS = 60_000
 
 
 def prose(path: Path) -> str:
@@ -55,6 +57,22 @@ def test_every_page_is_at_most_two_links_from_the_index() -> None:
     listed = {path for path, _ in links(index) if path.suffix == ".md" and path.exists()}
     reached = {index, *listed, *(path for page in listed for path, _ in links(page))}
     assert set((ROOT / "docs").rglob("*.md")) - reached == set()
+
+
+def test_every_page_is_in_a_folder_named_after_a_section_of_the_index() -> None:
+    docs = ROOT / "docs"
+    sections = re.findall(r"^## (.+)$", prose(docs / "README.md"), re.MULTILINE)
+    folders = {docs / section.lower().replace(" ", "-") for section in sections}
+    assert [page for page in docs.rglob("*.md") if page.parent not in folders] == [docs / "README.md"]
+
+
+def test_getting_started_concepts_guides_and_operations_stay_under_the_word_budget() -> None:
+    words = {
+        folder: sum(len(page.read_text().split()) for page in (ROOT / "docs" / folder).glob("*.md"))
+        for folder in READING_FOLDERS
+    }
+    assert all(words.values())
+    assert sum(words.values()) < MAX_READING_WORDS, f"delete repetition, or move details to the reference: {words}"
 
 
 @pytest.mark.parametrize("page", PAGES)

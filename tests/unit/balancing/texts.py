@@ -6,8 +6,8 @@ from typing import Any
 
 from cilia.balancing.parse import parse_objects
 
-PAGE = (Path(__file__).parents[3] / "docs/guides/services.md").read_text()
-REFERENCE = re.findall(r"```yaml\n(.*?)```", PAGE.partition("## Reference")[2], re.S)
+PAGE = (Path(__file__).parents[3] / "docs/reference/services.md").read_text()
+REFERENCE = re.findall(r"```yaml\n(.*?)```", PAGE.partition("## Fields")[2], re.S)
 """A service, a slice and a pool with every field."""
 
 

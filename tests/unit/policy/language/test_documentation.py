@@ -22,7 +22,8 @@ def test_the_example_of_policies_as_code_holds_and_covers_every_rule() -> None:
 
 
 def test_every_field_of_a_description_is_documented() -> None:
-    assert [name for name in Description.__struct_fields__ if f"`{name}`" not in PAGE] == []
+    reference = (Path(__file__).parents[4] / "docs/reference/policy-tools.md").read_text()
+    assert [name for name in Description.__struct_fields__ if f"`{name}`" not in reference] == []
 
 
 def test_every_command_of_the_page_is_one() -> None:
