@@ -88,6 +88,10 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
         **_moved("contracts.policies", "NodeForecast PoliciesChanged PolicyChange"),
         **_moved("contracts.realisation", "Acknowledgement NodeRealised Realised WaitRealised"),
     },
+    "cilia.contracts.permissions": {
+        **_moved("contracts.retired", "TIMELINE_CALLS"),
+        "TABLES": "cilia.contracts.retired:TABLES_BY_OWNER",
+    },
     "cilia.contracts.tables": {
         **_moved("contracts.distribution", "Beacon Delta SnapshotChunk SnapshotRequest"),
         **_moved("contracts.retired", "TABLES"),

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import nats.errors
@@ -17,6 +17,8 @@ from cilia.bus.payload import address, read_reply, require_fit, with_patience, w
 from cilia.bus.refusals import Refusals
 from cilia.concurrency.cancellation import heed
 from cilia.concurrency.deadline import require_time, seconds_left
+from cilia.contracts.calls import Call, Q, R
+from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 from cilia.contracts.recovery import CHECKPOINT_HEADER, Checkpoint
 from cilia.contracts.subjects import Subjects
@@ -25,7 +27,6 @@ from cilia.errors import NoResponders, TooLarge, Unavailable
 
 log = logging.getLogger(__name__)
 
-R = TypeVar("R")
 Deliver = Callable[[Msg], Awaitable[None]]
 _BROKEN: Final = (nats.errors.Error, ConnectionError, RuntimeError)
 """Errors of a broken connection. uvloop raises RuntimeError if the connection has just closed."""
@@ -172,6 +173,15 @@ class Bus:
             return
         timed_out = f"NATS did not confirm the sent messages within {timeout:g} s"
         raise Unavailable("bus", timed_out if self.connected else "the connection to NATS broke")
+
+    async def call(self, call: Call[Q, R], request: Q, *, timeout: float = 5.0) -> R:
+        """Call any replica of a component. Raises the same errors as :meth:`request`."""
+        subject = self.subjects.request(call.component, call.name)
+        return await self.request(subject, request, call.reply, timeout=timeout)
+
+    async def call_node(self, node: NodeName, call: Call[Q, R], request: Q, *, timeout: float = 5.0) -> R:
+        """Call a node's agent. Raises the same errors as :meth:`request`."""
+        return await self.request(self.subjects.node(node, call.name), request, call.reply, timeout=timeout)
 
     async def request(self, subject: str, message: Message, reply_type: type[R], *, timeout: float = 5.0) -> R:
         """Send a request, and return the decoded response.

@@ -4,50 +4,17 @@ On the socket, a request is one line, ``{"call": "endpoint-create", "arguments":
 response is one line that holds a :class:`~.messages.Reply`. On the bus, a call is a request to
 ``cilia.v1.<cluster>.node.<node>.<call>``. Flows are published on
 ``cilia.v1.<cluster>.flow.<node>.<stream>``.
-
-====================  ===========================  =================================================
-call                  arguments                    response
-====================  ===========================  =================================================
-``status``            :class:`~.messages.Empty`    :class:`AgentStatus`
-``certificate``       :class:`~.messages.Empty`    :class:`~.messages.OwnCertificate`
-``endpoint-create``   :class:`CreateEndpoint`      :class:`LocalEndpoint`, once its policy is
-                                                   realised
-``endpoint-delete``   :class:`EndpointReference`   :class:`~.messages.Empty`; idempotent
-``endpoint-relabel``  :class:`RelabelEndpoint`     :class:`LocalEndpoint`
-``endpoint-label``    :class:`LabelEndpoint`       :class:`LocalEndpoint`
-``endpoint-audit``    :class:`AuditEndpoint`       :class:`LocalEndpoint`
-``endpoint-``         :class:`EndpointReference`   :class:`~.messages.Empty`, once the pod has the
-``republish``         by its id                    identity that its labels have now, if it can
-``endpoint-list``     :class:`~.messages.Empty`    :class:`LocalEndpoints`
-``endpoint-get``      :class:`EndpointReference`   :class:`LocalEndpoint`
-``endpoint-place``    :class:`EndpointReference`   :class:`~.kernel_drops.EndpointPlace`
-``policy-get``        :class:`EndpointReference`   :class:`EndpointPolicy`
-``secrets-wait``      :class:`AwaitSecrets`        :class:`~.messages.Empty`, once Envoy has them
-``prefixes-wait``     :class:`AwaitPrefixes`       :class:`~.messages.Empty`, once the ipcache has
-                                                   them
-``addresses-wait``    :class:`AwaitAddresses`      :class:`~.messages.Empty`, once the ipcache has
-                                                   them
-``policy-wait``       :class:`AwaitPolicy`         :class:`~.messages.Empty`, once it is enforced
-``map-list``          :class:`~.messages.Empty`    :class:`MapList`
-``map-get``           :class:`MapQuery`            :class:`MapContents`
-``flows``             :class:`~.flow_events.       :class:`~.flow_events.RecalledFlows`
-                      RecallFlows`
-``events``            :class:`~.agent_events.      :class:`~.agent_events.AgentEvents`
-                      RecallEvents`
-``report``            :class:`~.messages.Empty`    :class:`~.reports.Report`
-``settings-get``      :class:`~.messages.Empty`    :class:`~.settings.Settings`
-``settings-set``      :class:`~.settings.          :class:`~.settings.Settings`
-                      ChangeSettings`
-====================  ===========================  =================================================
 """
 
 from enum import StrEnum
 
 from msgspec import Raw
 
+from cilia.contracts import calls
+from cilia.contracts.calls import AGENTS, DOCKER, OBSERVERS
 from cilia.contracts.encryption import NodeEncryption
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
-from cilia.contracts.messages import Count, Message
+from cilia.contracts.messages import Count, Empty, Message
 from cilia.contracts.node_health import NodeHealth
 from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
 from cilia.contracts.tables import PolicyEntry, PolicyKey
@@ -425,3 +392,29 @@ class AgentStatus(Message, frozen=True):
     """Problems that do not make the agent unready, such as a BGP session that is down."""
     encryption: NodeEncryption | None = None
     """The node's encryption state; None while encryption is off."""
+
+
+AGENT_STATUS = calls.Call("agent", "status", Empty, AgentStatus, DOCKER | OBSERVERS)
+"""Get the state of the agent, its tables and its loops."""
+AGENT_ENDPOINT_CREATE = calls.Call("agent", "endpoint-create", CreateEndpoint, LocalEndpoint, DOCKER)
+"""Connect a pod. The reply follows once its policy is enforced."""
+AGENT_ENDPOINT_DELETE = calls.Call("agent", "endpoint-delete", EndpointReference, Empty, DOCKER)
+"""Disconnect a pod. Idempotent."""
+AGENT_ENDPOINT_RELABEL = calls.Call("agent", "endpoint-relabel", RelabelEndpoint, LocalEndpoint)
+AGENT_ENDPOINT_LABEL = calls.Call("agent", "endpoint-label", LabelEndpoint, LocalEndpoint)
+AGENT_ENDPOINT_AUDIT = calls.Call("agent", "endpoint-audit", AuditEndpoint, LocalEndpoint)
+AGENT_ENDPOINT_REPUBLISH = calls.Call("agent", "endpoint-republish", EndpointReference, Empty)
+"""Give the endpoint with this ID the current identity of its labels, if possible."""
+AGENT_ENDPOINT_LIST = calls.Call("agent", "endpoint-list", Empty, LocalEndpoints, DOCKER | OBSERVERS)
+"""List the node's endpoints."""
+AGENT_ENDPOINT_GET = calls.Call("agent", "endpoint-get", EndpointReference, LocalEndpoint, OBSERVERS)
+"""Get one endpoint."""
+AGENT_POLICY_GET = calls.Call("agent", "policy-get", EndpointReference, EndpointPolicy, OBSERVERS)
+"""Get the policy entries of an endpoint."""
+AGENT_POLICY_WAIT = calls.Call("agent", "policy-wait", AwaitPolicy, Empty)
+AGENT_PREFIXES_WAIT = calls.Call("agent", "prefixes-wait", AwaitPrefixes, Empty)
+AGENT_ADDRESSES_WAIT = calls.Call("agent", "addresses-wait", AwaitAddresses, Empty, AGENTS)
+AGENT_SECRETS_WAIT = calls.Call("agent", "secrets-wait", AwaitSecrets, Empty)
+AGENT_MAP_LIST = calls.Call("agent", "map-list", Empty, MapList, OBSERVERS)
+"""List the node's BPF maps."""
+AGENT_MAP_GET = calls.Call("agent", "map-get", MapQuery, MapContents, OBSERVERS)

@@ -5,6 +5,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message, Natural
 
@@ -61,3 +62,6 @@ class RecallEvents(Message, frozen=True):
     last: Annotated[int, Meta(ge=0)] = 0
     """Return only this many of the latest events; 0 means all."""
     since_ns: int = 0
+
+
+AGENT_EVENTS = Call("agent", "events", RecallEvents, AgentEvents, OBSERVERS)

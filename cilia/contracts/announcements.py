@@ -10,7 +10,7 @@ from typing import Final
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.services import Service
-from cilia.contracts.tables import ONE_SHARD, Row, Table
+from cilia.contracts.tables import Readers, Row, Table
 
 L2_CLASS: Final = "io.cilium/l2-announcer"
 BGP_CLASS: Final = "io.cilium/bgp-control-plane"
@@ -156,9 +156,7 @@ class Condition(Row, frozen=True):
     is_problem: bool = False
 
 
-ANNOUNCEMENTS: Final = Table[str, Announcements]("announcements", "loadbalancer", str, Announcements, lambda key: key)
+ANNOUNCEMENTS: Final = Table("announcements", "loadbalancer", str, Announcements, lambda key: key, Readers.OWN_NODE)
 """The announcements table, one shard per node. A node that announces nothing has no row."""
-CONDITIONS: Final = Table[str, tuple[Condition, ...]](
-    "conditions", "loadbalancer", str, tuple[Condition, ...], lambda _: ONE_SHARD
-)
+CONDITIONS: Final = Table("conditions", "loadbalancer", str, tuple[Condition, ...])
 """Conditions of pools, L2 policies and BGP objects, by object key. Agents do not read it."""

@@ -1,7 +1,8 @@
 """API messages for reading the state of a node's BGP speaker, and BGP session passwords."""
 
+from cilia.contracts.calls import AGENTS, OBSERVERS, Call
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.messages import Empty, Message, NodeMessage
 
 ESTABLISHED = "established"
 
@@ -69,3 +70,9 @@ class Passwords(Message, frozen=True):
     found: dict[str, str] = {}
     missing: dict[str, str] = {}
     """Name of a secret -> the reason why no password could be read from it."""
+
+
+AGENT_BGP_PEERS = Call("agent", "bgp-peers", Empty, BgpPeers, OBSERVERS)
+"""List the node's BGP sessions."""
+AGENT_BGP_ROUTES = Call("agent", "bgp-routes", ListBgpRoutes, BgpRoutes, OBSERVERS)
+KUBERNETES_BGP_PASSWORDS = Call("kubernetes", "bgp-passwords", GetPasswords, Passwords, AGENTS)

@@ -1,17 +1,11 @@
-"""The part of the agent's API that the Docker network driver uses (docs/getting-started/docker.md).
-
-=====================  =========================  =========================
-call                   arguments                  response
-=====================  =========================  =========================
-``docker-addresses``   :class:`~.messages.Empty`  :class:`FreeAddresses`
-``docker-report``      :class:`DockerReport`      :class:`~.messages.Empty`
-``docker-resolver``    ``EndpointReference``      ``ResolvConf``
-=====================  =========================  =========================
-"""
+"""The agent's calls for the Docker network driver (docs/getting-started/docker.md)."""
 
 from typing import Final
 
-from cilia.contracts.messages import Message
+from cilia.contracts.agent import EndpointReference
+from cilia.contracts.calls import DOCKER, Call
+from cilia.contracts.messages import Empty, Message
+from cilia.contracts.resolver import ResolvConf
 
 REPORT_SECONDS: Final = 10.0
 """Interval between the driver's reports."""
@@ -33,3 +27,10 @@ class DockerReport(Message, frozen=True):
     containers: int
     """Number of running containers that the driver manages."""
     problems: tuple[str, ...] = ()
+
+
+AGENT_DOCKER_ADDRESSES = Call("agent", "docker-addresses", Empty, FreeAddresses, DOCKER)
+"""Get free addresses for a new container."""
+AGENT_DOCKER_REPORT = Call("agent", "docker-report", DockerReport, Empty, DOCKER)
+AGENT_DOCKER_RESOLVER = Call("agent", "docker-resolver", EndpointReference, ResolvConf, DOCKER)
+"""Get the resolver configuration for a container."""

@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from enum import IntEnum, StrEnum
 from typing import Final, Self
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.ids import Incarnation, NodeName
-from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.messages import Empty, Message, NodeMessage
 from cilia.contracts.tables import WireguardKey
 
 DEFAULT_PORT: Final = 51871
@@ -301,3 +302,12 @@ class EncryptionStatus(Message, frozen=True):
     """The first 100 nodes and remote clusters that have not acknowledged the current step."""
     warnings: tuple[str, ...] = ()
     """Problems such as a remote cluster that does not encrypt, one sentence each."""
+
+
+IPAM_ENCRYPTION_KEYS = Call("ipam", "encryption-keys", PublishKeys, Plan)
+IPAM_ENCRYPTION_CHANGE = Call("ipam", "encryption-change", ChangeEncryption, Plan)
+IPAM_ENCRYPTION_STATUS = Call("ipam", "encryption-status", Empty, EncryptionStatus, OBSERVERS)
+"""Get the cluster's encryption state, and the nodes that have not completed the current step."""
+AGENT_ENCRYPTION_SYNC = Call("agent", "encryption-sync", SyncEncryption, NodeEncryption)
+AGENT_ENCRYPTION_PLAN = Call("agent", "encryption-plan", Empty, Plan)
+"""Get the node's copy of the encryption plan, for a recovery."""

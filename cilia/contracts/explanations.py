@@ -4,6 +4,7 @@ from enum import StrEnum
 
 from msgspec.structs import force_setattr
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.direction import Direction
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.ids import Revision
@@ -240,3 +241,6 @@ class Explained(Message, frozen=True):
         """The condition under which an allowed request passes; empty if the verdict is certain."""
         claims = dict.fromkeys(filter(None, (self.egress.assumption, self.ingress.assumption)))
         return " and ".join(claims) if self.allowed else ""
+
+
+POLICY_EXPLAIN = Call("policy", "explain", ExplainFlow, Explained, OBSERVERS)

@@ -11,10 +11,11 @@ from typing import Final
 
 import msgspec
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.direction import Direction
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, NAMESPACE
-from cilia.contracts.messages import Count, Message, Natural
+from cilia.contracts.messages import Count, Empty, Message, Natural
 
 UNASSIGNED: Final = "reserved:unassigned"
 """Label of a pod address that is not assigned to any pod. It appears only in flows."""
@@ -551,3 +552,10 @@ class RecalledFlows(Message, frozen=True):
     """
     shifts: tuple[int, ...] = ()
     """Between replicas: for each flow, the distance in ns from its time to its cursor value."""
+
+
+AGENT_FLOWS = Call("agent", "flows", RecallFlows, RecalledFlows, OBSERVERS)
+HUBBLE_FLOWS = Call("hubble", "flows", RecallFlows, RecalledFlows, OBSERVERS)
+"""Read past flows. Continue while the reply has a ``next`` cursor, even if a page is empty."""
+AGENT_FLOW_STATUS = Call("agent", "flow-status", Empty, FlowStatus, OBSERVERS)
+"""Get the node's flow counters."""

@@ -7,9 +7,10 @@ it was seen. Agents count locally and send new flows and increased counts. The r
 
 from enum import StrEnum
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.http_requests import RequestSummary
 from cilia.contracts.ids import NamedPort
-from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.messages import Empty, Message, NodeMessage
 
 
 class PolicyVerdict(StrEnum):
@@ -197,3 +198,7 @@ class ShadowVerdicts(Message, frozen=True):
 
     node: str
     verdicts: tuple[ShadowVerdict, ...]
+
+
+RECORDER_RECORD = Call("recorder", "record", RecordFlows, Empty)
+RECORDER_FLOWS = Call("recorder", "flows", ListFlows, FlowPage, OBSERVERS)

@@ -1,5 +1,6 @@
 """Messages of the agent's ``fqdn-list`` API, which lists the DNS names that pods looked up."""
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.messages import Message, Natural
 
 
@@ -55,3 +56,6 @@ class FqdnPage(Message, frozen=True):
     next: tuple[int, int] | None = None
     evictions: tuple[FqdnEviction, ...] = ()
     """Of the pods that the request selects. Only the last page has them."""
+
+
+AGENT_FQDN_LIST = Call("agent", "fqdn-list", ListFqdns, FqdnPage, OBSERVERS)

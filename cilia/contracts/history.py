@@ -1,9 +1,10 @@
 """The stored history of policy changes, and the API requests and responses that use it."""
 
-from cilia.contracts.explanations import Explained
+from cilia.contracts.calls import OBSERVERS, Call
+from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Message
-from cilia.contracts.policies import ChangeOfPolicies
+from cilia.contracts.policies import ChangeOfPolicies, PoliciesChanged
 
 
 class PolicyStep(Message, frozen=True):
@@ -89,3 +90,11 @@ class Blamed(Message, frozen=True):
 
     explained: Explained
     origins: tuple[Origin, ...]
+
+
+POLICY_HISTORY = Call("policy", "history", HistoryQuery, PolicyHistory, OBSERVERS)
+LOADBALANCER_HISTORY = Call("loadbalancer", "history", HistoryQuery, PolicyHistory, OBSERVERS)
+POLICY_ROLLBACK = Call("policy", "rollback", RollbackPolicies, PoliciesChanged)
+POLICY_REVERT = Call("policy", "revert", RevertPolicies, PoliciesChanged)
+POLICY_BLAME = Call("policy", "blame", ExplainFlow, Blamed, OBSERVERS)
+"""Get the revisions and authors of the rules that decide a flow."""

@@ -5,8 +5,9 @@ Identities are allocated for label sets and for CIDR prefixes.
 
 from typing import Final
 
+from cilia.contracts.calls import AGENTS, COMPONENTS, OBSERVERS, Call
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
-from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.messages import Message, NodeMessage, Revised
 from cilia.contracts.node_addresses import CriterionKind
 from cilia.contracts.tables import Endpoint
 
@@ -162,3 +163,12 @@ class WithdrawEndpoint(NodeMessage, frozen=True):
 
     node: NodeName
     id: EndpointId
+
+
+IDENTITY_ALLOCATE = Call("identity", "allocate", AllocateIdentity, Allocated)
+IDENTITY_RELEASE = Call("identity", "release", ReleaseIdentity, Revised)
+IDENTITY_PREFIXES = Call("identity", "prefixes", AllocatePrefixes, Revised, COMPONENTS)
+IDENTITY_PUBLISH = Call("identity", "publish", PublishEndpoint, Published)
+IDENTITY_WITHDRAW = Call("identity", "withdraw", WithdrawEndpoint, Revised)
+IDENTITY_LOCATE = Call("identity", "locate", LocatePods, PodsLocated, AGENTS | OBSERVERS)
+IDENTITY_OWNERS = Call("identity", "owners", CheckOwners, OwnersChanged, AGENTS)

@@ -2,8 +2,9 @@
 
 from enum import StrEnum
 
+from cilia.contracts.calls import AGENTS, KUBERNETES, OBSERVERS, Call
 from cilia.contracts.ids import Identity, NodeName, Revision
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Empty, Message
 
 
 class Condition(StrEnum):
@@ -130,3 +131,14 @@ class Isolations(Message, frozen=True):
 
     ingress: dict[Identity, Isolation] = {}
     egress: dict[Identity, Isolation] = {}
+
+
+POLICY_STATES = Call("policy", "states", InspectPolicies, PolicyStates, KUBERNETES | OBSERVERS)
+"""Get the states of policies."""
+POLICY_IDLE = Call("policy", "idle", InspectPolicies, IdlePolicies)
+"""Find the policies that select no endpoint, with suggestions."""
+POLICY_SELECTORS = Call("policy", "selectors", InspectPolicies, SelectorUses, OBSERVERS)
+"""Count the identities and endpoints that each selector matches."""
+POLICY_SUMMARY = Call("policy", "summary", Empty, PolicySummary, OBSERVERS)
+"""Get the enforcement mode, the number of policies in each state, and the nodes that lag."""
+POLICY_ISOLATION = Call("policy", "isolation", FindIsolation, Isolations, AGENTS | OBSERVERS)

@@ -10,9 +10,10 @@ from typing import Final
 from msgspec import Raw
 
 from cilia.contracts.builds import Build
+from cilia.contracts.calls import COMPONENTS, KUBERNETES, OBSERVERS, Call
 from cilia.contracts.encryption import Plan
 from cilia.contracts.ids import Incarnation, NodeName, Revision
-from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.messages import Empty, Message, NodeMessage, Revised
 from cilia.contracts.tables import Node, Pool
 
 
@@ -188,3 +189,15 @@ class PoolUsages(Message, frozen=True):
     """Response to ``ipam.usage``: all pools, by name."""
 
     pools: tuple[PoolUsage, ...]
+
+
+IPAM_REGISTER = Call("ipam", "register", RegisterNode, Registered)
+IPAM_HEARTBEAT = Call("ipam", "heartbeat", Heartbeat, Empty)
+IPAM_GROW = Call("ipam", "grow", GrowBlocks, Granted)
+IPAM_SHRINK = Call("ipam", "shrink", ShrinkBlocks, Revised)
+IPAM_ADDRESSES = Call("ipam", "addresses", TellAddresses, Revised)
+IPAM_UNREGISTER = Call("ipam", "unregister", UnregisterNode, Revised, KUBERNETES)
+IPAM_DRAIN = Call("ipam", "drain", DrainNode, Revised)
+IPAM_LABEL = Call("ipam", "label", LabelNode, Revised, KUBERNETES)
+IPAM_USAGE = Call("ipam", "usage", Empty, PoolUsages, COMPONENTS | OBSERVERS)
+"""Get each pool's usage, and when it will be full."""

@@ -1,5 +1,7 @@
 """Data types and agent API for ``cilia trace``, which shows drops anywhere in the kernel."""
 
+from cilia.contracts.agent import EndpointReference
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.messages import Message
 
 
@@ -34,3 +36,7 @@ class KernelDrop(Message, frozen=True):
     destination: str = ""
     source_port: int = 0
     destination_port: int = 0
+
+
+AGENT_ENDPOINT_PLACE = Call("agent", "endpoint-place", EndpointReference, EndpointPlace, OBSERVERS)
+"""Get the IDs that identify a pod in its node's kernel."""

@@ -5,8 +5,9 @@ of the policy component (:mod:`~.realisation`, :mod:`~.history`).
 """
 
 from cilia.contracts.announcements import Condition
+from cilia.contracts.calls import ADMINS, AGENTS, KUBERNETES, OBSERVERS, Call
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.messages import AuthoredMessage, Count, Message, Natural, NodeMessage
+from cilia.contracts.messages import AuthoredMessage, Count, Empty, Message, Natural, NodeMessage
 from cilia.contracts.origins import Fence
 from cilia.contracts.policies import PolicyChange
 from cilia.contracts.service_objects import ServiceObject
@@ -169,3 +170,12 @@ class ServiceTraced(Message, frozen=True):
     backends: tuple[TracedBackend, ...]
     why: str
     """One sentence: how the backend is chosen, or why there is none."""
+
+
+LOADBALANCER_APPLY = Call("loadbalancer", "apply", ApplyServices, ServicesChanged, ADMINS | KUBERNETES)
+LOADBALANCER_DELETE = Call("loadbalancer", "delete", DeleteServices, ServicesChanged, ADMINS | KUBERNETES)
+LOADBALANCER_MARK = Call("loadbalancer", "mark", MarkBackend, ServicesChanged, ADMINS)
+LOADBALANCER_GET = Call("loadbalancer", "get", GetObjects, ObjectsGot, OBSERVERS)
+LOADBALANCER_HEALTH = Call("loadbalancer", "health", ReportHealth, Empty, AGENTS)
+AGENT_SERVICES_AWAIT = Call("agent", "services-await", AwaitServices, ServicesInForce)
+AGENT_SERVICES_TRACE = Call("agent", "services-trace", TraceService, ServiceTraced, OBSERVERS)

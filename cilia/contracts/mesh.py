@@ -18,7 +18,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 from cilia.contracts.names import in_cluster
 from cilia.contracts.services import DEFAULT_WEIGHT, BackendState
-from cilia.contracts.tables import ONE_SHARD, Endpoint, Node, Row, Table
+from cilia.contracts.tables import Endpoint, Node, Readers, Row, Table
 
 VERSION: Final = 1
 """Version of the export format. It changes when older readers would misread an export."""
@@ -155,6 +155,6 @@ def endpoint_name(row: Endpoint) -> str:
     return in_cluster(cluster_of(row.node), f"{row.namespace}/{row.name}")
 
 
-CLUSTERS: Final = Table[str, Cluster]("clusters", "mesh", str, Cluster, lambda _: ONE_SHARD)
-REMOTE_NODES: Final = Table[NodeName, Node]("remote-nodes", "mesh", str, Node, cluster_of)  # type: ignore[arg-type]
+CLUSTERS: Final = Table("clusters", "mesh", str, Cluster, readers=Readers.ALL_AGENTS)
+REMOTE_NODES: Final = Table[NodeName, Node]("remote-nodes", "mesh", str, Node, cluster_of, Readers.ALL_AGENTS)  # type: ignore[arg-type]
 """Nodes of remote clusters, one shard per cluster. An agent subscribes to the shards it needs."""

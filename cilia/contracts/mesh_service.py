@@ -1,7 +1,8 @@
 """API of the mesh component: connect, disconnect and inspect remote clusters."""
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.mesh import Membership, Remote, Standing
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Empty, Message
 
 
 class PeerCredentials(Message, frozen=True):
@@ -78,3 +79,9 @@ class MeshReport(Message, frozen=True):
     """Namespaces that this cluster exports; empty means all."""
     export_selector: str = ""
     """Selector of the pods that this cluster exports; empty means all."""
+
+
+MESH_CONNECT = Call("mesh", "connect", Connect, Empty)
+MESH_DISCONNECT = Call("mesh", "disconnect", Disconnect, Empty)
+MESH_SURVEY = Call("mesh", "survey", Empty, MeshReport, OBSERVERS)
+"""Get the state of the mesh and of each remote cluster."""

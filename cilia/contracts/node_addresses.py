@@ -15,9 +15,10 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from cilia.contracts.calls import Call
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Empty, Message
 
 API_SERVICE: Final = "default/kubernetes"
 NODE_CIDR: Final = "node-cidr"
@@ -71,3 +72,6 @@ def address_keys(keys: Keys) -> str:
 def held_keys(keys: Keys) -> str:
     """Return the key prefix of the criteria that stay in effect until their key expires."""
     return keys.all_identities + "held/"
+
+
+AGENT_NODES_WAIT = Call("agent", "nodes-wait", AwaitNodeAddresses, Empty)

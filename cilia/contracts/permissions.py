@@ -7,53 +7,24 @@ subscribes only to the tables that it needs.
 A component is trusted with the data that it owns. An admin may send every API request, under the
 admin's own name. A user with the observer role may send only read-only requests. Every principal
 receives only the replies to its own requests.
+
+Most subjects derive from the ``callers`` of the calls and the ``readers`` of the tables. The
+wildcards also cover the calls of later releases, so those work before NATS has new permissions.
 """
 
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
 
-from cilia.contracts import services
-from cilia.contracts.announcements import ANNOUNCEMENTS, CONDITIONS
+from cilia.contracts.catalog import all_calls, all_tables
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
-from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
-from cilia.contracts.pod_names import POD_NAMES
-from cilia.contracts.principals import SERVICES, Principal, Role
+from cilia.contracts.messages import NodeMessage, SignedMessage
+from cilia.contracts.principals import ELECTED, SERVICES, Principal, Role
+from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.contracts.subjects import Subjects
-from cilia.contracts.tables import (
-    ADDRESSES,
-    ENDPOINTS,
-    FINDINGS,
-    IDENTITIES,
-    NODES,
-    POLICIES,
-    POOLS,
-    PREFIXES,
-    RESOLVED,
-    STALE_NODES,
-    Table,
-)
-from cilia.contracts.workloads import MACHINES, WORKLOADS
+from cilia.contracts.tables import RESOLVED, Readers
 
-TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
-    "ipam": (NODES, STALE_NODES, POOLS),
-    "identity": (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES, POD_NAMES),
-    "policy": (POLICIES, RESOLVED),
-    "recorder": (),
-    "operator": (FINDINGS,),
-    "loadbalancer": (services.SERVICES, services.BACKENDS, ANNOUNCEMENTS, CONDITIONS),
-    "kubernetes": (WORKLOADS, MACHINES),
-    "mesh": (CLUSTERS, REMOTE_NODES),
-}
-"""Component -> the tables that it publishes."""
 INBOXES: Final = "_INBOX.>"
-TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
-_READ_BY_AGENTS: Final = (
-    *(NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED, POD_NAMES),
-    *(services.SERVICES, services.BACKENDS, CLUSTERS, REMOTE_NODES),
-)
-_BY_NODE: Final = (ENDPOINTS, WORKLOADS, MACHINES, ANNOUNCEMENTS)
-"""Tables of which an agent reads its own node's shard."""
 
 
 def inbox(client: str) -> str:
@@ -145,21 +116,13 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
 
 def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
     """Return the bus permissions of a node's agent."""
+    shards = {Readers.ALL_AGENTS: "*", Readers.OWN_NODE: node}
+    tables = [(table, shards[table.readers]) for table in all_tables() if table.readers in shards]
     return Permissions(
         publish=(
             *(f"{subjects.request(service)}.{node}" for service in ("ipam", "identity", "recorder")),
-            f"{subjects.request('loadbalancer', 'health')}.{node}",
-            f"{subjects.request('kubernetes', 'bgp-passwords')}.{node}",
-            f"{subjects.request('policy', 'secret-fetch')}.{node}",
-            subjects.request("policy", "known"),
-            subjects.request("policy", "edits"),
-            subjects.request("policy", "names"),
-            subjects.request("policy", "isolation"),
-            subjects.request("identity", "locate"),
-            subjects.request("identity", "owners"),
-            subjects.node(NodeName("*"), "addresses-wait"),
-            *(subjects.snapshot(table) for table in _READ_BY_AGENTS),
-            *(subjects.snapshot(table, node) for table in _BY_NODE),
+            *_calls_of(subjects, Role.AGENT, node),
+            *(subjects.snapshot(table, shard) for table, shard in tables),
             subjects.ack(node),
             subjects.flow("*", node),
             subjects.flow(node=node),
@@ -168,8 +131,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
             answers_of(node),
         ),
         subscribe=(
-            *(subjects.delta(table) for table in _READ_BY_AGENTS),
-            *(subjects.delta(table, node) for table in _BY_NODE),
+            *(subjects.delta(table, shard) for table, shard in tables),
             subjects.delta_batch(RESOLVED, node),
             subjects.every("beacon"),
             subjects.node(node),
@@ -181,17 +143,15 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
 
 def of_docker(subjects: Subjects, node: str) -> Permissions:
     """Return the bus permissions of a node's Docker driver. An empty name means all nodes."""
-    calls = ("status", "endpoint-create", "endpoint-delete", "endpoint-list")
-    own = ("docker-addresses", "docker-report", "docker-resolver")
     return Permissions(
-        publish=tuple(subjects.node(NodeName(node or "*"), call) for call in (*calls, *own)),
+        publish=tuple(_calls_of(subjects, Role.DOCKER, node)),
         subscribe=(f"{inbox(str(Principal(Role.DOCKER, node)))}.>",),
     )
 
 
 def of_service(subjects: Subjects, service: str) -> Permissions:
     """Return the bus permissions of a component's replicas."""
-    tables = TABLES[service]
+    tables = [table for table in all_tables() if table.owner == service]
     own = [
         subject
         for table in tables
@@ -202,10 +162,8 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
             *own,
             *([subjects.pod_changes()] if service == Role.IDENTITY else []),
             *([subjects.secret_changes()] if service == Role.POLICY else []),
-            subjects.request("identity", "prefixes"),
-            subjects.request("ipam", "usage"),
-            subjects.request("policy", "known"),
-            subjects.request("*", "certificate"),
+            *_calls_of(subjects, Role(service), service),
+            subjects.request("*", PROCESS_CERTIFICATE.name),
             subjects.node(NodeName("*")),
             subjects.every("snapshot"),
             subjects.shadow(),
@@ -224,35 +182,20 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
 
 
 def of_kubernetes(subjects: Subjects) -> Permissions:
-    """Return the bus permissions of the Kubernetes watcher: those of any component, plus the calls
-    that import objects under its own name.
-    """
+    """Return the bus permissions of the Kubernetes watcher, which also observes flows."""
     service = of_service(subjects, Role.KUBERNETES)
-    owners = ("policy", "loadbalancer")
-    return Permissions(
-        publish=(
-            *service.publish,
-            *(f"{subjects.request(owner, call)}.{Role.KUBERNETES}" for owner in owners for call in ("apply", "delete")),
-            *(f"{subjects.request('policy', call)}.{Role.KUBERNETES}" for call in ("secret-apply", "secret-delete")),
-            *(subjects.request("policy", call) for call in ("states", "wait", "secret-list")),
-            f"{subjects.request('ipam', 'unregister')}.*",
-            subjects.request("ipam", "label"),
-            subjects.request("kubernetes", "up-to-date"),
-            subjects.observe(),
-        ),
-        subscribe=(*service.subscribe, subjects.flow("*")),
-    )
+    return Permissions((*service.publish, subjects.observe()), (*service.subscribe, subjects.flow("*")))
 
 
 def of_admin(subjects: Subjects, name: str) -> Permissions:
     """Return the bus permissions of an admin, whose policy changes carry the admin's name."""
     return Permissions(
         publish=(
-            *(subjects.request(service) for service in (*TABLES, "hubble")),
+            *(subjects.request(service) for service in (*ELECTED, Role.HUBBLE)),
             f"{subjects.request('ipam')}.*",
             f"{subjects.request('identity')}.*",
             f"{subjects.request('policy')}.{name}",
-            *(f"{subjects.request('loadbalancer', call)}.{name}" for call in ("apply", "delete", "mark")),
+            *_calls_of(subjects, Role.ADMIN, name),
             subjects.every("node"),
             subjects.every("snapshot"),
             subjects.observe(),
@@ -263,29 +206,8 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
 
 def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return the bus permissions of a read-only user."""
-    calls = [subjects.request("policy", call) for call in ("explain", "blame", "history", "edits", "wait", "known")]
-    calls += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation", "services")]
-    calls += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
-    calls += [subjects.request("loadbalancer", call) for call in ("get", "history", "wait")]
-    shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get", "flows")
     return Permissions(
-        publish=(
-            *calls,
-            subjects.request("policy", "secret-list"),
-            *(subjects.request("hubble", call) for call in ("flows", "status", "settings-get")),
-            subjects.node(NodeName("*"), "flow-status"),
-            *(subjects.node(NodeName("*"), call) for call in ("bgp-peers", "bgp-routes", "fqdn-list")),
-            subjects.request("identity", "locate"),
-            subjects.request("ipam", "usage"),
-            subjects.request("ipam", "encryption-status"),
-            subjects.request("ipam", "summaries"),
-            subjects.request("recorder", "flows"),
-            subjects.request("mesh", "survey"),
-            *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),
-            *(subjects.node(NodeName("*"), call) for call in (*shown, "events", "endpoint-place", "services-trace")),
-            subjects.every("snapshot"),
-            subjects.observe(),
-        ),
+        publish=(*_calls_of(subjects, Role.OBSERVER, name), subjects.every("snapshot"), subjects.observe()),
         subscribe=_seen(subjects, Principal(Role.OBSERVER, name)),
     )
 
@@ -300,6 +222,18 @@ def of_hubble(subjects: Subjects) -> Permissions:
         publish=(*of_observer(subjects, "*").publish, mutual, *(f"{inbox(f'{role}.*')}.>" for role in callers)),
         subscribe=(*_seen(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble"), mutual),
     )
+
+
+def _calls_of(subjects: Subjects, role: Role, name: str) -> Iterator[str]:
+    """Yield the subjects of the calls that list a role. ``name`` is the caller's own name."""
+    for call in (each for each in all_calls() if role in each.callers):
+        if call.component == Role.AGENT:
+            yield subjects.node(NodeName(name if role is Role.DOCKER and name else "*"), call.name)
+        elif issubclass(call.request, SignedMessage):
+            is_for_any_node = issubclass(call.request, NodeMessage) and role is not Role.AGENT
+            yield f"{subjects.request(call.component, call.name)}.{'*' if is_for_any_node else name}"
+        else:
+            yield subjects.request(call.component, call.name)
 
 
 def _seen(subjects: Subjects, person: Principal) -> tuple[str, ...]:

@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Iterable
 from typing import Final
 
-from cilia.contracts.tables import EndpointKey, Row, Table
+from cilia.contracts.tables import EndpointKey, Readers, Row, Table
 
 SHARDS: Final = 16
 MAX_ALIASES: Final = 30
@@ -38,6 +38,12 @@ def select_dns_names(texts: Iterable[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(filter(is_dns_name, map(str.lower, texts))))
 
 
-POD_NAMES: Final = Table[EndpointKey, PodNames](
-    "podnames", "identity", EndpointKey, PodNames, lambda key: str(zlib.crc32(key.node.encode()) % SHARDS)
+POD_NAMES: Final = Table(
+    "podnames",
+    "identity",
+    EndpointKey,
+    PodNames,
+    lambda key: str(zlib.crc32(key.node.encode()) % SHARDS),
+    Readers.ALL_AGENTS,
 )
+"""DNS names of containers, in 16 shards, for the agents that have ``names.enabled``."""

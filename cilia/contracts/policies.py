@@ -2,6 +2,7 @@
 
 from enum import StrEnum
 
+from cilia.contracts.calls import AGENTS, KUBERNETES, Call
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import AuthoredMessage, Message
 from cilia.contracts.origins import Fence
@@ -142,3 +143,9 @@ class PoliciesChanged(Message, frozen=True):
     changes: tuple[PolicyChange, ...]
     forecast: tuple[NodeForecast, ...] = ()
     """In a dry run, the forecast for each affected node, fullest first."""
+
+
+POLICY_APPLY = Call("policy", "apply", ApplyPolicies, PoliciesChanged, KUBERNETES)
+POLICY_SYNC = Call("policy", "sync", SyncPolicies, PoliciesChanged)
+POLICY_DELETE = Call("policy", "delete", DeletePolicies, PoliciesChanged, KUBERNETES)
+POLICY_NAMES = Call("policy", "names", NamePolicies, PoliciesNamed, AGENTS)

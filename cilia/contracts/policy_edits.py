@@ -5,6 +5,7 @@ Hubble's agent events use the summaries to name the changed policies.
 
 from typing import Final
 
+from cilia.contracts.calls import AGENTS, OBSERVERS, Call
 from cilia.contracts.messages import Message
 
 MAX_EDITS: Final = 4096
@@ -43,3 +44,6 @@ class EditsListed(Message, frozen=True):
     has_more: bool
     revision: int
     """Revision up to which the replica has recorded edits."""
+
+
+POLICY_EDITS = Call("policy", "edits", ListEdits, EditsListed, AGENTS | OBSERVERS)

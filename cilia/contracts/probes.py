@@ -1,13 +1,5 @@
 """Probes: test pods that an agent creates in order to check connectivity from them.
 
-====================  ======================  ======================================================
-call                  arguments               response
-====================  ======================  ======================================================
-``probe-open``        :class:`OpenProbe`      :class:`Probe`, once its policy is enforced
-``probe-attempt``     :class:`Attempt`        :class:`Attempted`
-``probe-close``       :class:`CloseProbes`    :class:`~.messages.Empty`; idempotent
-====================  ======================  ======================================================
-
 A probe responds on TCP ports 80 and 8080, on UDP port 53, and to ICMP echo requests. The agent
 removes probes that have not been used for two minutes.
 """
@@ -15,8 +7,9 @@ removes probes that have not been used for two minutes.
 from enum import StrEnum
 from typing import Final
 
+from cilia.contracts.calls import Call
 from cilia.contracts.ids import Identity
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Empty, Message
 
 TCP_PORTS: Final = (80, 8080)
 UDP_PORTS: Final = (53,)
@@ -77,3 +70,8 @@ class CloseProbes(Message, frozen=True):
     """Request to remove all probes of a namespace."""
 
     namespace: str
+
+
+AGENT_PROBE_OPEN = Call("agent", "probe-open", OpenProbe, Probe)
+AGENT_PROBE_ATTEMPT = Call("agent", "probe-attempt", Attempt, Attempted)
+AGENT_PROBE_CLOSE = Call("agent", "probe-close", CloseProbes, Empty)

@@ -4,6 +4,7 @@ Each change has a revision number. An agent acknowledges a revision once it has 
 the kernel. The revision is then *realised* on that node.
 """
 
+from cilia.contracts.calls import AGENTS, COMPONENTS, KUBERNETES, OBSERVERS, Call
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Message
 
@@ -78,3 +79,9 @@ class Acknowledgement(Message, frozen=True):
     """Unix time in ns."""
     capacity: int = 0
     """Maximum number of entries in the node's policy map; 0 if not reported."""
+
+
+POLICY_WAIT = Call("policy", "wait", WaitRealised, Realised, KUBERNETES | OBSERVERS)
+POLICY_KNOWN = Call("policy", "known", WaitKnown, Realised, AGENTS | COMPONENTS | OBSERVERS)
+LOADBALANCER_WAIT = Call("loadbalancer", "wait", WaitRealised, Realised, OBSERVERS)
+"""Wait until all nodes have programmed a revision; 0 means all that etcd holds, including pods."""

@@ -6,8 +6,9 @@ A *source* holds state that etcd only copies. Its name is ``kubernetes``, ``dire
 
 from typing import Final, NamedTuple, Self
 
+from cilia.contracts.calls import Call
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.messages import Empty, Message, NodeMessage
 
 KUBERNETES: Final = "kubernetes"
 APPLIED: Final = "applied"
@@ -78,3 +79,10 @@ class SkipSources(Message, frozen=True):
     """``ipam.skip``: stop waiting for sources that are gone for good."""
 
     names: tuple[str, ...]
+
+
+IPAM_SOURCES = Call("ipam", "sources", ListSources, Sources)
+IPAM_SKIP = Call("ipam", "skip", SkipSources, Empty)
+AGENT_RECOVERY = Call("agent", "recovery", AskRecovery, NodeRecovery)
+AGENT_RECOVERY_SOURCES = Call("agent", "recovery-sources", Sources, Empty)
+"""Give the node the list of sources that a later recovery must wait for."""

@@ -4,7 +4,8 @@ Users have no access to etcd, so the replicas also report etcd's health.
 """
 
 from cilia.contracts.builds import Build, BuildGroup
-from cilia.contracts.messages import Message
+from cilia.contracts.calls import KUBERNETES, OBSERVERS, Call
+from cilia.contracts.messages import Empty, Message, OwnCertificate
 
 
 class KvstoreMember(Message, frozen=True):
@@ -43,3 +44,11 @@ class ReplicaStatus(Message, frozen=True):
     """etcd has lost data, and agents get no updates until it has been read again."""
     awaited: dict[str, str] = {}
     """The first few unread sources -> the reason. Only ipam's leader reports them."""
+
+
+REPLICA_STATUS = Call("*", "status", Empty, ReplicaStatus, OBSERVERS)
+"""Get the state of each replica, and of etcd as the replica sees it."""
+PROCESS_CERTIFICATE = Call("*", "certificate", Empty, OwnCertificate)
+"""Get the certificate with which a process connects to the bus."""
+KUBERNETES_UP_TO_DATE = Call("kubernetes", "up-to-date", Empty, Empty, KUBERNETES)
+"""Find a replica whose watches are up to date. The others do not reply."""

@@ -3,7 +3,8 @@
 Every agent and every replica of a component responds to the API request ``report``.
 """
 
-from cilia.contracts.messages import Message
+from cilia.contracts.calls import Call
+from cilia.contracts.messages import Empty, Message
 
 
 class Report(Message, frozen=True):
@@ -20,3 +21,7 @@ class Report(Message, frozen=True):
     """Metrics in the Prometheus text format."""
     log: tuple[str, ...]
     """The latest lines of the process's log."""
+
+
+PROCESS_REPORT = Call("*", "report", Empty, Report)
+"""Get the settings, metrics and latest log lines of a process."""

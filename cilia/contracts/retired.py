@@ -5,12 +5,16 @@
 
 from typing import Final, NewType
 
+from cilia.contracts.catalog import all_tables
 from cilia.contracts.identities import Numbering
+from cilia.contracts.principals import ELECTED
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, RESOLVED
 
 LeaseId = NewType("LeaseId", int)
 
 TABLES: Final = (NODES, POOLS, IDENTITIES, PREFIXES, ENDPOINTS, POLICIES, RESOLVED)
+TABLES_BY_OWNER: Final = {str(role): tuple(each for each in all_tables() if each.owner == role) for role in ELECTED}
+TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
 
 CLUSTER_ID_SHIFT: Final = Numbering().shift
 LAST_ALLOCATED: Final = Numbering().numbers[-1]

@@ -6,6 +6,7 @@ and in the replies. A secret is always identified as ``namespace/name``.
 
 from typing import Final
 
+from cilia.contracts.calls import AGENTS, KUBERNETES, OBSERVERS, Call
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import AuthoredMessage, Message, NodeMessage
 from cilia.contracts.policies import ChangeAction
@@ -136,3 +137,11 @@ class SecretsEncryption(Message, frozen=True):
     clear: int = 0
     warning: str = ""
     """Why some secrets are in clear text."""
+
+
+POLICY_SECRET_APPLY = Call("policy", "secret-apply", ApplySecret, SecretChanged, KUBERNETES)
+POLICY_SECRET_DELETE = Call("policy", "secret-delete", DeleteSecret, SecretChanged, KUBERNETES)
+POLICY_SECRET_LIST = Call("policy", "secret-list", ListSecrets, SecretsListed, KUBERNETES | OBSERVERS)
+POLICY_SECRET_FETCH = Call("policy", "secret-fetch", FetchSecrets, SecretsFetched, AGENTS)
+POLICY_SECRET_ENCRYPTION = Call("policy", "secret-encryption", SetSecretsEncryption, SecretsEncryption)
+MESH_SECRET_ENCRYPTION = POLICY_SECRET_ENCRYPTION.of("mesh")

@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.messages import Message
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
 
@@ -67,3 +68,6 @@ def read_part(value: bytes) -> ServicePart | None:
         return ServicePart(f"{spec.namespace}/{spec.service}", True, {}, {}, others, of_pods, spec.is_imported)
     name, is_global = f"{spec.namespace}/{spec.name}", spec.balancing.is_global
     return ServicePart(name, False, spec.labels, spec.selector, others, of_pods, spec.is_imported, is_global)
+
+
+POLICY_SERVICES = Call("policy", "services", ListServiceParts, ServiceParts, OBSERVERS)

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Final
 
 from cilia.contracts.redirects import Redirect
-from cilia.contracts.tables import Row, Table
+from cilia.contracts.tables import Readers, Row, Table
 
 SHARDS: Final = 16
 NODE_PORTS: Final = range(30_000, 32_768)
@@ -217,7 +217,9 @@ def shard_of(service: str) -> str:
     return str(zlib.crc32(service.encode()) % SHARDS)
 
 
-SERVICES: Final = Table[str, Service]("services", "loadbalancer", str, Service, shard_of)
-BACKENDS: Final = Table[BackendKey, Backend](
-    "backends", "loadbalancer", BackendKey, Backend, lambda key: shard_of(key.service)
+SERVICES: Final = Table("services", "loadbalancer", str, Service, shard_of, Readers.ALL_AGENTS)
+"""Services by ``namespace/name``, in 16 shards."""
+BACKENDS: Final = Table(
+    "backends", "loadbalancer", BackendKey, Backend, lambda key: shard_of(key.service), Readers.ALL_AGENTS
 )
+"""The Services' backends, each in the shard of its Service."""

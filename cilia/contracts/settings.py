@@ -4,7 +4,8 @@ An agent serves these requests over NATS and on its Unix socket. For other compo
 responds separately on the NATS subject ``request.<service>.<call>``.
 """
 
-from cilia.contracts.messages import Message
+from cilia.contracts.calls import OBSERVERS, Call
+from cilia.contracts.messages import Empty, Message
 
 
 class Setting(Message, frozen=True):
@@ -34,3 +35,8 @@ class ChangeSettings(Message, frozen=True):
     """Request to change settings atomically. The change lasts until the process exits."""
 
     changes: dict[str, str]
+
+
+PROCESS_SETTINGS_GET = Call("*", "settings-get", Empty, Settings, OBSERVERS)
+"""Get the settings of a process, without secrets."""
+PROCESS_SETTINGS_SET = Call("*", "settings-set", ChangeSettings, Settings)

@@ -13,6 +13,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from cilia.contracts.agent import AgentStatus, LoopName
+from cilia.contracts.calls import OBSERVERS, Call
 from cilia.contracts.flow_events import FlowStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
@@ -68,3 +69,6 @@ def encode_summaries(status: AgentStatus, flows: FlowStatus) -> dict[str, Raw]:
         SummarizedCall.STATUS.value: Raw(msgspec.json.encode(short)),
         SummarizedCall.FLOW_STATUS.value: Raw(msgspec.json.encode(replace(flows, namespaces=()))),
     }
+
+
+IPAM_SUMMARIES = Call("ipam", "summaries", ListSummaries, SummaryPage, OBSERVERS)

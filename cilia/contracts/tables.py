@@ -11,6 +11,7 @@ field must therefore come last and have a default.
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
+from enum import Enum
 from ipaddress import ip_network
 from typing import Final, Generic, TypeVar
 
@@ -370,6 +371,14 @@ def policy_cookie(object_key: str) -> int:
 ONE_SHARD: Final = "all"
 
 
+class Readers(Enum):
+    """The agents that may read a table. Components and users may read every table."""
+
+    NO_AGENT = "nothing"
+    ALL_AGENTS = "all shards"
+    OWN_NODE = "its node's shard"
+
+
 @dataclass(frozen=True)
 class Table(Generic[K, V]):
     """Description of a shared table.
@@ -385,35 +394,25 @@ class Table(Generic[K, V]):
     owner: str
     key: type[K]
     row: type[V]
-    shard: Callable[[K], str]
+    shard: Callable[[K], str] = lambda _: ONE_SHARD
+    readers: Readers = Readers.NO_AGENT
 
 
-NODES: Final = Table[NodeName, Node]("nodes", "ipam", str, Node, lambda _: ONE_SHARD)  # type: ignore[arg-type]
-STALE_NODES: Final = Table[NodeName, Staleness](
-    "stale",
-    "ipam",
-    str,  # type: ignore[arg-type]
-    Staleness,
-    lambda _: ONE_SHARD,
-)
+NODES: Final = Table[NodeName, Node]("nodes", "ipam", str, Node, readers=Readers.ALL_AGENTS)  # type: ignore[arg-type]
+STALE_NODES: Final = Table[NodeName, Staleness]("stale", "ipam", str, Staleness)  # type: ignore[arg-type]
 """Stale nodes. This is a separate table, because agents must not depend on it."""
-POOLS: Final = Table[str, Pool]("pools", "ipam", str, Pool, lambda _: ONE_SHARD)
-FINDINGS: Final = Table[str, Finding]("findings", "operator", str, Finding, lambda _: ONE_SHARD)
-IDENTITIES: Final = Table[Identity, IdentityRow](
-    "identities",
-    "identity",
-    int,  # type: ignore[arg-type]
-    IdentityRow,
-    lambda identity: str(identity % 64),
-)
-PREFIXES: Final = Table[str, PrefixRow]("prefixes", "identity", str, PrefixRow, lambda _: ONE_SHARD)
-ENDPOINTS: Final = Table[EndpointKey, Endpoint]("endpoints", "identity", EndpointKey, Endpoint, lambda key: key.node)
+POOLS: Final = Table("pools", "ipam", str, Pool, readers=Readers.ALL_AGENTS)
+FINDINGS: Final = Table("findings", "operator", str, Finding)
+IDENTITIES: Final = Table[Identity, IdentityRow]("identities", "identity", int, IdentityRow, lambda key: str(key % 64))  # type: ignore[arg-type]
+"""Security identities, in 64 shards."""
+PREFIXES: Final = Table("prefixes", "identity", str, PrefixRow, readers=Readers.ALL_AGENTS)
+ENDPOINTS: Final = Table("endpoints", "identity", EndpointKey, Endpoint, lambda key: key.node, Readers.OWN_NODE)
 """Endpoints, one shard per node. An agent subscribes to its shard to compare it with its pods."""
-ADDRESSES: Final = Table[PodKey, PodAddresses](
-    "addresses", "identity", PodKey, PodAddresses, lambda key: str(key.identity)
+ADDRESSES: Final = Table(
+    "addresses", "identity", PodKey, PodAddresses, lambda key: str(key.identity), Readers.ALL_AGENTS
 )
 """Pod addresses, one shard per identity. An agent subscribes to those that its policy selects."""
-POLICIES: Final = Table[str, PolicyObject]("policies", "policy", str, PolicyObject, lambda _: ONE_SHARD)
+POLICIES: Final = Table("policies", "policy", str, PolicyObject)
 
 
 class SubjectKey(Row, frozen=True, cache_hash=True):
@@ -423,9 +422,7 @@ class SubjectKey(Row, frozen=True, cache_hash=True):
     key: PolicyKey
 
 
-RESOLVED: Final = Table[SubjectKey, PolicyEntry](
-    "resolved", "policy", SubjectKey, PolicyEntry, lambda key: str(key.subject)
-)
+RESOLVED: Final = Table("resolved", "policy", SubjectKey, PolicyEntry, lambda key: str(key.subject), Readers.ALL_AGENTS)
 """Resolved policy, one shard per subject identity. An agent subscribes to the identities of its
 local pods.
 """

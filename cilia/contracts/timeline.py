@@ -7,9 +7,10 @@ enabled.
 
 from typing import Generic, TypeVar
 
-from cilia.contracts.explanations import ExplainFlow
+from cilia.contracts.calls import OBSERVERS, Call
+from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.ids import EndpointId, Identity, NodeName
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Empty, Message
 
 T = TypeVar("T")
 
@@ -103,3 +104,11 @@ class ExplainAt(Message, frozen=True):
 
     time_ns: int
     flow: ExplainFlow
+
+
+HUBBLE_TIMELINE = Call("hubble", "timeline", Empty, Timeline, OBSERVERS)
+"""Get the time ranges that the history covers, and the policy changes."""
+HUBBLE_POLICIES_AT = Call("hubble", "policies-at", ListAt, Page[PastPolicy], OBSERVERS)
+HUBBLE_IDENTITIES_AT = Call("hubble", "identities-at", ListAt, Page[PastIdentity], OBSERVERS)
+HUBBLE_ENDPOINTS_AT = Call("hubble", "endpoints-at", ListAt, Page[PastEndpoint], OBSERVERS)
+HUBBLE_VERDICT_AT = Call("hubble", "verdict-at", ExplainAt, Explained, OBSERVERS)

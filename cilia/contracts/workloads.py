@@ -10,7 +10,7 @@ from typing import Final
 
 from cilia.contracts.ids import NamedPort, NodeName
 from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
-from cilia.contracts.tables import Row, Table
+from cilia.contracts.tables import Readers, Row, Table
 
 Pairs = tuple[tuple[str, str], ...]
 """Labels as (key, value), sorted."""
@@ -52,6 +52,7 @@ class Machine(Row, frozen=True):
     """The Node's name in Kubernetes."""
 
 
-WORKLOADS: Final = Table[WorkloadKey, Workload]("workloads", "kubernetes", WorkloadKey, Workload, lambda key: key.node)
-MACHINES: Final = Table[NodeName, Machine]("machines", "kubernetes", str, Machine, lambda name: name)  # type: ignore[arg-type]
-"""Both tables have one shard per node, and an agent subscribes to its own."""
+WORKLOADS: Final = Table("workloads", "kubernetes", WorkloadKey, Workload, lambda key: key.node, Readers.OWN_NODE)
+"""Kubernetes pods, one shard per node."""
+MACHINES: Final = Table[NodeName, Machine]("machines", "kubernetes", str, Machine, lambda name: name, Readers.OWN_NODE)  # type: ignore[arg-type]
+"""Kubernetes Nodes, one shard per node."""
