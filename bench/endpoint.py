@@ -16,7 +16,14 @@ from typing import Final
 import msgspec
 
 from bench.report import Figure, report, summarize
-from cilia.contracts.agent import AgentState, AgentStatus, CreateEndpoint, EndpointReference, LocalEndpoint
+from cilia.contracts.agent import (
+    AGENT_STATUS,
+    AgentState,
+    AgentStatus,
+    CreateEndpoint,
+    EndpointReference,
+    LocalEndpoint,
+)
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised
 from cilia.localcluster import agent_client
@@ -129,9 +136,7 @@ def restart(cluster: LocalCluster) -> float:
     cluster.start("agent/node1", wait=False)
     while True:
         try:
-            status = agent_client.call(
-                cluster.layout.agent_socket("node1"), "status", Empty(), AgentStatus, timeout_seconds=1
-            )
+            status = agent_client.call(cluster.layout.agent_socket("node1"), AGENT_STATUS, Empty(), timeout_seconds=1)
         except agent_client.AgentUnreachable:
             time.sleep(0.005)
             continue

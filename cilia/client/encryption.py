@@ -4,7 +4,7 @@ from typing import Final
 
 from cilia.client.formatting import NAMED
 from cilia.client.session import Session
-from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Rotation, Step
+from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus, Phase, Plan, Rotation, Step
 from cilia.contracts.messages import Empty, ProblemCode
 from cilia.errors import Failure, Refused, Unavailable
 
@@ -91,7 +91,7 @@ async def find_status(session: Session) -> EncryptionStatus | None:
 async def poll_status(session: Session) -> EncryptionStatus | Failure:
     """Request the status once. A temporary error is returned instead of raised."""
     try:
-        return await session.request("ipam", "encryption-status", Empty(), EncryptionStatus, timeout=ANSWER_SECONDS)
+        return await session.call(IPAM_ENCRYPTION_STATUS, Empty(), timeout=ANSWER_SECONDS)
     except Unavailable as error:
         return error
     except Refused as error:

@@ -1,20 +1,20 @@
 """Sends requests to the mesh component, with retries during a leader change."""
 
 import asyncio
-from typing import Final, TypeVar
+from typing import Final
 
 from cilia.client.session import Session
-from cilia.contracts.mesh_service import MeshReport, RemoteReport
-from cilia.contracts.messages import Empty, Message, Problem, ProblemCode
+from cilia.contracts.calls import Call, Q, R
+from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport, RemoteReport
+from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
 
-R = TypeVar("R")
 ATTEMPTS: Final = 5
 PAUSE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 5.0
 
 
-async def call_mesh(session: Session, call: str, message: Message, reply: type[R]) -> R:
+async def call_mesh(session: Session, call: Call[Q, R], message: Q) -> R:
     """Send a request to the mesh component. Retries are safe, because all its calls are idempotent.
 
     Raises:
@@ -24,7 +24,7 @@ async def call_mesh(session: Session, call: str, message: Message, reply: type[R
     for attempt in range(ATTEMPTS):
         await asyncio.sleep(PAUSE_SECONDS if attempt else 0)
         try:
-            return await session.request("mesh", call, message, reply, timeout=ANSWER_SECONDS)
+            return await session.call(call, message, timeout=ANSWER_SECONDS)
         except NoResponders:
             reason = "no replica is running, or none is the leader; see docs/guides/mesh-setup.md to start it"
         except Unavailable as error:
@@ -43,7 +43,7 @@ async def survey(session: Session) -> MeshReport:
         Failure: The cluster reports another name. It could otherwise obtain the connection and the
             credentials of the cluster with that name.
     """
-    report = await call_mesh(session, "survey", Empty(), MeshReport)
+    report = await call_mesh(session, MESH_SURVEY, Empty())
     if report.membership.name != session.cluster:
         raise Failure(
             f"expected to reach cluster {session.cluster}, "

@@ -12,13 +12,13 @@ from cilia.bus import Bus
 from cilia.bus.payload import read_reply
 from cilia.client.reporter import LogReporter, Reporter
 from cilia.contracts.agent import EndpointReference
+from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
-from cilia.contracts.identity_service import EndpointSearch, LocatePods, PodsLocated
+from cilia.contracts.identity_service import IDENTITY_LOCATE, EndpointSearch, LocatePods, PodsLocated
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.messages import Message
 from cilia.contracts.names import is_label
-from cilia.contracts.policies import PoliciesChanged
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
 from cilia.errors import BadInput, Failure, NoResponders, Unavailable, Unknown
@@ -32,7 +32,6 @@ if TYPE_CHECKING:  # cilia.bus must import nats first, to leave out aiohttp
 
 K = TypeVar("K")
 V = TypeVar("V")
-R = TypeVar("R")
 READ_SECONDS = 5.0
 SILENCE_SECONDS = 0.5
 """Time to wait for the next replica's response when the number of replicas is unknown."""
@@ -93,20 +92,24 @@ class Session:
         self._endpoint_count = 0
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
-        """Send a request to any replica of the component ``service``."""
+        """Send a request by its name. :meth:`call` is the typed form."""
         with self.reporter.waiting(f"waiting for the {service} component"):
             return await self.bus.request(self.bus.subjects.request(service, call), message, reply, timeout=timeout)
 
-    async def change(self, call: str, message: Message) -> PoliciesChanged:
-        """Send a policy change, such as ``apply``, ``sync``, ``delete`` or ``rollback``."""
-        return await self.request("policy", call, message, PoliciesChanged, timeout=CHANGE_SECONDS)
+    async def call(self, call: Call[Q, R], message: Q, *, timeout: float = 10.0) -> R:
+        """Send a request to any replica of a component."""
+        return await self.request(call.component, call.name, message, call.reply, timeout=timeout)
 
-    async def ask_node(self, node: NodeName, call: str, message: Message, reply: type[R], timeout: float = 15.0) -> R:
+    async def change(self, call: Call[Q, R], message: Q) -> R:
+        """Send a change of stored objects, which may take long."""
+        return await self.call(call, message, timeout=CHANGE_SECONDS)
+
+    async def ask_node(self, node: NodeName, call: Call[Q, R], message: Q, timeout: float = 15.0) -> R:
         """Send a request to a node's agent."""
         with self.reporter.waiting(f"waiting for {node}"):
-            return await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
+            return await self.bus.call_node(node, call, message, timeout=timeout)
 
-    async def ask_named_node(self, name: str, call: str, message: Message, reply: type[R]) -> R:
+    async def ask_named_node(self, name: str, call: Call[Q, R], message: Q) -> R:
         """Send a request to the agent of a node whose name comes from the user and may be wrong.
 
         Raises:
@@ -116,7 +119,7 @@ class Session:
         if not is_label(name):
             raise Unknown("node", name)
         try:
-            return await self.ask_node(NodeName(name), call, message, reply)
+            return await self.ask_node(NodeName(name), call, message)
         except Unavailable:
             await self.require_nodes([name])
             raise
@@ -134,18 +137,16 @@ class Session:
                     raise Unknown("node", name, known) from None
 
     async def ask_nodes(
-        self, nodes: Iterable[NodeName], call: str, message: Message, reply: type[R], timeout: float
+        self, nodes: Iterable[NodeName], call: Call[Q, R], message: Q, timeout: float
     ) -> dict[NodeName, R | Failure]:
         """Send a request to several agents concurrently, and return each response or failure."""
         with self.reporter.waiting("waiting for the agents"):
-            return await Fanout(self.bus, call, message, reply).ask(nodes, timeout)
+            return await Fanout(self.bus, call, message).ask(nodes, timeout)
 
     async def ask_replicas(
         self,
-        service: str,
-        call: str,
-        message: Message,
-        reply: type[R],
+        call: Call[Q, R],
+        message: Q,
         *,
         are_all: Callable[[Sequence[R]], bool] | None = None,
         timeout: float = READ_SECONDS,
@@ -170,19 +171,19 @@ class Session:
                 return timeout
             return SILENCE_SECONDS if are_all is None else LAST_SECONDS if are_all(found) else timeout / 2
 
-        inbox, found = self.bus.new_inbox(), list[R]()
+        subject, inbox, found = self.bus.subjects.request(call.component, call.name), self.bus.new_inbox(), list[R]()
         subscription = await self.bus.subscribe(inbox, deliver)
         try:
-            await self.bus.publish(self.bus.subjects.request(service, call), msgspec.json.encode(message), reply=inbox)
+            await self.bus.publish(subject, msgspec.json.encode(message), reply=inbox)
             while True:
                 async with asyncio.timeout(next_timeout()):
                     answer = await answers.get()
                 if not answer:
-                    raise NoResponders(service, call)
-                found.append(read_reply(answer, reply, service=service, call=call))
+                    raise NoResponders(call.component, call.name)
+                found.append(read_reply(answer, call.reply, service=call.component, call=call.name))
         except TimeoutError:
             if not found:
-                raise Unavailable(service, f"no answer to {call!r} within {timeout:g} s") from None
+                raise Unavailable(call.component, f"no answer to {call.name!r} within {timeout:g} s") from None
         finally:
             await self.bus.unsubscribe(subscription)
         return found
@@ -306,7 +307,7 @@ class Session:
 
     async def _locate(self, request: LocatePods) -> PodsLocated | None:
         try:
-            return await self.request("identity", "locate", request, PodsLocated, timeout=GLANCE_SECONDS)
+            return await self.call(IDENTITY_LOCATE, request, timeout=GLANCE_SECONDS)
         except Unavailable:  # a read of the table retries, also with other replicas
             return None
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from cilia.client.session import Session
-from cilia.contracts.agent import CreateEndpoint, LocalEndpoint
+from cilia.contracts.agent import AGENT_ENDPOINT_CREATE, CreateEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_owner
 from cilia.contracts.pod_names import select_dns_names
@@ -64,7 +64,7 @@ async def _join(session: Session, container_id: str, clusters: Collection[str | 
         if labels.get(CLUSTER) not in clusters:
             return ""
         request = describe_endpoint(name, labels, container.netns(), image_labels=image_labels)
-        await session.ask_node(NodeName(labels[NODE]), "endpoint-create", request, LocalEndpoint)
+        await session.ask_node(NodeName(labels[NODE]), AGENT_ENDPOINT_CREATE, request)
     except NotConnectable as failure:
         return str(failure)
     except Failure as failure:  # the next round retries, if the container still exists

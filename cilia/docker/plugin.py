@@ -17,8 +17,14 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from cilia.client.session import Session
-from cilia.contracts.agent import AgentStatus, EndpointReference, LocalEndpoint, staged_interface
-from cilia.contracts.docker import FreeAddresses
+from cilia.contracts.agent import (
+    AGENT_ENDPOINT_CREATE,
+    AGENT_ENDPOINT_DELETE,
+    AGENT_STATUS,
+    EndpointReference,
+    staged_interface,
+)
+from cilia.contracts.docker import AGENT_DOCKER_ADDRESSES
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.docker.desired import (
@@ -103,7 +109,7 @@ class Plugin:
                     "driver options are not supported on a container; set them on its network",
                 )
         node = select_node((await read_network(request.network_id)).options, self._nodes)
-        free = await self._session.ask_node(node, "docker-addresses", Empty(), FreeAddresses)
+        free = await self._session.ask_node(node, AGENT_DOCKER_ADDRESSES, Empty())
         if not free.ipv4:
             raise BadInput(f"node {node!r}", "it has no IPv4 pool, which the Docker network driver needs")
         return {"Interface": {"Address": f"{free.ipv4}/32", "AddressIPv6": free.ipv6 and f"{free.ipv6}/128"}}
@@ -118,8 +124,8 @@ class Plugin:
         image_labels = await read_image_labels(container.image)
         wanted = endpoint_of(container, network, member, image_labels=image_labels, netns=request.sandbox_key)
         wanted = replace(wanted, staging_netns=_host_netns(request.sandbox_key))
-        agent = await self._session.ask_node(node, "status", Empty(), AgentStatus)
-        endpoint = await self._session.ask_node(node, "endpoint-create", wanted, LocalEndpoint)
+        agent = await self._session.ask_node(node, AGENT_STATUS, Empty())
+        endpoint = await self._session.ask_node(node, AGENT_ENDPOINT_CREATE, wanted)
         if uses_resolver(container, network):
             await set_resolver(self._session, container.id, endpoint)
         await self._host.expose(wanted.attachment, ports, address=endpoint.ipv4, node_address=agent.ipv4)
@@ -140,7 +146,7 @@ class Plugin:
         self._host.withdraw(key)
         reference = EndpointReference(attachment=key)
         # If the agent is down, the reconciler deletes the endpoint later.
-        await self._session.ask_nodes(self._nodes, "endpoint-delete", reference, Empty, DELETE_SECONDS)
+        await self._session.ask_nodes(self._nodes, AGENT_ENDPOINT_DELETE, reference, DELETE_SECONDS)
         return {}
 
 

@@ -13,15 +13,9 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cilia.client.session import Session
-from cilia.contracts.agent import (
-    AgentStatus,
-    CreateEndpoint,
-    EndpointReference,
-    EndpointState,
-    LocalEndpoint,
-    LocalEndpoints,
-)
-from cilia.contracts.docker import DockerReport
+from cilia.contracts import agent
+from cilia.contracts.agent import CreateEndpoint, EndpointReference, EndpointState, LocalEndpoint
+from cilia.contracts.docker import AGENT_DOCKER_REPORT, DockerReport
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
@@ -77,7 +71,7 @@ class Reconciler:
         for problem in sorted(set(report.problems) - set(self._report.problems)):
             self._session.reporter.note(problem)
         self._report = report
-        await self._session.ask_nodes(self._nodes[:1], "docker-report", report, Empty, AGENT_SECONDS)
+        await self._session.ask_nodes(self._nodes[:1], AGENT_DOCKER_REPORT, report, AGENT_SECONDS)
 
     async def _repair(self) -> DockerReport:
         # Docker is read last, so a container that starts meanwhile never looks like a leftover.
@@ -95,7 +89,7 @@ class Reconciler:
         for endpoint in (each for node in nodes.values() if node for each in node.endpoints):
             if endpoint.attachment.startswith(ATTACHMENTS) and endpoint.attachment not in alive:
                 reference = EndpointReference(attachment=endpoint.attachment)
-                await self._session.ask_nodes([endpoint.node], "endpoint-delete", reference, Empty, AGENT_SECONDS)
+                await self._session.ask_nodes([endpoint.node], agent.AGENT_ENDPOINT_DELETE, reference, AGENT_SECONDS)
         names = {each.name for each in networks}
         managed = [c for c in running if c.id in members or (self._is_labelled(c) and names.isdisjoint(c.networks))]
         problems = await asyncio.gather(*(self._check(each, members.get(each.id), nodes) for each in managed))
@@ -104,8 +98,8 @@ class Reconciler:
 
     async def _read_node(self, node: NodeName) -> _Node | None:
         with suppress(Failure):
-            status = await self._session.ask_node(node, "status", Empty(), AgentStatus, AGENT_SECONDS)
-            listed = await self._session.ask_node(node, "endpoint-list", Empty(), LocalEndpoints, AGENT_SECONDS)
+            status = await self._session.ask_node(node, agent.AGENT_STATUS, Empty(), AGENT_SECONDS)
+            listed = await self._session.ask_node(node, agent.AGENT_ENDPOINT_LIST, Empty(), AGENT_SECONDS)
             return _Node(status.ipv4, [each for each in listed.endpoints if each.state != EndpointState.DISCONNECTING])
         return None
 
@@ -139,7 +133,7 @@ class Reconciler:
         if endpoint is None or (joined and key not in self._confirmed):
             wanted = await _request_of(container, details, joined)
             try:
-                endpoint = await self._session.ask_node(name, "endpoint-create", wanted, LocalEndpoint)
+                endpoint = await self._session.ask_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
             except Refused:
                 self._host.withdraw(key)  # another pod may get its address
                 raise
@@ -148,7 +142,7 @@ class Reconciler:
             with suppress(Refused, NotConnectable):
                 wanted = await _request_of(container, details, joined)
                 if joined or (wanted.namespace, wanted.name) == (endpoint.namespace, endpoint.name):
-                    await self._session.ask_node(name, "endpoint-create", wanted, LocalEndpoint)
+                    await self._session.ask_node(name, agent.AGENT_ENDPOINT_CREATE, wanted)
         if key not in self._host.stopped:
             await self._host.expose(key, ports_of(details), address=endpoint.ipv4, node_address=node.address)
             if uses_resolver(container, joined.network if joined else None):

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from cilia.client.session import Session
 from cilia.contracts.agent import EndpointReference, LocalEndpoint
-from cilia.dns.resolv_conf import ResolvConf, overwrite, parse_resolv_conf, read_text
+from cilia.contracts.docker import AGENT_DOCKER_RESOLVER
+from cilia.dns.resolv_conf import overwrite, parse_resolv_conf, read_text
 from cilia.docker.inventory import read_root_directory
 from cilia.errors import BadInput
 
@@ -20,7 +21,7 @@ async def set_resolver(session: Session, container_id: str, endpoint: LocalEndpo
         Refused: The node runs no resolver.
         BadInput: The driver cannot write the file.
     """
-    wanted = await session.ask_node(endpoint.node, "docker-resolver", EndpointReference(endpoint.id), ResolvConf)
+    wanted = await session.ask_node(endpoint.node, AGENT_DOCKER_RESOLVER, EndpointReference(endpoint.id))
     root = await read_root_directory()
     path = Path(root, "containers", container_id, "resolv.conf")
     try:

@@ -13,7 +13,7 @@ from typing import Final
 
 from cilia.bus import Bus
 from cilia.contracts.agent_events import AgentEvent, AgentEventKind
-from cilia.contracts.policy_edits import MAX_EDITS, EditsListed, ListEdits, PolicyEdit
+from cilia.contracts.policy_edits import MAX_EDITS, POLICY_EDITS, ListEdits, PolicyEdit
 from cilia.errors import Refused, Unavailable
 
 log = logging.getLogger(__name__)
@@ -52,10 +52,9 @@ class PolicyEdits:
         ]
 
     async def _fetch(self, revision: int) -> None:
-        subject = self._bus.subjects.request("policy", "edits")
         while True:
             after = (self._edits[-1].revision, self._edits[-1].key) if self._edits else (0, "")
-            page = await self._bus.request(subject, ListEdits(after, revision), EditsListed, timeout=TIMEOUT_SECONDS)
+            page = await self._bus.call(POLICY_EDITS, ListEdits(after, revision), timeout=TIMEOUT_SECONDS)
             self._edits = [*self._edits, *page.edits][-MAX_EDITS:]
             if not page.has_more:
                 self._revision = page.revision

@@ -4,15 +4,13 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
-from cilia.contracts.agent import Call
+from cilia.contracts import agent
+from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.messages import Message, Reply
 from cilia.errors import Failure, Refused
-
-R = TypeVar("R")
 
 
 class AgentUnreachable(Failure):
@@ -24,7 +22,7 @@ class AgentUnreachable(Failure):
         super().__init__(f"cannot reach the agent at {path}: {reason}")
 
 
-def call(path: Path, name: str, arguments: Message, reply: type[R], *, timeout_seconds: float = 15.0) -> R:
+def call(path: Path, call: Call[Q, R], arguments: Q, *, timeout_seconds: float = 15.0) -> R:
     """Send one request to an agent, and return the response (see :mod:`cilia.contracts.agent`).
 
     Raises:
@@ -32,8 +30,8 @@ def call(path: Path, name: str, arguments: Message, reply: type[R], *, timeout_s
         Refused: The agent rejected the request.
     """
     with _connect(path, timeout_seconds) as stream:
-        line = _ask(path, stream, name, arguments)
-    answer = msgspec.json.decode(line, type=Reply[reply])  # type: ignore[valid-type]
+        line = _ask(path, stream, call.name, arguments)
+    answer: Reply[R] = msgspec.json.decode(line, type=Reply[call.reply])  # type: ignore[name-defined]
     if answer.problem is not None:
         raise Refused(answer.problem)
     assert answer.ok is not None
@@ -52,7 +50,7 @@ def _connect(path: Path, timeout_seconds: float) -> Iterator[socket.socket]:
 
 
 def _send(stream: socket.socket, name: str, arguments: Message) -> None:
-    stream.sendall(msgspec.json.encode(Call(name, msgspec.Raw(msgspec.json.encode(arguments)))) + b"\n")
+    stream.sendall(msgspec.json.encode(agent.Call(name, msgspec.Raw(msgspec.json.encode(arguments)))) + b"\n")
 
 
 def _ask(path: Path, stream: socket.socket, name: str, arguments: Message) -> bytes:

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from cilia.contracts.calls import Call
 from cilia.contracts.messages import Message
 from cilia.errors import Failure
 from cilia.localcluster import agent_client, processes
@@ -296,7 +297,7 @@ class LocalCluster:
 
     def agent_call(self, node: str, name: str, arguments: Message, reply: type[R]) -> R:
         """Call a node's agent on its socket (:mod:`cilia.contracts.agent`)."""
-        return agent_client.call(self.layout.agent_socket(node), name, arguments, reply)
+        return agent_client.call(self.layout.agent_socket(node), Call("agent", name, Message, reply), arguments)
 
     def pod(
         self,

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import Phase
 from cilia.contracts.messages import Empty
 from cilia.errors import Failure, Refused
@@ -56,6 +56,6 @@ def is_encrypted(state: ClusterState) -> bool:
     """Return True if the first agent that responds has encryption on."""
     for node in state.nodes:
         with suppress(AgentUnreachable, Refused):
-            status = call(state.layout.agent_socket(node.name), "status", Empty(), AgentStatus, timeout_seconds=5)
+            status = call(state.layout.agent_socket(node.name), AGENT_STATUS, Empty(), timeout_seconds=5)
             return status.encryption is not None and status.encryption.step.phase is not Phase.OFF
     return False

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from cilia.contracts.agent import AgentState, AgentStatus
+from cilia.contracts.agent import AGENT_STATUS, AgentState
 from cilia.contracts.messages import Empty
 from cilia.errors import Failure, Refused
 from cilia.localcluster.agent_client import AgentUnreachable, call
@@ -93,7 +93,7 @@ def wait_until_acquainted(layout: Layout, nodes: Collection[str], *, timeout_sec
 
 def _knows(layout: Layout, node: str, nodes: int) -> bool:
     try:
-        status = call(layout.agent_socket(node), "status", Empty(), AgentStatus, timeout_seconds=_TIMEOUT_SECONDS)
+        status = call(layout.agent_socket(node), AGENT_STATUS, Empty(), timeout_seconds=_TIMEOUT_SECONDS)
     except (AgentUnreachable, Refused):
         return False
     rows = {table.name: table.rows for table in status.tables}
@@ -139,7 +139,7 @@ def _find_http_problem(namespace: str, address: str) -> str:
 
 def _find_agent_problem(layout: Layout, node: str) -> str:
     try:
-        status = call(layout.agent_socket(node), "status", Empty(), AgentStatus, timeout_seconds=_TIMEOUT_SECONDS)
+        status = call(layout.agent_socket(node), AGENT_STATUS, Empty(), timeout_seconds=_TIMEOUT_SECONDS)
     except (AgentUnreachable, Refused) as error:
         return str(error)
     return "" if status.state is AgentState.READY else f"the agent is {status.state}"

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from cilia.contracts import agent
 from cilia.contracts.agent import CreateEndpoint, EndpointReference, LocalEndpoint, RelabelEndpoint
-from cilia.contracts.messages import Empty
 from cilia.localcluster import agent_client
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.localcluster.machine import Machine
@@ -32,12 +32,12 @@ class Pod(Machine):
     def relabel(self, labels: dict[str, str], namespace_labels: dict[str, str] | None = None) -> None:
         """Replace the pod's labels."""
         request = RelabelEndpoint(self.reference, labels, namespace_labels or {})
-        self.endpoint = agent_client.call(self.agent_socket, "endpoint-relabel", request, LocalEndpoint)
+        self.endpoint = agent_client.call(self.agent_socket, agent.AGENT_ENDPOINT_RELABEL, request)
 
     def delete(self) -> None:
         """Disconnect the pod, and delete its network namespace."""
         self.close()
-        agent_client.call(self.agent_socket, "endpoint-delete", self.reference, Empty)
+        agent_client.call(self.agent_socket, agent.AGENT_ENDPOINT_DELETE, self.reference)
         delete_namespace(self.network)
 
 
@@ -73,7 +73,7 @@ def create_pod(
         service_account=service_account,
     )
     try:
-        endpoint = agent_client.call(layout.agent_socket(node), "endpoint-create", request, LocalEndpoint)
+        endpoint = agent_client.call(layout.agent_socket(node), agent.AGENT_ENDPOINT_CREATE, request)
     except BaseException:
         delete_namespace(network)
         raise

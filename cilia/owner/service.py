@@ -14,9 +14,10 @@ from nats.aio.msg import Msg
 
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.builds import BuildGroup
+from cilia.contracts.calls import Call
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, OwnCertificate
-from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS, ReplicaStatus
 from cilia.diagnostics.health import serve_health
 from cilia.diagnostics.metrics import Metrics, measure_process
 from cilia.diagnostics.telemetry import open_telemetry
@@ -64,7 +65,7 @@ class Owner:
     unreadable: Unreadable = field(default_factory=Unreadable)
     agent_builds: Callable[[], tuple[BuildGroup, ...]] = tuple
     warnings: Callable[[], tuple[str, ...]] = tuple
-    withheld: tuple[str, ...] = ()
+    withheld: tuple[Call[Any, Any], ...] = ()
     awaited: Callable[[], dict[str, str]] = dict
 
     async def run(self) -> None:
@@ -97,14 +98,14 @@ class Owner:
     async def _answer(self) -> None:
         await self.ready.wait()
         resources = self.resources
-        calls: Calls = {"certificate": (Empty, self._certificate), **self.calls}
+        calls: Calls = {**PROCESS_CERTIFICATE.handled_by(self._certificate), **self.calls}
         concurrency, pauses = resources.config.concurrency, resources.vitals.bus
         await serve(resources.bus, resources.service, calls, concurrency=concurrency, pauses=pauses, admit=self._admit)
 
     async def _admit(self, call: str, request: Msg) -> None:
         barrier = self.resources.mirror.barrier
         await barrier.verify(request)
-        if call in self.withheld and barrier.withholds(request):
+        if any(each.name == call for each in self.withheld) and barrier.withholds(request):
             raise Recovering
 
     async def _certificate(self, _: Empty) -> OwnCertificate:
@@ -114,7 +115,7 @@ class Owner:
         resources, replica = self.resources, self.resources.config.replica
         settings = RunningSettings(replica, resources.config, own=OWN_SETTINGS)
         reports = report_calls(replica, settings, self.metrics)
-        calls: Calls = {"status": (Empty, self._status), **settings.calls(), **reports}
+        calls: Calls = {**REPLICA_STATUS.handled_by(self._status), **settings.calls(), **reports}
         await serve_alone(resources.bus, resources.service, calls, pauses=resources.vitals.bus)
 
     async def _status(self, _: Empty) -> ReplicaStatus:

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from cilia.concurrency.tempo import wait_for_beat
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, OwnCertificate
-from cilia.contracts.secrets import SecretsEncryption, SetSecretsEncryption
+from cilia.contracts.replicas import PROCESS_CERTIFICATE
+from cilia.contracts.secrets import POLICY_SECRET_ENCRYPTION, SecretsEncryption, SetSecretsEncryption
 from cilia.errors import BadInput, Refused, Unavailable
 from cilia.kvstore import Txn, put, unchanged
 from cilia.kvstore.errors import KvstoreError
@@ -65,7 +66,7 @@ class Vault:
     @property
     def calls(self) -> Calls:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
-        return {"certificate": (Empty, self._describe), "secret-encryption": (SetSecretsEncryption, self._set)}
+        return {**PROCESS_CERTIFICATE.handled_by(self._describe), **POLICY_SECRET_ENCRYPTION.handled_by(self._set)}
 
     def warnings(self) -> tuple[str, ...]:
         """Return the warnings for ``cilia status``."""
@@ -176,10 +177,14 @@ class Vault:
     async def _is_shared(self, key: str) -> bool | None:
         """Return whether all replicas have a key; None if one does not respond."""
         bus = self._resources.bus
-        subject = bus.subjects.request(self._resources.service, "certificate")
         try:
             for _ in range(PROBES):
-                if key not in (await bus.request(subject, Empty(), OwnCertificate, timeout=PROBE_SECONDS)).secret_keys:
+                if (
+                    key
+                    not in (
+                        await bus.call(PROCESS_CERTIFICATE.of(self._resources.service), Empty(), timeout=PROBE_SECONDS)
+                    ).secret_keys
+                ):
                     return False
         except (Refused, Unavailable):
             return None

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -17,15 +17,14 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.contracts.agent_events import AgentEvents
-from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
+from cilia.contracts.calls import Call, Q, R
+from cilia.contracts.flow_events import HUBBLE_FLOWS, ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Message
 from cilia.contracts.tables import Node
 from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.relay.live import Backlog
 from cilia.relay.recovery import observe_with_recovery
 
-R = TypeVar("R")
 ANSWER_SECONDS: Final = 3.0
 STALE_ANSWER_SECONDS: Final = 0.5
 """Timeout for a stale node. The node still gets the request, because it may have recovered."""
@@ -57,7 +56,7 @@ class Agents(Protocol):
         """Return the nodes that are stale or unreachable."""
         ...
 
-    async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
+    async def ask(self, node: NodeName, call: Call[Q, R], request: Q) -> R | None:
         """Send a request to an agent. Return its response, or None if the request fails."""
         ...
 
@@ -75,7 +74,7 @@ class Agents(Protocol):
 
 
 async def ask_all(
-    agents: Agents, call: str, request: Message, reply: type[R], nodes: Collection[NodeName] = ()
+    agents: Agents, call: Call[Q, R], request: Q, nodes: Collection[NodeName] = ()
 ) -> dict[NodeName, R | None]:
     """Send a request to the given nodes, or to all. Return each response, or None on failure."""
     nodes = sorted({*(nodes or agents.nodes())})
@@ -85,7 +84,7 @@ async def ask_all(
         for _ in range(worker // STARTS_PER_ITERATION):
             await asyncio.sleep(0)
         for node in waiting:
-            answers[node] = await agents.ask(node, call, request, reply)
+            answers[node] = await agents.ask(node, call, request)
 
     await asyncio.gather(*(ask_next(worker) for worker in range(min(len(nodes), MAX_CONCURRENT_REQUESTS))))
     return answers
@@ -103,15 +102,15 @@ class ClusterAgents:
         """Return the stale nodes, or all nodes while NATS is disconnected."""
         return self.stale() if self.bus.connected else self.nodes()
 
-    async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
+    async def ask(self, node: NodeName, call: Call[Q, R], request: Q) -> R | None:
         """Send a request to an agent. Return its response, or None if the request fails."""
         timeout = STALE_ANSWER_SECONDS if node in self.silent() else ANSWER_SECONDS
-        subject, before = self.bus.subjects.node(node, call), self._connection()
+        before = self._connection()
         with suppress(Refused, Unavailable):
-            return await self.bus.request(subject, request, reply, timeout=timeout)
+            return await self.bus.call_node(node, call, request, timeout=timeout)
         if await self._has_reconnected(before):
             with suppress(Refused, Unavailable):
-                return await self.bus.request(subject, request, reply, timeout=timeout)
+                return await self.bus.call_node(node, call, request, timeout=timeout)
         return None
 
     def _connection(self) -> tuple[bool, int]:
@@ -129,11 +128,10 @@ class ClusterAgents:
 
     async def history(self, request: RecallFlows) -> RecalledFlows | None:
         """Fetch a page of the flow history from hubble. Return None if no replica has a history."""
-        subject = self.bus.subjects.request("hubble", "flows")
         failure: Exception | None = None
         for timeout in HISTORY_SECONDS:
             try:
-                return await self.bus.request(subject, request, RecalledFlows, timeout=timeout)
+                return await self.bus.call(HUBBLE_FLOWS, request, timeout=timeout)
             except (NoResponders, Refused) as error:
                 failure = failure if isinstance(error, NoResponders) else error
                 break

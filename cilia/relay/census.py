@@ -1,16 +1,12 @@
 """Reads the state of all agents' flow buffers, for Hubble's status calls and the web page."""
 
-from typing import Final
-
-from cilia.contracts.flow_events import FlowStatus
+from cilia.contracts.flow_events import AGENT_FLOW_STATUS, FlowStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
-from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES
 from cilia.errors import Failure
 from cilia.relay.agents import ANSWER_SECONDS, Agents, ask_all
 from cilia.rpc.fanout import Fanout, take_census
-
-CALL: Final = SummarizedCall.FLOW_STATUS
 
 
 async def read_statuses(agents: Agents) -> dict[NodeName, FlowStatus | None]:
@@ -19,8 +15,8 @@ async def read_statuses(agents: Agents) -> dict[NodeName, FlowStatus | None]:
     In a large cluster the statuses come from heartbeats, and list no namespaces.
     """
     if len(agents.nodes()) <= SMALL_CLUSTER_NODES:
-        return await ask_all(agents, CALL.value, Empty(), FlowStatus)
-    census = await take_census(agents.bus, agents.nodes(), call=CALL, reply=FlowStatus, timeout=ANSWER_SECONDS)
+        return await ask_all(agents, AGENT_FLOW_STATUS, Empty())
+    census = await take_census(agents.bus, agents.nodes(), call=AGENT_FLOW_STATUS, timeout=ANSWER_SECONDS)
     return {node: each if isinstance(each, FlowStatus) else None for node, each in census.outcomes.items()}
 
 
@@ -37,5 +33,5 @@ async def read_namespaces(agents: Agents) -> list[str]:
             add(node, status)
     else:
         live = agents.nodes().keys() - agents.silent()
-        await Fanout(agents.bus, CALL.value, Empty(), FlowStatus).stream(live, ANSWER_SECONDS, add)
+        await Fanout(agents.bus, AGENT_FLOW_STATUS, Empty()).stream(live, ANSWER_SECONDS, add)
     return sorted(found)

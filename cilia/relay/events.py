@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from heapq import merge
 from typing import Final
 
-from cilia.contracts.agent_events import AgentEvent, AgentEvents, RecallEvents
+from cilia.contracts.agent_events import AGENT_EVENTS, AgentEvent, AgentEvents, RecallEvents
 from cilia.contracts.ids import NodeName
 from cilia.relay.agents import Agents, ask_all
 from cilia.relay.notices import Horizon, Listening, Loss, LossCause, NodeNotice, NodeState, Notice
@@ -28,7 +28,7 @@ async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[
         limit = MAX_RECALLED // max(1, len(nodes or agents.nodes()))
         last = min(limit, query.number) if query.is_backwards and not query.until_ns else limit
         request = RecallEvents(last, query.since_ns)
-        answers = await ask_all(agents, "events", request, AgentEvents, nodes) if query.looks_back else {}
+        answers = await ask_all(agents, AGENT_EVENTS, request, nodes) if query.looks_back else {}
         for item in _past(answers, query, limit):
             yield item
         if coming is None:

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.concurrency.pace import Pace
-from cilia.contracts.flow_events import Flow, HistoryGap, RecalledFlows, RecallFlows, RingState
+from cilia.contracts.flow_events import AGENT_FLOWS, Flow, HistoryGap, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.ids import NodeName
 from cilia.flows.selection import Selection, filters_by_name
 from cilia.relay.agents import Agents, ask_all
@@ -104,7 +104,7 @@ class Past:
     async def _open(self) -> None:
         clock = asyncio.get_running_loop().time
         began = clock()
-        asked = await ask_all(self._agents, "flows", self._request, RecalledFlows, self._nodes)
+        asked = await ask_all(self._agents, AGENT_FLOWS, self._request, self._nodes)
         pages = {node: page for node, page in asked.items() if page}
         self._rings = {node: RingProgress(page.ring) for node, page in pages.items()}
         self.silent = set(self._nodes) - pages.keys()
@@ -145,7 +145,7 @@ class Past:
     async def _ask_again(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
         """Return a node's next page, or None on failure or after PAGES_SECONDS of total waiting."""
         clock = asyncio.get_running_loop().time
-        began, page = clock(), await self._agents.ask(node, "flows", request, RecalledFlows)
+        began, page = clock(), await self._agents.ask(node, AGENT_FLOWS, request)
         self._waited[node] = self._waited.get(node, 0.0) + clock() - began
         return page if self._waited[node] < PAGES_SECONDS else None
 

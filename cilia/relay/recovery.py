@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.concurrency.cancellation import end
+from cilia.contracts import flow_events
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.ids import NodeName
 from cilia.errors import Refused, Unavailable
@@ -121,12 +122,11 @@ class RecoveringBacklog(Backlog):
 
     async def _ask(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
         """Request a page. Try twice, because the bus may fail again just after it has returned."""
-        subject = self._bus.subjects.node(node, "flows")
         for pause_seconds in (0, ANSWER_SECONDS):
             await asyncio.sleep(pause_seconds)
             await self._bus.wait_connected()
             try:
-                return await self._bus.request(subject, request, RecalledFlows, timeout=ANSWER_SECONDS)
+                return await self._bus.call_node(node, flow_events.AGENT_FLOWS, request, timeout=ANSWER_SECONDS)
             except (Refused, Unavailable) as error:
                 log.debug("failed to fetch missed flows from node %s: %s", node, error)
         return None

@@ -8,7 +8,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from nats.aio.msg import Msg
@@ -16,7 +16,9 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.bus.payload import patience_of
 from cilia.concurrency.deadline import until
+from cilia.contracts.identity_service import IDENTITY_PUBLISH
 from cilia.contracts.ids import NodeName
+from cilia.contracts.ipam import IPAM_GROW, IPAM_HEARTBEAT, IPAM_REGISTER
 from cilia.contracts.messages import Message, NodeMessage, Problem, ProblemCode, Reply, SignedMessage
 from cilia.contracts.permissions import is_inbox
 from cilia.diagnostics.telemetry import TRACEPARENT, span, traceparent
@@ -25,19 +27,18 @@ from cilia.rpc.pauses import Pauses
 
 log = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Message)
-Answer = Callable[[Any], Awaitable[Message]]
+Answer = Callable[[Any], Awaitable[Any]]
 Admit = Callable[[str, Msg], Awaitable[None]]
 """Checks a call's name and request before it is handled. May raise Unavailable."""
 _Decode = Callable[[Msg], Any]
 Calls = Mapping[str, tuple[type[Any], Answer]]
-"""Name of a call -> its request type and its handler, which may raise Refused."""
+"""Entries from ``Call.handled_by``: name -> request type and handler, which may raise Refused."""
 
 LATE_SECONDS: Final = 0.1
 """A request is dropped if less than this time remains until its caller's timeout."""
 WAITING: Final = 8192
 """Maximum number of queued requests, at about 3 KB each. It is large enough to absorb a burst."""
-_ALWAYS_SIGNED: Final = ("register", "heartbeat", "grow", "publish")
+_ALWAYS_SIGNED: Final = {IPAM_REGISTER.name, IPAM_HEARTBEAT.name, IPAM_GROW.name, IDENTITY_PUBLISH.name}
 """Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
 BUSY = Problem(ProblemCode.BUSY, "too many requests are in progress; try again")
 

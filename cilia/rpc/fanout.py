@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic
 
 import msgspec
 from nats.aio.msg import Msg
@@ -14,26 +14,25 @@ from cilia.bus import Bus
 from cilia.bus.payload import read_reply, with_patience
 from cilia.concurrency.deadline import seconds_left
 from cilia.concurrency.pace import Pace
+from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty, Message
-from cilia.contracts.summaries import SMALL_CLUSTER_NODES, ListSummaries, SummarizedCall, SummaryPage
+from cilia.contracts.messages import Empty
+from cilia.contracts.summaries import IPAM_SUMMARIES, SMALL_CLUSTER_NODES, ListSummaries, SummarizedCall
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
 
 log = logging.getLogger(__name__)
 
-R = TypeVar("R")
 OVERDUE_SECONDS: Final = 0.3
 """Timeout for an agent that missed a heartbeat. It is still queried, as it may know the cause."""
 
 
 @dataclass(frozen=True)
-class Fanout(Generic[R]):
+class Fanout(Generic[Q, R]):
     """One request for many agents. An agent that fails yields its error in place of a response."""
 
     bus: Bus
-    call: str
-    request: Message
-    reply: type[R]
+    call: Call[Q, R]
+    request: Q
 
     async def ask(self, nodes: Iterable[NodeName], timeout: float) -> dict[NodeName, R | Failure]:
         """Return the outcome for each node, in the order of ``nodes``."""
@@ -47,9 +46,8 @@ class Fanout(Generic[R]):
         """Call ``report`` once for each node, as soon as its outcome is known."""
 
         async def ask_one(node: NodeName) -> None:
-            subject = self.bus.subjects.node(node, self.call)
             try:
-                report(node, await self.bus.request(subject, self.request, self.reply, timeout=timeout))
+                report(node, await self.bus.call_node(node, self.call, self.request, timeout=timeout))
             except (Refused, Unavailable) as error:
                 report(node, error)
 
@@ -62,7 +60,7 @@ class Fanout(Generic[R]):
         except (Refused, Unavailable) as error:
             failure = error
         for node in pending:
-            report(node, failure or Unavailable(node, f"no answer to {self.call!r} within {timeout:g} s"))
+            report(node, failure or Unavailable(node, f"no answer to {self.call.name!r} within {timeout:g} s"))
 
     async def _scatter(
         self, pending: set[NodeName], timeout: float, report: Callable[[NodeName, R | Failure], None]
@@ -88,9 +86,9 @@ class Fanout(Generic[R]):
         nodes, payload, headers = sorted(pending), msgspec.json.encode(self.request), with_patience(timeout)
         subscription = await bus.subscribe(f"{prefix}.*.{token}", deliver)
         try:
-            async with bus.refusals.heeded(bus.subjects.node(nodes[0], self.call)):
+            async with bus.refusals.heeded(bus.subjects.node(nodes[0], self.call.name)):
                 for node in nodes:
-                    subject = bus.subjects.node(node, self.call)
+                    subject = bus.subjects.node(node, self.call.name)
                     await bus.publish(subject, payload, headers=headers, reply=f"{prefix}.{node}.{token}")
                     if node == nodes[0]:  # a call that is not permitted fails here, only once
                         await bus.flush(timeout)
@@ -103,9 +101,9 @@ class Fanout(Generic[R]):
 
     def _decode(self, node: NodeName, payload: bytes) -> R | Failure:
         if not payload:  # the server's notice that the subject has no subscriber
-            return NoResponders(node, self.call)
+            return NoResponders(node, self.call.name)
         try:
-            return read_reply(payload, self.reply, service=node, call=self.call)
+            return read_reply(payload, self.call.reply, service=node, call=self.call.name)
         except (Refused, Unavailable) as error:
             return error
 
@@ -118,19 +116,17 @@ class Census(Generic[R]):
     summarized: int = 0
 
 
-async def take_census(
-    bus: Bus, nodes: Iterable[NodeName], *, call: SummarizedCall, reply: type[R], timeout: float
-) -> Census[R]:
+async def take_census(bus: Bus, nodes: Iterable[NodeName], *, call: Call[Empty, R], timeout: float) -> Census[R]:
     """Return the nodes' summaries by name, and ask the agents that have no current summary.
 
     All agents are asked if ipam is old or down, or if the caller may not read summaries.
     """
     names, found, overdue = set(nodes), dict[NodeName, R | Failure](), set[NodeName]()
-    subject, decode = bus.subjects.request("ipam", "summaries"), msgspec.json.Decoder(reply).decode
-    request: ListSummaries | None = ListSummaries(call)
+    decode = msgspec.json.Decoder(call.reply).decode
+    request: ListSummaries | None = ListSummaries(SummarizedCall(call.name))
     while request is not None:
         try:
-            page = await bus.request(subject, request, SummaryPage, timeout=timeout)
+            page = await bus.call(IPAM_SUMMARIES, request, timeout=timeout)
         except (Refused, Unavailable) as error:
             log.info(
                 "failed to get the nodes' status from the ipam component, will query each agent instead: %s", error
@@ -144,8 +140,8 @@ async def take_census(
                 log.info(
                     "failed to decode the status summary of node %s, will query its agent instead: %s", node, error
                 )
-        request = ListSummaries(call, page.next) if page.next else None
-    fanout, summarized = Fanout(bus, call.value, Empty(), reply), len(found)
+        request = ListSummaries(request.call, page.next) if page.next else None
+    fanout, summarized = Fanout(bus, call, Empty()), len(found)
     await asyncio.gather(
         fanout.stream(overdue, OVERDUE_SECONDS, found.__setitem__),
         fanout.stream(names - overdue - found.keys(), timeout, found.__setitem__),

@@ -11,7 +11,7 @@ from typing import Any, Final
 from cilia import __version__, find_commit
 from cilia.contracts.builds import Build
 from cilia.contracts.messages import Empty
-from cilia.contracts.reports import Report
+from cilia.contracts.reports import PROCESS_REPORT, Report
 from cilia.diagnostics.logs import latest_lines
 from cilia.diagnostics.metrics import Metrics
 from cilia.diagnostics.redaction import redact
@@ -42,7 +42,7 @@ def report_calls(name: str, settings: RunningSettings[Any], metrics: Metrics) ->
             log=tuple(_newest(map(redact, latest_lines()))),
         )
 
-    return {"report": (Empty, answer)}
+    return PROCESS_REPORT.handled_by(answer)
 
 
 def _newest(lines: Iterator[str]) -> list[str]:

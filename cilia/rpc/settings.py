@@ -13,7 +13,7 @@ from zlib import crc32
 
 from cilia.configuration.config import Secret, Sources, change, settings_of
 from cilia.contracts.messages import Empty, Problem, ProblemCode
-from cilia.contracts.settings import ChangeSettings, Setting, Settings
+from cilia.contracts.settings import PROCESS_SETTINGS_GET, PROCESS_SETTINGS_SET, ChangeSettings, Setting, Settings
 from cilia.diagnostics.logs import set_level
 from cilia.errors import BadConfig, Refused
 from cilia.rpc.calls import Calls
@@ -60,7 +60,7 @@ class RunningSettings(Generic[C]):
 
     def calls(self) -> Calls:
         """Return the handlers of the calls ``settings-get`` and ``settings-set``."""
-        return {"settings-get": (Empty, self._get), "settings-set": (ChangeSettings, self._set)}
+        return {**PROCESS_SETTINGS_GET.handled_by(self._get), **PROCESS_SETTINGS_SET.handled_by(self._set)}
 
     def _digest(self) -> str:
         shared = [f"{each.name}={each.value}" for each in self.show() if not each.is_own]

@@ -10,7 +10,7 @@ from cilia.bus import Bus, BusConfig, open_bus
 from cilia.client.session import Session
 from cilia.commands.cli import build_parser
 from cilia.commands.policy.watch import watch_directory
-from cilia.contracts.messages import Message
+from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.policies import PoliciesChanged, SyncPolicies
 
 WATCHER: Final = "watcher"
@@ -55,9 +55,9 @@ class _RecordingSession(Session):
         super().__init__(bus, cluster)
         self._syncs = syncs
 
-    async def change(self, call: str, message: Message) -> PoliciesChanged:
+    async def change(self, call: Call[Q, R], message: Q) -> R:
         """Send a policy change, and record it if it is a successful sync."""
         changed = await super().change(call, message)
-        if isinstance(message, SyncPolicies):
+        if isinstance(message, SyncPolicies) and isinstance(changed, PoliciesChanged):
             self._syncs.append(({file.name: file.text for file in message.files}, changed.revision))
         return changed

@@ -18,8 +18,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 from cilia.bus import connect_bus
 from cilia.contracts import encryption
 from cilia.contracts.ids import Incarnation
-from cilia.contracts.ipam import UnregisterNode
-from cilia.contracts.messages import Revised
+from cilia.contracts.ipam import IPAM_UNREGISTER, UnregisterNode
 from cilia.datapath.migration import OURS, SWITCHING
 from cilia.datapath.objects import NEXT
 from cilia.dns.files import PROXY_DEVICE, dns_directory
@@ -81,7 +80,7 @@ async def leave(config: Config, incarnation: Incarnation) -> None:
     )
     try:
         async with connect_bus(nats, cluster=config.cluster, name=f"agent.{config.node}") as bus:
-            await bus.request(bus.subjects.request("ipam", "unregister"), request, Revised, timeout=LEAVE_SECONDS)
+            await bus.call(IPAM_UNREGISTER, request, timeout=LEAVE_SECONDS)
     except (Refused, Unavailable) as error:
         log.warning("failed to unregister this node (%s); run: cilia node delete %s", error, config.node)
 

@@ -10,7 +10,7 @@ from typing import NoReturn
 from cilia.bus import connect_bus
 from cilia.client.session import Session
 from cilia.contracts.messages import Empty, OwnCertificate
-from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
 from cilia.diagnostics.health import serve_health
 from cilia.diagnostics.metrics import Metrics, measure_process
@@ -79,7 +79,12 @@ def _own_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> 
 
     settings = RunningSettings(config.replica, config, own=("replica", "telemetry.listen"))
     reports = report_calls(config.replica, settings, metrics)
-    return {"status": (Empty, status), "certificate": (Empty, certificate), **settings.calls(), **reports}
+    return {
+        **REPLICA_STATUS.handled_by(status),
+        **PROCESS_CERTIFICATE.handled_by(certificate),
+        **settings.calls(),
+        **reports,
+    }
 
 
 def main() -> NoReturn:

@@ -9,6 +9,7 @@ from random import Random
 from typing import NoReturn
 
 from cilia.contracts.identities import host_range, node_range, prefix_range
+from cilia.contracts.identity_service import IDENTITY_OWNERS
 from cilia.contracts.keys import Keys
 from cilia.contracts.pod_names import POD_NAMES
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
@@ -95,7 +96,7 @@ async def run(config: Config) -> None:
             },
             ready=informer.ready,
             metrics=metrics,
-            withheld=("owners",),
+            withheld=(IDENTITY_OWNERS,),
         )
         await owner.run()
 

@@ -23,11 +23,10 @@ from typing import Final
 
 from cilia.bus import Bus
 from cilia.concurrency.pace import Pace
-from cilia.contracts.agent import EndpointReference
+from cilia.contracts.agent import AGENT_ENDPOINT_REPUBLISH, EndpointReference
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import Identity, NodeName, Revision
-from cilia.contracts.messages import Empty
-from cilia.contracts.realisation import Realised, WaitKnown
+from cilia.contracts.realisation import POLICY_KNOWN, WaitKnown
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused, Unavailable
 from services.identity.allocator import Allocator
@@ -88,7 +87,7 @@ class Renumbering:
                 continue
             replacement, revision = await self.allocator.reserve(cache.identities[stray])
             request = WaitKnown(replacement, revision)
-            known = await self.bus.request(self.bus.subjects.request("policy", "known"), request, Realised)
+            known = await self.bus.call(POLICY_KNOWN, request)
             if known.complete:
                 await self._move(rows, absent)
             else:
@@ -104,9 +103,10 @@ class Renumbering:
         """
 
         async def ask(row: Endpoint) -> None:
-            subject = self.bus.subjects.node(row.node, "endpoint-republish")
             try:
-                await self.bus.request(subject, EndpointReference(row.id), Empty, timeout=ANSWER_SECONDS)
+                await self.bus.call_node(
+                    row.node, AGENT_ENDPOINT_REPUBLISH, EndpointReference(row.id), timeout=ANSWER_SECONDS
+                )
             except (Refused, Unavailable) as error:
                 log.warning(
                     "failed to move the pods of node %s to identities of the new cluster ID, will retry: %s",

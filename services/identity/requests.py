@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from cilia.concurrency.pace import in_steps
+from cilia.contracts import identity_service
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import (
@@ -97,13 +98,13 @@ class Requests:
     def calls(self) -> Calls:
         """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "allocate": (AllocateIdentity, self.allocate),
-            "prefixes": (AllocatePrefixes, self.prefixes),
-            "release": (ReleaseIdentity, self.release),
-            "publish": (PublishEndpoint, self.publish),
-            "withdraw": (WithdrawEndpoint, self.withdraw),
-            "locate": (LocatePods, self.locate),
-            "owners": (CheckOwners, self.check_owners),
+            **identity_service.IDENTITY_ALLOCATE.handled_by(self.allocate),
+            **identity_service.IDENTITY_PREFIXES.handled_by(self.prefixes),
+            **identity_service.IDENTITY_RELEASE.handled_by(self.release),
+            **identity_service.IDENTITY_PUBLISH.handled_by(self.publish),
+            **identity_service.IDENTITY_WITHDRAW.handled_by(self.withdraw),
+            **identity_service.IDENTITY_LOCATE.handled_by(self.locate),
+            **identity_service.IDENTITY_OWNERS.handled_by(self.check_owners),
         }
 
     async def allocate(self, request: AllocateIdentity) -> Allocated:

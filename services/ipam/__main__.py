@@ -9,6 +9,7 @@ from functools import partial
 from random import Random
 from typing import NoReturn
 
+from cilia.contracts.ipam import IPAM_GROW
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES
 from cilia.diagnostics.metrics import Metrics
@@ -93,7 +94,7 @@ async def run(config: Config) -> None:
             },
             ready=informer.ready,
             metrics=metrics,
-            withheld=("grow",),
+            withheld=(IPAM_GROW,),
             awaited=coordinator.awaited,
             agent_builds=heartbeats.agent_builds,
         )

@@ -15,10 +15,10 @@ import msgspec
 from cilia.bus import Bus
 from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.ids import Incarnation, NodeName, history_of
-from cilia.contracts.ipam import Heartbeat
+from cilia.contracts.ipam import IPAM_HEARTBEAT, Heartbeat
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
-from cilia.contracts.summaries import ListSummaries, SummaryPage
+from cilia.contracts.summaries import IPAM_SUMMARIES, ListSummaries, SummaryPage
 from cilia.contracts.tables import Staleness
 from cilia.diagnostics.metrics import counter
 from cilia.errors import Refused, Unavailable
@@ -83,7 +83,7 @@ class Heartbeats:
         self._members = {}
         self._builds = {}
         async with asyncio.TaskGroup() as group:
-            calls: Calls = {"heartbeat": (Heartbeat, self.hear), "summaries": (ListSummaries, self._list_summaries)}
+            calls: Calls = {**IPAM_HEARTBEAT.handled_by(self.hear), **IPAM_SUMMARIES.handled_by(self._list_summaries)}
             group.create_task(serve_alone(self.bus, "ipam", calls, concurrency=CONCURRENCY))
             group.create_task(self._watch())
 

@@ -10,9 +10,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
+from cilia.contracts import recovery
 from cilia.contracts.ids import NodeName
-from cilia.contracts.ipam import RegisterNode
-from cilia.contracts.messages import Empty, Message, Problem, ProblemCode
+from cilia.contracts.ipam import IPAM_REGISTER, Registered, RegisterNode
+from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.names import is_label
 from cilia.contracts.recovery import APPLIED, CLUSTER, DIRECTORY, KUBERNETES, NODE, ListSources, SkipSources, Sources
 from cilia.errors import Refused, Unavailable
@@ -56,16 +57,16 @@ class Coordinator:
 
     def guard(self, calls: Calls) -> Calls:
         """Return ipam's calls with those of the recovery, and with a guard on registrations."""
-        register: Callable[[RegisterNode], Awaitable[Message]] = calls["register"][1]
+        register: Callable[[RegisterNode], Awaitable[Registered]] = calls[IPAM_REGISTER.name][1]
 
-        async def register_in_turn(request: RegisterNode) -> Message:
+        async def register_in_turn(request: RegisterNode) -> Registered:
             self._check_registration(request)
             is_held = self._barrier.is_held
             if self._barrier.awaits(Step.REGISTERED):  # etcd may have lost the row, so the roll call decides
                 request = replace(request, has_unheld_pods=False)
             return replace(await register(request), is_recovering=is_held)
 
-        return {**calls, "register": (RegisterNode, register_in_turn), "sources": (ListSources, self._list)}
+        return {**calls, **IPAM_REGISTER.handled_by(register_in_turn), **recovery.IPAM_SOURCES.handled_by(self._list)}
 
     def awaited(self) -> dict[str, str]:
         """Return the first few sources that the recovery waits for, each with the reason."""
@@ -75,7 +76,7 @@ class Coordinator:
         """Lead each recovery. In between, tell the agents the sources whenever those change."""
         barrier, told = self._barrier, None
         async with asyncio.TaskGroup() as group:
-            group.create_task(serve_alone(self._bus, "ipam", {"skip": (SkipSources, self._skip)}, pauses=pauses))
+            group.create_task(serve_alone(self._bus, "ipam", recovery.IPAM_SKIP.handled_by(self._skip), pauses=pauses))
             while True:
                 if barrier.marks.awaits(Step.RELEASED):
                     await self._recover(barrier.marks.history)
@@ -85,7 +86,7 @@ class Coordinator:
                         await barrier.mark(barrier.marks.history, Step.USED)
                     told = barrier.marks.sources
                     fanout = Fanout(
-                        self._bus, "recovery-sources", Sources(told, barrier.start_before(sys.maxsize)), Empty
+                        self._bus, recovery.AGENT_RECOVERY_SOURCES, Sources(told, barrier.start_before(sys.maxsize))
                     )
                     await fanout.ask(tuple(self._cache.nodes), ANSWER_SECONDS)
                 else:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from cilia.contracts import ipam
 from cilia.contracts.ipam import (
     MAX_NODE_ADDRESSES,
     DrainNode,
@@ -48,14 +49,14 @@ class Requests:
     def calls(self) -> Calls:
         """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "register": (RegisterNode, self.register),
-            "grow": (GrowBlocks, self.grow),
-            "addresses": (TellAddresses, self.tell_addresses),
-            "shrink": (ShrinkBlocks, self.shrink),
-            "unregister": (UnregisterNode, self.unregister),
-            "drain": (DrainNode, self.drain),
-            "label": (LabelNode, self.label),
-            "usage": (Empty, self.usage),
+            **ipam.IPAM_REGISTER.handled_by(self.register),
+            **ipam.IPAM_GROW.handled_by(self.grow),
+            **ipam.IPAM_ADDRESSES.handled_by(self.tell_addresses),
+            **ipam.IPAM_SHRINK.handled_by(self.shrink),
+            **ipam.IPAM_UNREGISTER.handled_by(self.unregister),
+            **ipam.IPAM_DRAIN.handled_by(self.drain),
+            **ipam.IPAM_LABEL.handled_by(self.label),
+            **ipam.IPAM_USAGE.handled_by(self.usage),
         }
 
     async def register(self, request: RegisterNode) -> Registered:

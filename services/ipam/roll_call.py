@@ -4,11 +4,11 @@ from collections.abc import Collection
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.agent import AgentStatus, LoopName
+from cilia.contracts.agent import AGENT_STATUS, AgentStatus, LoopName
 from cilia.contracts.ids import NodeName, history_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.names import is_label, is_text
-from cilia.contracts.recovery import AskRecovery, NodeRecovery
+from cilia.contracts.recovery import AGENT_RECOVERY, AskRecovery, NodeRecovery
 from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.rpc.fanout import Fanout
 
@@ -38,9 +38,7 @@ class RollCall:
     async def poll(self, registered: Collection[NodeName]) -> dict[NodeName, str]:
         """Ask the nodes that are not done. Return those that are awaited, each with the reason."""
         due = [each for each in sorted({*registered, *self._newest.nodes}) if self._answers.get(each, SILENT)]
-        outcomes = await Fanout(self._bus, "recovery", AskRecovery(self._history), NodeRecovery).ask(
-            due, ANSWER_SECONDS
-        )
+        outcomes = await Fanout(self._bus, AGENT_RECOVERY, AskRecovery(self._history)).ask(due, ANSWER_SECONDS)
         answers = {node: each for node, each in outcomes.items() if isinstance(each, NodeRecovery)}
         for node in due:
             self._answers.pop(node, None)
@@ -70,16 +68,16 @@ class RollCall:
         return sorted(unlisted.union(skipped).intersection(registered).difference(self._answers))
 
     async def _ask(self, node: NodeName, **options: bool) -> NodeRecovery:
-        subject, request = self._bus.subjects.node(node, "recovery"), AskRecovery(self._history, **options)
+        request = AskRecovery(self._history, **options)
         try:
-            return await self._bus.request(subject, request, NodeRecovery, timeout=ANSWER_SECONDS)
+            return await self._bus.call_node(node, AGENT_RECOVERY, request, timeout=ANSWER_SECONDS)
         except (Refused, Unavailable):
             self._answers.pop(node, None)
             raise
 
     async def _poll_older(self, nodes: list[NodeName]) -> None:
         """Derive the progress of the agents of older releases from their status."""
-        outcomes = await Fanout(self._bus, "status", Empty(), AgentStatus).ask(nodes, ANSWER_SECONDS)
+        outcomes = await Fanout(self._bus, AGENT_STATUS, Empty()).ask(nodes, ANSWER_SECONDS)
         for node, status in outcomes.items():
             if isinstance(status, AgentStatus):
                 is_aware = any(history_of(each.sequence) == self._history for each in status.tables)

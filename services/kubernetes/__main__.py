@@ -9,7 +9,7 @@ import asyncio
 from functools import partial
 from typing import NoReturn
 
-from cilia.contracts.bgp import GetPasswords
+from cilia.contracts.bgp import KUBERNETES_BGP_PASSWORDS
 from cilia.contracts.keys import Keys
 from cilia.diagnostics.metrics import Metrics
 from cilia.owner.resources import Resources, open_resources
@@ -60,7 +60,7 @@ async def run(config: Config) -> None:
             owner = Owner(
                 resources=resources,
                 publishers=(),
-                calls={"bgp-passwords": (GetPasswords, passwords.get)},
+                calls=KUBERNETES_BGP_PASSWORDS.handled_by(passwords.get),
                 loops=loops,
                 ready=ready,
                 metrics=metrics,

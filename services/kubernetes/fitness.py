@@ -13,6 +13,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.contracts.messages import Empty, Reply
 from cilia.contracts.permissions import is_inbox
+from cilia.contracts.replicas import KUBERNETES_UP_TO_DATE
 from cilia.errors import Refused, Unavailable
 
 PAUSE_SECONDS: Final = 1.0
@@ -41,7 +42,7 @@ class Fitness:
         """Respond to other replicas while up to date, and poll them while lagging, until
         cancelled.
         """
-        subject, rounds = bus.subjects.request("kubernetes", "up-to-date"), 0
+        subject, rounds = bus.subjects.request(KUBERNETES_UP_TO_DATE.component, KUBERNETES_UP_TO_DATE.name), 0
 
         async def answer(message: Msg) -> None:
             if is_inbox(message.reply) and not self._behind():
@@ -51,15 +52,15 @@ class Fitness:
         try:
             while True:
                 rounds = rounds + 1 if self._behind() else 0
-                self._is_outdone = rounds > MAX_LAGGING_CHECKS and await _is_answered(bus, subject)
+                self._is_outdone = rounds > MAX_LAGGING_CHECKS and await _is_answered(bus)
                 await asyncio.sleep(PAUSE_SECONDS)
         finally:
             await bus.unsubscribe(subscription)
 
 
-async def _is_answered(bus: Bus, subject: str) -> bool:
+async def _is_answered(bus: Bus) -> bool:
     try:
-        await bus.request(subject, Empty(), Empty, timeout=PAUSE_SECONDS)
+        await bus.call(KUBERNETES_UP_TO_DATE, Empty(), timeout=PAUSE_SECONDS)
     except (Unavailable, Refused):
         return False
     return True

@@ -15,20 +15,12 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
+from cilia.contracts import secrets
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.origins import is_imported
 from cilia.contracts.principals import Role
-from cilia.contracts.secrets import (
-    ApplySecret,
-    DeleteSecret,
-    ListSecrets,
-    Secret,
-    SecretChanged,
-    SecretsBeacon,
-    SecretsListed,
-    SecretSummary,
-)
+from cilia.contracts.secrets import ApplySecret, DeleteSecret, ListSecrets, Secret, SecretsBeacon, SecretSummary
 from cilia.errors import Refused, Unavailable
 from services.kubernetes.api.client import Client
 from services.kubernetes.api.objects import Object
@@ -110,9 +102,9 @@ class PolicySecrets:
 
     async def _reconcile(self, group: asyncio.TaskGroup) -> bool:
         """Make the stored copies match the API server. Return True if no retry is needed."""
-        subject, revision = self._bus.subjects.request("policy", "secret-list"), self._policies
+        revision = self._policies
         try:
-            listed = await self._bus.request(subject, ListSecrets(revision), SecretsListed)
+            listed = await self._bus.call(secrets.POLICY_SECRET_LIST, ListSecrets(revision))
         except (Refused, Unavailable) as error:
             log.warning("failed to list the secrets used by policies, will retry: %s", error)
             self._policies = self._beacon.policies if self._beacon else 0  # etcd may have been replaced
@@ -153,7 +145,7 @@ class PolicySecrets:
         name = stored.name
         if name not in self._watches:
             if not stored.is_missing:
-                await self._send("secret-delete", DeleteSecret(name, Role.KUBERNETES))
+                await self._bus.call(secrets.POLICY_SECRET_DELETE, DeleteSecret(name, Role.KUBERNETES))
             if not stored.users:
                 return ""
             is_readable = self._may_read(name)
@@ -164,7 +156,7 @@ class PolicySecrets:
         if not reflector.complete.is_set():
             return reflector.problem
         if not stored.is_missing and await reflector.is_gone(name):
-            await self._send("secret-delete", DeleteSecret(name, Role.KUBERNETES))
+            await self._bus.call(secrets.POLICY_SECRET_DELETE, DeleteSecret(name, Role.KUBERNETES))
         return "it does not exist"
 
     async def _apply(self, request: ApplySecret) -> str:
@@ -172,7 +164,7 @@ class PolicySecrets:
         if self._invalid.get(name) == request.source_version and name in self._problems:
             return self._problems[name]
         try:
-            await self._send("secret-apply", request)
+            await self._bus.call(secrets.POLICY_SECRET_APPLY, request)
         except Refused as error:
             if error.problem.code in (ProblemCode.BUSY, ProblemCode.UNAVAILABLE, ProblemCode.INTERNAL):
                 raise
@@ -180,6 +172,3 @@ class PolicySecrets:
                 self._invalid[name] = request.source_version
             return error.problem.message.removeprefix(f"secret {name}: ")
         return ""
-
-    async def _send(self, call: str, request: ApplySecret | DeleteSecret) -> None:
-        await self._bus.request(self._bus.subjects.request("policy", call), request, SecretChanged)

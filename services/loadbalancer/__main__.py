@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NoReturn
 
-from cilia.contracts.history import HistoryQuery
+from cilia.contracts.history import LOADBALANCER_HISTORY
 from cilia.contracts.names import display_key
-from cilia.contracts.realisation import WaitRealised
+from cilia.contracts.realisation import LOADBALANCER_WAIT
 from cilia.diagnostics.metrics import Metrics
 from cilia.owner.history import History
 from cilia.owner.leadership import run_while_elected
@@ -45,8 +45,8 @@ async def run(config: Config) -> None:
             publishers=informer.publishers,
             calls={
                 **Requests(config, informer, store).calls,
-                "history": (HistoryQuery, history.list),
-                "wait": (WaitRealised, waiter.wait),
+                **LOADBALANCER_HISTORY.handled_by(history.list),
+                **LOADBALANCER_WAIT.handled_by(waiter.wait),
             },
             loops={
                 "informer": informer.run,

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cilia.balancing.parse import KINDS, parse_objects
 from cilia.concurrency.pace import Steps, in_steps
+from cilia.contracts import loadbalancer
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.history import PolicyRevision
 from cilia.contracts.loadbalancer import (
@@ -66,11 +67,11 @@ class Requests:
     def calls(self) -> Calls:
         """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "apply": (ApplyServices, self.apply),
-            "delete": (DeleteServices, self.delete),
-            "mark": (MarkBackend, self.mark),
-            "get": (GetObjects, self.get),
-            "health": (ReportHealth, self.health),
+            **loadbalancer.LOADBALANCER_APPLY.handled_by(self.apply),
+            **loadbalancer.LOADBALANCER_DELETE.handled_by(self.delete),
+            **loadbalancer.LOADBALANCER_MARK.handled_by(self.mark),
+            **loadbalancer.LOADBALANCER_GET.handled_by(self.get),
+            **loadbalancer.LOADBALANCER_HEALTH.handled_by(self.health),
         }
 
     async def apply(self, request: ApplyServices) -> ServicesChanged:

@@ -14,7 +14,7 @@ from typing import Final
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce
+from cilia.contracts.loadbalancer import AGENT_SERVICES_AWAIT, AwaitServices, ServicesInForce
 from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.services import SHARDS
 from cilia.errors import Failure, Unavailable
@@ -118,7 +118,7 @@ class Waiter:
 
         services, backends = (_sequences(each.changelog.heads, revision) for each in self._informer.publishers)
         request = AwaitServices(services, backends, ASK_SECONDS)
-        await Fanout(self._bus, "services-await", request, ServicesInForce).stream(nodes, 2 * ASK_SECONDS, record)
+        await Fanout(self._bus, AGENT_SERVICES_AWAIT, request).stream(nodes, 2 * ASK_SECONDS, record)
 
     def _progress(self, revision: Revision, asked_ns: int, *, is_complete: bool) -> Realised:
         since_ns, heard_ns = self._informer.cache.recent.get(revision, (asked_ns, 0))

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import Membership, Remote
-from cilia.contracts.mesh_service import Connect, Disconnect
+from cilia.contracts.mesh_service import MESH_CONNECT, MESH_DISCONNECT, Connect, Disconnect
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.names import suggest
 from cilia.contracts.principals import Role
@@ -54,7 +54,7 @@ class Connections:
     @property
     def calls(self) -> Calls:
         """Calls by their names."""
-        return {"connect": (Connect, self.connect), "disconnect": (Disconnect, self.disconnect)}
+        return {**MESH_CONNECT.handled_by(self.connect), **MESH_DISCONNECT.handled_by(self.disconnect)}
 
     async def connect(self, request: Connect) -> Empty:
         """Store a connection, and cancel a pending disconnection. A repeat writes nothing.

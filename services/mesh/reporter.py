@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from cilia.bus import Bus
-from cilia.contracts.mesh_service import MeshReport, RemoteReport
+from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport, RemoteReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import Role
 from cilia.diagnostics.metrics import Metrics
@@ -33,7 +33,7 @@ class Reporter:
 
     async def run(self) -> None:
         """Serve requests until cancelled."""
-        await serve_alone(self.bus, Role.MESH, {"survey": (Empty, self.report)})
+        await serve_alone(self.bus, Role.MESH, MESH_SURVEY.handled_by(self.report))
 
     async def report(self, _: Empty) -> MeshReport:
         """Return the report."""

@@ -14,8 +14,9 @@ from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.pace import Pace
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty, OwnCertificate
+from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
+from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
 from cilia.net.tls import Credentials
 from cilia.owner.config import OwnerConfig
@@ -77,15 +78,14 @@ class Certificates:
 
     def _fetchers(self) -> Mapping[str, Fetcher]:
         """Return the function that fetches the certificate of each component and server."""
-        request = self._bus.subjects.request
         return {
-            **{str(role): partial(self._ask, request(role, "certificate")) for role in (*SERVICES, *OPTIONAL)},
+            **{str(role): partial(self._ask, role) for role in (*SERVICES, *OPTIONAL)},
             Role.NATS: partial(self._shake_hands, self._config.nats.urls[0]),
             Role.ETCD: partial(self._shake_hands, f"//{self._config.etcd.endpoints[0]}"),
         }
 
     async def _ask_agents(self, principals: Mapping[NodeName, str]) -> None:
-        answers = await Fanout(self._bus, "certificate", Empty(), OwnCertificate).ask(principals, ANSWER_SECONDS)
+        answers = await Fanout(self._bus, PROCESS_CERTIFICATE, Empty()).ask(principals, ANSWER_SECONDS)
         pace = Pace()
         for node, answer in answers.items():
             if isinstance(answer, Failure):
@@ -122,8 +122,8 @@ class Certificates:
             self._absent.add(name)
             log.info("the optional component %s is not running; its certificate is checked once it runs", name)
 
-    async def _ask(self, subject: str) -> str:
-        return (await self._bus.request(subject, Empty(), OwnCertificate, timeout=ANSWER_SECONDS)).pem
+    async def _ask(self, role: Role) -> str:
+        return (await self._bus.call(PROCESS_CERTIFICATE.of(role), Empty(), timeout=ANSWER_SECONDS)).pem
 
     async def _shake_hands(self, url: str) -> str:
         """Return the certificate that a server presents in a TLS handshake."""

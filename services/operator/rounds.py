@@ -14,7 +14,7 @@ from functools import partial
 import msgspec
 
 from cilia.bus import Bus
-from cilia.contracts.ipam import PoolUsages
+from cilia.contracts.ipam import IPAM_USAGE
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.errors import Refused, Unavailable
@@ -23,14 +23,7 @@ from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
 from services.operator.compaction import CompactionMonitor
 from services.operator.config import Config
-from services.operator.findings import (
-    Found,
-    Kind,
-    changes,
-    of_certificates,
-    of_compaction,
-    of_pools,
-)
+from services.operator.findings import Found, Kind, changes, of_certificates, of_compaction, of_pools
 from services.operator.row_checks import RowChecks
 
 log = logging.getLogger(__name__)
@@ -92,8 +85,7 @@ class Rounds:
                 log.warning("%s: %s", name, finding.text if finding else "resolved")
 
     async def _check_pools(self) -> Found:
-        subject = self.bus.subjects.request("ipam", "usage")
-        usages = await self.bus.request(subject, Empty(), PoolUsages, timeout=3.0)
+        usages = await self.bus.call(IPAM_USAGE, Empty(), timeout=3.0)
         return of_pools(usages.pools, self.config.pool_share)
 
     async def _check_certificates(self) -> Found:

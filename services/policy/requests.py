@@ -6,10 +6,14 @@ from dataclasses import dataclass, replace
 
 from msgspec import structs
 
-from cilia.contracts.explanations import Explained, ExplainFlow
-from cilia.contracts.history import Blamed, HistoryQuery, RevertPolicies, RollbackPolicies
+from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow
+from cilia.contracts.history import POLICY_BLAME, POLICY_HISTORY, POLICY_REVERT, POLICY_ROLLBACK, Blamed
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import (
+    POLICY_APPLY,
+    POLICY_DELETE,
+    POLICY_NAMES,
+    POLICY_SYNC,
     ApplyPolicies,
     DeletePolicies,
     NamePolicies,
@@ -17,7 +21,7 @@ from cilia.contracts.policies import (
     PoliciesNamed,
     SyncPolicies,
 )
-from cilia.contracts.realisation import WaitRealised
+from cilia.contracts.realisation import POLICY_WAIT
 from cilia.contracts.tables import PolicyObject, policy_cookie
 from cilia.errors import Refused
 from cilia.owner.history import History, check_text
@@ -64,16 +68,16 @@ class Requests:
     def calls(self) -> Calls:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "apply": (ApplyPolicies, self.apply),
-            "sync": (SyncPolicies, self.sync),
-            "delete": (DeletePolicies, self.delete),
-            "history": (HistoryQuery, self.history.list),
-            "rollback": (RollbackPolicies, self.store.rollback),
-            "revert": (RevertPolicies, self.store.revert),
-            "blame": (ExplainFlow, self.blame),
-            "explain": (ExplainFlow, self.explain),
-            "wait": (WaitRealised, self.waiter.wait),
-            "names": (NamePolicies, self.names),
+            **POLICY_APPLY.handled_by(self.apply),
+            **POLICY_SYNC.handled_by(self.sync),
+            **POLICY_DELETE.handled_by(self.delete),
+            **POLICY_HISTORY.handled_by(self.history.list),
+            **POLICY_ROLLBACK.handled_by(self.store.rollback),
+            **POLICY_REVERT.handled_by(self.store.revert),
+            **POLICY_BLAME.handled_by(self.blame),
+            **POLICY_EXPLAIN.handled_by(self.explain),
+            **POLICY_WAIT.handled_by(self.waiter.wait),
+            **POLICY_NAMES.handled_by(self.names),
         }
 
     async def apply(self, request: ApplyPolicies) -> PoliciesChanged:

@@ -13,9 +13,10 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
-from cilia.contracts.policy_edits import ListEdits
-from cilia.contracts.realisation import WaitKnown
-from cilia.contracts.service_parts import ListServiceParts
+from cilia.contracts.policy_edits import POLICY_EDITS
+from cilia.contracts.realisation import POLICY_KNOWN
+from cilia.contracts.secrets import POLICY_SECRET_FETCH
+from cilia.contracts.service_parts import POLICY_SERVICES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.diagnostics.metrics import Metrics
@@ -93,9 +94,9 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
                 **secrets.calls,
                 **inspector.calls,
                 **files.calls,
-                "services": (ListServiceParts, services.list_parts),
-                "known": (WaitKnown, ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).known),
-                "edits": (ListEdits, informer.edits),
+                **POLICY_SERVICES.handled_by(services.list_parts),
+                **POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).known),
+                **POLICY_EDITS.handled_by(informer.edits),
             },
             loops={
                 "informer": informer.run,
@@ -107,7 +108,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
             },
             ready=informer.ready,
             metrics=metrics,
-            withheld=("secret-fetch", "known"),
+            withheld=(POLICY_SECRET_FETCH, POLICY_KNOWN),
             warnings=lambda: secrets.warnings,
         )
         await record_layout(etcd, keys, config, time.time())

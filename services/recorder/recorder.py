@@ -17,7 +17,16 @@ import msgspec
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.concurrency.pace import Pace, in_steps
-from cilia.contracts.flows import DistinctFlow, FlowPage, ListFlows, RecordedFlow, RecordFlows, ShadowVerdicts
+from cilia.contracts.flows import (
+    RECORDER_FLOWS,
+    RECORDER_RECORD,
+    DistinctFlow,
+    FlowPage,
+    ListFlows,
+    RecordedFlow,
+    RecordFlows,
+    ShadowVerdicts,
+)
 from cilia.contracts.ids import Identity
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.tables import IDENTITIES, IdentityRow
@@ -101,7 +110,7 @@ class Recorder:
         self._last_batch.clear()
         self._table = await self._store.load(self._config.distinct_flows)
         log.info("started recording with %d distinct flows loaded", self.flows)
-        calls: Calls = {"record": (RecordFlows, self.record), "flows": (ListFlows, self.list)}
+        calls: Calls = {**RECORDER_RECORD.handled_by(self.record), **RECORDER_FLOWS.handled_by(self.list)}
         never = asyncio.Event()
         await supervise(
             {

@@ -73,6 +73,8 @@ class Line:
     def on_reconnect(self, _listener: object) -> None:
         """Never break."""
 
+    call, call_node = Bus.call, Bus.call_node
+
     async def request(self, subject: str, message: Any, _reply: object, timeout: float = 10.0) -> Any:
         fate = self.chance.random()
         await asyncio.sleep(self.chance.random() * 0.2)

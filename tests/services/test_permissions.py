@@ -24,6 +24,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus, connect_bus
 from cilia.commands import docker
 from cilia.commands.admin.pki_servers import compare_holders
+from cilia.contracts.agent import AGENT_ENDPOINT_DELETE, AGENT_STATUS
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.flows import FlowPage, ListFlows, RecordFlows
 from cilia.contracts.history import RevertPolicies, RollbackPolicies
@@ -44,8 +45,8 @@ from cilia.contracts.permissions import Permissions
 from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
 from cilia.contracts.principals import Principal, Role
 from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
+from cilia.contracts.reports import PROCESS_REPORT
 from cilia.contracts.subjects import EVERY_SHARD
-from cilia.contracts.summaries import SummarizedCall
 from cilia.contracts.tables import (
     ADDRESSES,
     ENDPOINTS,
@@ -447,9 +448,9 @@ async def test_an_observer_reads_summaries_and_a_fanout_keeps_to_its_permissions
         secure.connected("observer.eve") as eve,
     ):
         await agent.flush()
-        census = await take_census(eve, names, call=SummarizedCall.STATUS, reply=Empty, timeout=10)
+        census = await take_census(eve, names, call=AGENT_STATUS.decoded_as(Empty), timeout=10)
         assert (census.outcomes[N1], type(census.outcomes[N2]), secure.violations()) == (Empty(), NoResponders, [])
-        refused = await Fanout(eve, "report", Empty(), Empty).ask(names, 10)
+        refused = await Fanout(eve, PROCESS_REPORT, Empty()).ask(names, 10)
         assert {*map(type, refused.values())} == {Refused}
 
 
@@ -471,7 +472,7 @@ async def test_a_docker_driver_manages_only_the_endpoints_of_its_node(secure: Se
         for bus in (driver, shared):
             for call in used:
                 assert await bus.request(subjects.node(N1, call), Empty(), Empty) == Empty()
-            assert await Fanout(bus, "endpoint-delete", Empty(), Empty).ask([N1], 30) == {N1: Empty()}
+            assert await Fanout(bus, AGENT_ENDPOINT_DELETE, Empty()).ask([N1], 30) == {N1: Empty()}
         assert not secure.violations()
         denied = (
             *(subjects.node(N1, call) for call in ("endpoint-audit", "settings-set", "flows")),

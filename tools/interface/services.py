@@ -10,6 +10,7 @@ import re
 import tomllib
 from collections.abc import Iterator
 from importlib import import_module
+from operator import attrgetter
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
@@ -58,19 +59,31 @@ def _settings(owner: str, config_type: type) -> Facts:
 
 
 def _calls(path: Path, text: str) -> Facts:
-    """Yield the calls in tables of the form ``{"name": (RequestType, handler)}``."""
+    """Yield the calls that a module serves."""
+    owner = path.parts[1] if path.parts[0] == "services" else "all"
+    for call, request in find_handlers(path, text):
+        yield from ((f"calls {owner}", subject) for subject in _call_subjects(call, request, path))
+        yield from ((f"request {owner}.{call}", field) for field in request.__struct_fields__)
+        yield from describe_message(f"{Direction.INPUT} request {owner}.{call}", request)
+
+
+def find_handlers(path: Path, text: str) -> Iterator[tuple[str, Any]]:
+    """Yield the name and the request type of each call for which a module has a handler.
+
+    Releases without ``handled_by`` have tables of the form ``{"name": (RequestType, handler)}``.
+    """
+    for constant in re.findall(r"([\w.]+)\.handled_by\(", text):
+        declared = attrgetter(constant)(_module(path))
+        yield declared.name, declared.request
     if '": (' not in text or path.parts[1] == "commands":
         return
-    owner = f"calls {path.parts[1] if path.parts[0] == 'services' else 'all'}"
     tables = (node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Dict))
     for key, value in (pair for table in tables for pair in zip(table.keys, table.values, strict=True)):
         match key, value:
             case ast.Constant(str(call)), ast.Tuple([ast.Name(name), _]):
                 request = getattr(_module(path), name, None)
                 if isinstance(request, type) and hasattr(request, "__struct_fields__"):
-                    yield from ((owner, subject) for subject in _call_subjects(call, request, path))
-                    yield from ((f"request {owner[6:]}.{call}", field) for field in request.__struct_fields__)
-                    yield from describe_message(f"{Direction.INPUT} request {owner[6:]}.{call}", request)
+                    yield call, request
 
 
 def _call_subjects(call: str, request: type, path: Path) -> Iterator[str]:

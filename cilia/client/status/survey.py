@@ -7,15 +7,15 @@ from typing import Final, TypeVar
 
 from cilia.client.encryption import find_status
 from cilia.client.session import Session
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AGENT_STATUS, AgentStatus
 from cilia.contracts.encryption import EncryptionStatus
 from cilia.contracts.ids import NodeName
-from cilia.contracts.inspection import PolicySummary
-from cilia.contracts.mesh_service import MeshReport
+from cilia.contracts.inspection import POLICY_SUMMARY, PolicySummary
+from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
-from cilia.contracts.replicas import ReplicaStatus
-from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall
+from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
+from cilia.contracts.summaries import SMALL_CLUSTER_NODES
 from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness
 from cilia.errors import Failure, Refused, Unavailable
 from cilia.rpc.fanout import Census, take_census
@@ -53,22 +53,18 @@ async def take_survey(session: Session, local_nodes: Sequence[NodeName] = (), *,
             return group.create_task(_answer(asking))
 
         replicas = {str(service): ask(_ask_replicas(session, service)) for service in (*SERVICES, *OPTIONAL)}
-        policies = ask(session.request("policy", "summary", Empty(), PolicySummary, timeout=ANSWER_SECONDS))
+        policies = ask(session.call(POLICY_SUMMARY, Empty(), timeout=ANSWER_SECONDS))
         stale, findings = ask(session.read(STALE_NODES, ANSWER_SECONDS)), ask(session.read(FINDINGS, ANSWER_SECONDS))
-        mesh = ask(session.request("mesh", "survey", Empty(), MeshReport, timeout=ANSWER_SECONDS))
+        mesh = ask(session.call(MESH_SURVEY, Empty(), timeout=ANSWER_SECONDS))
         encryption = ask(find_status(session))
         nodes = await _answer(session.read(NODES, ANSWER_SECONDS))
         names = set(local_nodes if nodes is None else nodes)
         if nodes is None and (summary := await policies):
             names.update(summary.nodes)
         if fresh or len(names) <= SMALL_CLUSTER_NODES:
-            census = Census[AgentStatus](
-                await session.ask_nodes(sorted(names), "status", Empty(), AgentStatus, ANSWER_SECONDS)
-            )
+            census = Census[AgentStatus](await session.ask_nodes(sorted(names), AGENT_STATUS, Empty(), ANSWER_SECONDS))
         else:
-            census = await take_census(
-                session.bus, names, call=SummarizedCall.STATUS, reply=AgentStatus, timeout=ANSWER_SECONDS
-            )
+            census = await take_census(session.bus, names, call=AGENT_STATUS, timeout=ANSWER_SECONDS)
     return Survey(
         replicas={service: asked.result() or () for service, asked in replicas.items()},
         policies=policies.result(),
@@ -86,9 +82,7 @@ async def _ask_replicas(session: Session, service: str) -> list[ReplicaStatus]:
     def are_all(found: Sequence[ReplicaStatus]) -> bool:
         return any(each.leading for each in found) and all(each.expected_replicas <= len(found) for each in found)
 
-    return await session.ask_replicas(
-        service, "status", Empty(), ReplicaStatus, are_all=are_all, timeout=ANSWER_SECONDS
-    )
+    return await session.ask_replicas(REPLICA_STATUS.of(service), Empty(), are_all=are_all, timeout=ANSWER_SECONDS)
 
 
 async def _answer(asking: Awaitable[R]) -> R | None:

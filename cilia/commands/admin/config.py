@@ -11,9 +11,10 @@ from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_pair
 from cilia.commands.output import note
 from cilia.commands.session import with_session
-from cilia.contracts.messages import Empty, Message
-from cilia.contracts.permissions import TABLES
-from cilia.contracts.settings import ChangeSettings, Setting, Settings
+from cilia.contracts.calls import Call, Q
+from cilia.contracts.messages import Empty
+from cilia.contracts.principals import ELECTED, Role
+from cilia.contracts.settings import PROCESS_SETTINGS_GET, PROCESS_SETTINGS_SET, ChangeSettings, Setting, Settings
 from cilia.errors import Failure
 
 ANSWER_SECONDS = 15.0
@@ -56,7 +57,9 @@ def add_parser(nouns: Nouns) -> None:
         if parser is not diff:
             target.add_argument("--node", metavar="NAME", help="only the agent on this node (default: all agents)")
         summary = "select the replicas of this component instead of the agents: %(choices)s"
-        target.add_argument("--service", choices=sorted((*TABLES, "hubble")), metavar="NAME", help=summary)
+        target.add_argument(
+            "--service", choices=sorted(map(str, (*ELECTED, Role.HUBBLE))), metavar="NAME", help=summary
+        )
     add_output(view, list[Settings])
     add_output(diff, list[Row])
 
@@ -97,7 +100,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     """Print the settings. With several processes, omit per-process settings such as the node
     name.
     """
-    answers, code = await _ask(arguments, session, "settings-get", Empty())
+    answers, code = await _ask(arguments, session, PROCESS_SETTINGS_GET, Empty())
     if arguments.output.is_data:
         arguments.output.data(answers)
         return code
@@ -122,7 +125,7 @@ def _effect(setting: Setting) -> str:
 
 async def show_differences(arguments: argparse.Namespace, session: Session) -> int:
     """Print the settings in which processes differ."""
-    answers, code = await _ask(arguments, session, "settings-get", Empty())
+    answers, code = await _ask(arguments, session, PROCESS_SETTINGS_GET, Empty())
     found = differing(answers)
     if arguments.output.is_data:
         arguments.output.data([row for rows in found for row in rows])
@@ -139,7 +142,7 @@ async def show_differences(arguments: argparse.Namespace, session: Session) -> i
 async def change_settings(arguments: argparse.Namespace, session: Session) -> int:
     """Change settings at run time, and print where they changed and how to make them permanent."""
     changes = dict(arguments.changes)
-    answers, code = await _ask(arguments, session, "settings-set", ChangeSettings(changes))
+    answers, code = await _ask(arguments, session, PROCESS_SETTINGS_SET, ChangeSettings(changes))
     if answers:
         where = name_some(sorted(answer.process for answer in answers))
         variables = ", ".join("CILIA_" + name.replace(".", "_").upper() for name in changes)
@@ -151,19 +154,19 @@ async def change_settings(arguments: argparse.Namespace, session: Session) -> in
 
 
 async def _ask(
-    arguments: argparse.Namespace, session: Session, call: str, message: Message
+    arguments: argparse.Namespace, session: Session, call: Call[Q, Settings], message: Q
 ) -> tuple[list[Settings], int]:
     """Send a request to the selected processes, and return their responses and the exit code.
 
     When all agents are selected, each agent's failure is printed and the exit code is 1.
     """
     if arguments.service:
-        return await session.ask_replicas(arguments.service, call, message, Settings), 0
+        return await session.ask_replicas(call.of(arguments.service), message), 0
     node = getattr(arguments, "node", None)
     if node:
-        return [await session.ask_named_node(node, call, message, Settings)], 0
+        return [await session.ask_named_node(node, call, message)], 0
     names = [node.name for node in await session.nodes()]
-    answers = await session.ask_nodes(names, call, message, Settings, ANSWER_SECONDS)
+    answers = await session.ask_nodes(names, call, message, ANSWER_SECONDS)
     for name, answer in answers.items():
         if isinstance(answer, Failure):
             note(f"{name}: {answer}")

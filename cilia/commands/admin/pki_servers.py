@@ -18,6 +18,7 @@ from cilia.commands.output import note, note_if_slow
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
+from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.errors import Refused, Unavailable
 from cilia.localcluster.discovery import credentials_directory, find_cluster
 from cilia.net.netns import enter, inside
@@ -94,15 +95,14 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
     async with connect_bus(config, cluster=directory.cluster, name=f"{caller}.pki") as bus:
         asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
         nodes = [NodeName(each.name) for each in asked if each.role is Role.AGENT]
-        of_agents = await Fanout(bus, "certificate", Empty(), OwnCertificate).ask(nodes, HANDSHAKE_SECONDS)
+        of_agents = await Fanout(bus, PROCESS_CERTIFICATE, Empty()).ask(nodes, HANDSHAKE_SECONDS)
 
         async def has_newest(principal: Principal) -> bool | None:
             if principal.role is Role.AGENT:
                 answer = of_agents[NodeName(principal.name)]
             else:
-                subject = bus.subjects.request(principal.role, "certificate")
                 try:
-                    answer = await bus.request(subject, Empty(), OwnCertificate, timeout=HANDSHAKE_SECONDS)
+                    answer = await bus.call(PROCESS_CERTIFICATE.of(principal.role), Empty(), timeout=HANDSHAKE_SECONDS)
                 except (Refused, Unavailable) as error:
                     answer = error
             if not isinstance(answer, OwnCertificate):

@@ -6,8 +6,7 @@ from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, command, noun
 from cilia.commands.output import note
 from cilia.commands.session import with_session
-from cilia.contracts.messages import Empty
-from cilia.contracts.recovery import SkipSources
+from cilia.contracts.recovery import IPAM_SKIP, SkipSources
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -24,5 +23,5 @@ def add_parser(nouns: Nouns) -> None:
 
 async def skip(arguments: argparse.Namespace, session: Session) -> None:
     """Declare that sources are gone."""
-    await session.request("ipam", "skip", SkipSources(tuple(arguments.sources)), Empty)
+    await session.call(IPAM_SKIP, SkipSources(tuple(arguments.sources)))
     note(f"no longer waiting for {', '.join(arguments.sources)}")

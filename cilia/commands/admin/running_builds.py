@@ -17,7 +17,7 @@ from cilia.commands.session import open_session
 from cilia.contracts.builds import Build, BuildGroup, group_by_build
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
-from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.replicas import REPLICA_STATUS, ReplicaStatus
 from cilia.contracts.tables import NODES
 from cilia.errors import Failure, NoResponders, Refused, Unavailable
 from cilia.localcluster.discovery import cluster_names
@@ -74,7 +74,7 @@ async def request_builds(session: Session) -> RunningBuilds:
 
     async def request(name: str) -> tuple[str, list[ReplicaStatus]]:
         try:
-            return name, await session.ask_replicas(name, "status", Empty(), ReplicaStatus, timeout=RESPONSE_SECONDS)
+            return name, await session.ask_replicas(REPLICA_STATUS.of(name), Empty(), timeout=RESPONSE_SECONDS)
         except (Unavailable, Refused) as error:
             if name in SERVICES or not isinstance(error, NoResponders):
                 problems.append(f"the version of {name} is unknown: {error}")

@@ -17,11 +17,11 @@ from cilia.commands.connectivity.ways import Exposure, Party, Role, Way, find_se
 from cilia.commands.output import note
 from cilia.commands.policy.changes import await_realised
 from cilia.concurrency.notify import Broadcast
-from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
+from cilia.contracts import probes
+from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty
-from cilia.contracts.policies import ApplyPolicies, DeletePolicies
+from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies, DeletePolicies
 from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe
 from cilia.contracts.tables import POLICIES, Node
 from cilia.errors import Failure, Refused, Unavailable
@@ -101,7 +101,7 @@ class Check:
         if not step.policy:
             return
         request = ApplyPolicies(step.policy, "the connectivity test", self.namespace, author=self._session.person)
-        changed = await _finish(self._session.change("apply", request))
+        changed = await _finish(self._session.change(POLICY_APPLY, request))
         realised = await await_realised(self._session, changed.revision, REALISATION_SECONDS)
         if not realised.complete:
             raise NotInForce(step.name, realised.stragglers)
@@ -124,7 +124,7 @@ class Check:
         )
         try:
             return await self._session.ask_node(
-                way.source.node, "probe-attempt", request, Attempted, timeout=seconds + 10
+                way.source.node, probes.AGENT_PROBE_ATTEMPT, request, timeout=seconds + 10
             )
         except (Refused, Unavailable) as error:
             return Attempted(False, f"its node failed to run the probe ({error})")
@@ -135,7 +135,7 @@ class Check:
         """
         request = ExplainFlow(PeerSelector(source_name(way)), PeerSelector(destination_name(way)), way.service)
         try:
-            return await self._session.request("policy", "explain", request, Explained)
+            return await self._session.call(POLICY_EXPLAIN, request)
         except (Refused, Unavailable):
             return None
 
@@ -246,7 +246,7 @@ async def _open(session: Session, namespace: str, node: Node, role: Role) -> tup
     is_server = role is Role.SERVER
     labels = {"role": role.value} | ({NODE_LABEL: node.name} if is_server else {})
     request = OpenProbe(namespace, f"{role}-{node.name}", labels, node_listens=is_server)
-    probe = await session.ask_node(node.name, "probe-open", request, Probe)
+    probe = await session.ask_node(node.name, probes.AGENT_PROBE_OPEN, request)
     addresses = tuple(filter(None, (probe.ipv4, probe.ipv6)))
     return Party(role, addresses, node.name, f"{request.namespace}/{request.name}"), probe
 
@@ -259,7 +259,7 @@ async def clean_up(session: Session, namespace: str, nodes: Sequence[NodeName]) 
     """Remove the test pods, policies and Services of a namespace, and print any failures."""
     for node in nodes:
         with _noting(f"failed to remove the test pods on {node}, which expire in two minutes"):
-            await session.ask_node(node, "probe-close", CloseProbes(namespace), Empty)
+            await session.ask_node(node, probes.AGENT_PROBE_CLOSE, CloseProbes(namespace))
     with _noting(f"failed to delete the policies in namespace {namespace}"):
         await delete_policies(session, {namespace})
     with _noting(f"failed to delete the Services in namespace {namespace}"):
@@ -272,7 +272,7 @@ async def delete_policies(session: Session, namespaces: set[str]) -> None:
     """Remove all policies of some namespaces."""
     keys = tuple(key for key in await session.read(POLICIES) if key.split("/")[1] in namespaces)
     if keys:
-        await session.change("delete", DeletePolicies(keys, author=session.person))
+        await session.change(POLICY_DELETE, DeletePolicies(keys, author=session.person))
 
 
 async def remove_remains(session: Session) -> None:

@@ -20,7 +20,7 @@ from cilia.commands.connectivity.judgement import is_flow_of
 from cilia.commands.connectivity.ways import Way
 from cilia.commands.encrypt.leader import fetch_status
 from cilia.commands.output import note
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AGENT_STATUS, AgentStatus
 from cilia.contracts.encryption import Phase
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
@@ -100,7 +100,7 @@ async def _must_encrypt(session: Session, nodes: Sequence[Node]) -> bool:
 
 
 async def _ask_agents(session: Session, nodes: Sequence[NodeName]) -> Statuses:
-    return await session.ask_nodes(nodes, "status", Empty(), AgentStatus, READ_SECONDS)
+    return await session.ask_nodes(nodes, AGENT_STATUS, Empty(), READ_SECONDS)
 
 
 def _crosses_nodes(way: Way) -> bool:

@@ -4,11 +4,11 @@ import json
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from cilia.client.session import CHANGE_SECONDS, Session
+from cilia.client.session import Session
 from cilia.commands.connectivity.ways import WEB, Exposure, Party, Role
 from cilia.commands.policy.changes import await_realised
 from cilia.commands.policy.files import join_documents
-from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, ServicesChanged
+from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, LOADBALANCER_DELETE, ApplyServices, DeleteServices
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import SERVICES
 from cilia.errors import Unavailable
@@ -29,7 +29,7 @@ async def create_services(session: Session, namespace: str, pods: Sequence[Party
     servers = {f"server-{number}": pod for number, pod in enumerate(pods) if pod.role is Role.SERVER}
     text = join_documents(_manifest(name, server) for name, server in servers.items())
     request = ApplyServices(text, "the connectivity test", namespace, author=session.person)
-    changed = await session.request("loadbalancer", "apply", request, ServicesChanged, timeout=CHANGE_SECONDS)
+    changed = await session.change(LOADBALANCER_APPLY, request)
     await await_realised(session, changed.revision, WAIT_SECONDS, owner="loadbalancer")
     rows = await session.read(SERVICES)
     if any(f"{namespace}/{name}" not in rows for name in servers):
@@ -57,7 +57,7 @@ async def delete_services(session: Session, names: Collection[str]) -> None:
     """
     if names:
         request = DeleteServices(tuple(f"{ServiceSpec.kind}/{name}" for name in names), session.person)
-        await session.request("loadbalancer", "delete", request, ServicesChanged, timeout=CHANGE_SECONDS)
+        await session.change(LOADBALANCER_DELETE, request)
 
 
 def _manifest(name: str, server: Party) -> str:

@@ -9,7 +9,7 @@ from cilia.commands.arguments import Nouns, add_output, add_seconds, command
 from cilia.commands.encrypt.leader import fetch_status, wait_for
 from cilia.commands.output import say, warn
 from cilia.commands.session import with_session
-from cilia.contracts.encryption import ChangeEncryption, Phase, Plan
+from cilia.contracts.encryption import IPAM_ENCRYPTION_CHANGE, ChangeEncryption, Phase, Plan
 from cilia.errors import Refused
 
 
@@ -91,7 +91,7 @@ async def _current_target(session: Session) -> Phase | None:
 
 
 async def _store(session: Session, change: ChangeEncryption) -> Plan:
-    return await session.request("ipam", "encryption-change", change, Plan)
+    return await session.call(IPAM_ENCRYPTION_CHANGE, change)
 
 
 async def _finish(arguments: argparse.Namespace, session: Session, plan: Plan, outcome: str = "") -> None:

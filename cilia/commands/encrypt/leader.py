@@ -11,7 +11,7 @@ from cilia.client.session import Session
 from cilia.commands.output import disable_slow_notes, note, note_if_slow
 from cilia.contracts.encryption import EncryptionStatus, Phase, Plan, Step
 from cilia.contracts.messages import Empty
-from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.errors import Failure, NoResponders, Unavailable
 
 POLL_SECONDS: Final = 0.1
@@ -74,7 +74,7 @@ async def fetch_status(session: Session) -> EncryptionStatus:
                 break
             await asyncio.sleep(POLL_SECONDS)
     if isinstance(answer, NoResponders):
-        replicas = await session.ask_replicas("ipam", "status", Empty(), ReplicaStatus)
+        replicas = await session.ask_replicas(REPLICA_STATUS.of("ipam"), Empty())
         if not any(each.leading for each in replicas):
             raise Unavailable("ipam", "the component has no leader; see 'cilia status'")
         if isinstance(answer := await poll_status(session), NoResponders):  # the election may just have ended

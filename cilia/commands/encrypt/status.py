@@ -14,7 +14,7 @@ from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.encrypt.leader import fetch_status
 from cilia.commands.output import Output, note, say, warn
 from cilia.commands.session import with_session
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AGENT_STATUS
 from cilia.contracts.encryption import EncryptionStatus, NodeEncryption, Phase
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
@@ -80,7 +80,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 async def _ask_agents(session: Session, names: Sequence[NodeName]) -> tuple[NodeEncryptionView, ...]:
     views = list[NodeEncryptionView]()
-    for node, answer in (await session.ask_nodes(names, "status", Empty(), AgentStatus, ANSWER_SECONDS)).items():
+    for node, answer in (await session.ask_nodes(names, AGENT_STATUS, Empty(), ANSWER_SECONDS)).items():
         if isinstance(answer, Failure):
             views.append(NodeEncryptionView(node=node, error=str(answer)))
         else:

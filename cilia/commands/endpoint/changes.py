@@ -20,8 +20,8 @@ from cilia.commands.arguments import (
 from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
 from cilia.commands.output import note
 from cilia.commands.session import with_session
+from cilia.contracts import agent
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, LocalEndpoint
-from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Endpoint
 from cilia.docker.containers import CLUSTER, NODE, join_containers
 from cilia.docker.engine import find_container
@@ -153,7 +153,7 @@ async def create_endpoint(arguments: argparse.Namespace, session: Session) -> No
     request = CreateEndpoint(
         namespace, name, netns, *labels, addresses=tuple(arguments.addresses), owner=arguments.owner
     )
-    created = await session.ask_named_node(arguments.node, "endpoint-create", request, LocalEndpoint)
+    created = await session.ask_named_node(arguments.node, agent.AGENT_ENDPOINT_CREATE, request)
     print_endpoint(arguments.output, created)
 
 
@@ -164,14 +164,14 @@ async def relabel_endpoint(arguments: argparse.Namespace, session: Session) -> N
         raise BadInput("endpoint relabel", "specify key=value to set a label, or key- to remove one")
     node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
     request = LabelEndpoint(reference, labels, dict(arguments.namespace_label), arguments.replace)
-    print_endpoint(arguments.output, await session.ask_node(node, "endpoint-label", request, LocalEndpoint))
+    print_endpoint(arguments.output, await session.ask_node(node, agent.AGENT_ENDPOINT_LABEL, request))
 
 
 async def audit_endpoint(arguments: argparse.Namespace, session: Session) -> None:
     """Turn an endpoint's audit mode on or off."""
     node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
     request = AuditEndpoint(reference, arguments.state == "on")
-    print_endpoint(arguments.output, await session.ask_node(node, "endpoint-audit", request, LocalEndpoint))
+    print_endpoint(arguments.output, await session.ask_node(node, agent.AGENT_ENDPOINT_AUDIT, request))
 
 
 async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> None:
@@ -184,7 +184,7 @@ async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> N
     if not found:
         raise BadInput("endpoint delete", f"no endpoint was named, or matched by -l in namespace {arguments.namespace}")
     for each in found:
-        await session.ask_node(each.node, "endpoint-delete", EndpointReference(id=each.id), Empty)
+        await session.ask_node(each.node, agent.AGENT_ENDPOINT_DELETE, EndpointReference(id=each.id))
         note(f"endpoint {each.namespace}/{each.name} deleted")
 
 

@@ -17,9 +17,9 @@ from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector,
 from cilia.commands.clusters import Clusters, add_clusters
 from cilia.commands.output import Output, say, warn
 from cilia.commands.session import if_known, with_session
-from cilia.contracts.agent import EndpointState, LocalEndpoint, LocalEndpoints
+from cilia.contracts.agent import AGENT_ENDPOINT_GET, AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint, LocalEndpoints
 from cilia.contracts.ids import Identity
-from cilia.contracts.inspection import FindIsolation, Isolations
+from cilia.contracts.inspection import POLICY_ISOLATION, FindIsolation, Isolations
 from cilia.contracts.labels import split_workload
 from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.messages import Empty
@@ -108,7 +108,7 @@ async def select_endpoints(
         await session.require_nodes([arguments.node])
     ours = [row for row in rows if not cluster_of(row.node)]
     answers, isolations = await asyncio.gather(
-        session.ask_nodes({row.node for row in ours}, "endpoint-list", Empty(), LocalEndpoints, GLANCE_SECONDS),
+        session.ask_nodes({row.node for row in ours}, AGENT_ENDPOINT_LIST, Empty(), GLANCE_SECONDS),
         if_known("enforcement", _find_isolations(session, [*{row.identity for row in ours}])),
     )
     if silent := sorted(node for node, answer in answers.items() if isinstance(answer, Failure)):
@@ -129,7 +129,7 @@ async def _find_isolations(session: Session, identities: Sequence[Identity]) -> 
     found = Isolations({}, {})
     for first in range(0, len(identities), AT_ONCE):
         request = FindIsolation(tuple(identities[first : first + AT_ONCE]))
-        some = await session.request("policy", "isolation", request, Isolations)
+        some = await session.call(POLICY_ISOLATION, request)
         found.ingress.update(some.ingress)
         found.egress.update(some.egress)
     return found
@@ -161,7 +161,7 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
         await show(arguments, session)
         return
     node, reference = await session.find_endpoint(qualify(arguments, arguments.names[0]))
-    print_endpoint(arguments.output, await session.ask_node(node, "endpoint-get", reference, LocalEndpoint))
+    print_endpoint(arguments.output, await session.ask_node(node, AGENT_ENDPOINT_GET, reference))
 
 
 def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:

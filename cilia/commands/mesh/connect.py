@@ -22,8 +22,7 @@ from cilia.commands.mesh.words import describe_claims, describe_difference
 from cilia.commands.output import note, note_if_slow, say, warn
 from cilia.commands.session import with_session
 from cilia.contracts.mesh import Reach, Remote
-from cilia.contracts.mesh_service import Connect, MeshReport
-from cilia.contracts.messages import Empty
+from cilia.contracts.mesh_service import MESH_CONNECT, Connect, MeshReport
 from cilia.errors import BadInput, Failure, Unavailable
 
 POLL_SECONDS: Final = 0.2
@@ -122,7 +121,7 @@ async def _establish(
     if not arguments.keeps_claims:
         await _warn_about_encryption(ways)
     for way, request in zip(ways, requests, strict=True):
-        await call_mesh(way.session, "connect", replace(request, dry_run=True), Empty)
+        await call_mesh(way.session, MESH_CONNECT, replace(request, dry_run=True))
     if arguments.dry_run != "none":
         note("dry run: nothing was stored")
         return
@@ -132,7 +131,7 @@ async def _establish(
             requests[index] = replace(requests[index], credentials=credentials)
         for way, request in zip(ways, requests, strict=True):
             try:
-                await call_mesh(way.session, "connect", request, Empty)
+                await call_mesh(way.session, MESH_CONNECT, request)
             except Failure:
                 if way is not ways[0]:
                     warn(

@@ -13,8 +13,7 @@ from cilia.commands.contexts import arguments_for, open_other
 from cilia.commands.mesh.credentials import add_directory, revoke
 from cilia.commands.output import note, warn
 from cilia.commands.session import with_session
-from cilia.contracts.mesh_service import Disconnect
-from cilia.contracts.messages import Empty
+from cilia.contracts.mesh_service import MESH_DISCONNECT, Disconnect
 from cilia.contracts.names import suggest
 from cilia.errors import Failure
 
@@ -58,7 +57,7 @@ async def _leave(arguments: argparse.Namespace, session: Session, name: str, gra
     """Remove one direction of a connection. Return True if it existed."""
     remotes = remotes_of(await survey(session))
     if name in remotes:
-        await call_mesh(session, "disconnect", Disconnect(name, grace_seconds), Empty)
+        await call_mesh(session, MESH_DISCONNECT, Disconnect(name, grace_seconds))
         done = (
             f"will disconnect from {name} in {format_age(grace_seconds)}"
             if grace_seconds

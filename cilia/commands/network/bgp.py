@@ -11,6 +11,7 @@ from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, command, noun
 from cilia.commands.output import note
 from cilia.commands.session import with_session
+from cilia.contracts import bgp
 from cilia.contracts.bgp import ESTABLISHED, BgpPeer, BgpPeers, BgpRoute, BgpRoutes, ListBgpRoutes
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
@@ -74,7 +75,7 @@ async def _read_peers(arguments: argparse.Namespace, session: Session) -> tuple[
     await session.require_nodes(arguments.node)
     nodes = arguments.node or [node.name for node in await session.nodes()]
     peers, code = list[BgpPeer](), 0
-    for node, answer in (await session.ask_nodes(nodes, "bgp-peers", Empty(), BgpPeers, 10.0)).items():
+    for node, answer in (await session.ask_nodes(nodes, bgp.AGENT_BGP_PEERS, Empty(), 10.0)).items():
         if isinstance(answer, BgpPeers):
             peers += (each for each in answer.peers if arguments.peer in ("", each.name, each.address))
         else:
@@ -89,7 +90,7 @@ async def _read_routes(session: Session, peer: BgpPeer) -> list[BgpRoute]:
     routes, page = list[BgpRoute](), BgpRoutes(has_more=True)
     while page.has_more:
         request = ListBgpRoutes(peer.instance, peer.name, routes[-1].prefix if routes else "")
-        page = await session.ask_node(NodeName(peer.node), "bgp-routes", request, BgpRoutes)
+        page = await session.ask_node(NodeName(peer.node), bgp.AGENT_BGP_ROUTES, request)
         routes += page.routes
     return sorted(routes, key=lambda each: get_mixed_type_key(ip_network(each.prefix)))
 

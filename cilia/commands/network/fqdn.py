@@ -14,7 +14,7 @@ from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, command, noun, parse_count, qualify
 from cilia.commands.output import note, warn
 from cilia.commands.session import with_session
-from cilia.contracts.fqdn import FqdnPage, FqdnRecord, ListFqdns
+from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadInput, Refused, Unavailable
 
@@ -85,7 +85,7 @@ async def read_records(
             page = FqdnPage(next=request.start)
             try:
                 while page.next and len(records) <= limit:
-                    page = await session.ask_node(node, "fqdn-list", replace(request, start=page.next), FqdnPage)
+                    page = await session.ask_node(node, AGENT_FQDN_LIST, replace(request, start=page.next))
                     records.extend(page.records)
                 for each in page.evictions:
                     warn(

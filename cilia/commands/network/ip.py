@@ -12,10 +12,10 @@ from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or
 from cilia.commands.clusters import add_clusters
 from cilia.commands.session import with_session
 from cilia.contracts.identities import Reserved
-from cilia.contracts.identity_service import LocatePods, PodsLocated
+from cilia.contracts.identity_service import IDENTITY_LOCATE, LocatePods
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster, cluster_of, endpoint_name
 from cilia.contracts.messages import Empty
-from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.replicas import REPLICA_STATUS
 from cilia.contracts.tables import POOLS, PREFIXES, Endpoint, Node
 from cilia.errors import BadInput, Unavailable
 
@@ -50,7 +50,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     if remotes:
         nodes += sorted((await session.read(REMOTE_NODES)).values(), key=lambda node: node.name)
     if addresses:
-        pods = await session.request("identity", "locate", LocatePods(tuple(map(str, addresses))), PodsLocated)
+        pods = await session.call(IDENTITY_LOCATE, LocatePods(tuple(map(str, addresses))))
         owned = {view.address: view for view in _in_use(nodes, pods.endpoints)}
         views = [owned.get(str(each)) or await _unowned(session, each, nodes, remotes) for each in addresses]
     else:
@@ -67,7 +67,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 async def _read_remotes(session: Session) -> list[Cluster]:
     """Return the remote clusters. Return early if no mesh component is running."""
     try:
-        await session.request("mesh", "status", Empty(), ReplicaStatus, timeout=GLANCE_SECONDS)
+        await session.call(REPLICA_STATUS.of("mesh"), Empty(), timeout=GLANCE_SECONDS)
     except Unavailable:
         return []
     return [cluster for cluster in (await session.read(CLUSTERS)).values() if not cluster.is_local]

@@ -12,7 +12,7 @@ from cilia.commands.arguments import Nouns, add_output, command, noun
 from cilia.commands.output import note
 from cilia.commands.session import with_session
 from cilia.consistency import check_blocks, check_endpoints
-from cilia.contracts.ipam import PoolUsage, PoolUsages
+from cilia.contracts.ipam import IPAM_USAGE, PoolUsage
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import POOLS, Endpoint
 
@@ -49,7 +49,7 @@ def add_parser(nouns: Nouns) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the pools and their usage."""
-    usages = (await session.request("ipam", "usage", Empty(), PoolUsages)).pools
+    usages = (await session.call(IPAM_USAGE, Empty())).pools
     pods = count_addresses(usages, await session.endpoints())
     if arguments.output.is_data:
         arguments.output.data([PoolView(usage, pods[usage.name]) for usage in usages])

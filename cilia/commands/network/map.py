@@ -12,7 +12,7 @@ from cilia.commands.network.identity import read_identities
 from cilia.commands.network.map_entries import Fields, Legend
 from cilia.commands.output import note
 from cilia.commands.session import if_known, with_session
-from cilia.contracts.agent import MapContents, MapList, MapQuery, MapSummary
+from cilia.contracts.agent import AGENT_MAP_GET, AGENT_MAP_LIST, MapContents, MapQuery, MapSummary
 from cilia.contracts.messages import Empty
 from cilia.contracts.services import SERVICES
 from cilia.contracts.tables import POLICIES, policy_cookie, policy_name
@@ -48,7 +48,7 @@ def add_parser(nouns: Nouns) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print a node's maps."""
-    maps = (await session.ask_named_node(arguments.node, "map-list", Empty(), MapList)).maps
+    maps = (await session.ask_named_node(arguments.node, AGENT_MAP_LIST, Empty())).maps
     if arguments.output.is_data:
         arguments.output.data(maps)
         return
@@ -69,7 +69,7 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
         await show(arguments, session)
         return
     query = MapQuery(f"cilia_{arguments.name.removeprefix('cilia_')}", arguments.limit)
-    contents = await session.ask_named_node(arguments.node, "map-get", query, MapContents)
+    contents = await session.ask_named_node(arguments.node, AGENT_MAP_GET, query)
     legend = await _read_legend(session, contents)
     entries = [MapEntry(key, value, legend.decode(query.name, key, value)) for key, value in contents.entries]
     if arguments.output.is_data:

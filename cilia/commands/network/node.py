@@ -12,8 +12,7 @@ from cilia.commands.network.node_check import add_verb as add_check
 from cilia.commands.output import note
 from cilia.commands.session import with_session
 from cilia.contracts.ids import NodeName
-from cilia.contracts.ipam import DrainNode, UnregisterNode
-from cilia.contracts.messages import Revised
+from cilia.contracts.ipam import IPAM_DRAIN, IPAM_UNREGISTER, DrainNode, UnregisterNode
 from cilia.contracts.tables import Node, Staleness
 
 
@@ -90,14 +89,14 @@ def describe(staleness: Staleness | None, now_ns: int) -> str:
 async def remove(arguments: argparse.Namespace, session: Session) -> None:
     """Remove a node."""
     request = UnregisterNode(NodeName(arguments.name), only_stale=not arguments.force)
-    await session.request("ipam", "unregister", request, Revised)
+    await session.call(IPAM_UNREGISTER, request)
     note(f"node {arguments.name} removed")
 
 
 async def drain(arguments: argparse.Namespace, session: Session) -> None:
     """Stop a node from accepting new pods, or let it accept them again."""
     name, draining = NodeName(arguments.name), arguments.draining
-    await session.request("ipam", "drain", DrainNode(name, draining), Revised)
+    await session.call(IPAM_DRAIN, DrainNode(name, draining))
     if not draining:
         note(f"node {name} accepts new pods")
         return

@@ -8,6 +8,7 @@ first and deleted last, so that a failure never leaves a Service without its pol
 import argparse
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -17,8 +18,10 @@ from cilia.client.session import Session
 from cilia.commands.policy.changes import ChangeReport, follow_change, is_dry, note_realisation
 from cilia.commands.policy.clusters import Trial
 from cilia.commands.service.changes import ServicesReport, follow_services, send_change
+from cilia.contracts import loadbalancer
+from cilia.contracts.calls import Call
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, ServicesChanged
-from cilia.contracts.policies import PoliciesChanged, PolicyChange
+from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, PoliciesChanged, PolicyChange
 from cilia.errors import BadInput, Failure, Refused, Unavailable
 
 
@@ -79,18 +82,21 @@ async def change_objects(
 async def _store(
     arguments: argparse.Namespace, session: Session, trial: Trial | None, request: ApplyServices | DeleteServices | None
 ) -> tuple[PoliciesChanged | None, ServicesChanged | None]:
-    call = arguments.noun
+    of_policies: Call[Any, PoliciesChanged] = POLICY_APPLY if arguments.noun == "apply" else POLICY_DELETE
+    call: Call[Any, ServicesChanged] = (
+        loadbalancer.LOADBALANCER_APPLY if arguments.noun == "apply" else loadbalancer.LOADBALANCER_DELETE
+    )
     if trial is None or trial.request is None or is_dry(arguments):
         return trial.planned if trial else None, await send_change(session, call, request) if request else None
     if request is None:
-        return await session.change(call, trial.request), None
+        return await session.change(of_policies, trial.request), None
     if isinstance(request, DeleteServices):
         services = await send_change(session, call, request)
         done = f"the Services, EndpointSlices and pools were deleted in revision {services.revision}"
         with _second_part(done, "repeat the command with --ignore-not-found"):
-            return await session.change(call, trial.request), services
+            return await session.change(of_policies, trial.request), services
     await send_change(session, call, replace(request, dry_run=True))
-    policies = await session.change(call, trial.request)
+    policies = await session.change(of_policies, trial.request)
     with _second_part(f"the policies were stored in revision {policies.revision}", "repeat the command"):
         return policies, await send_change(session, call, request)
 

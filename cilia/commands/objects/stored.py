@@ -8,7 +8,7 @@ from msgspec import Struct
 from cilia.balancing.parse import KINDS as SERVICE_KINDS
 from cilia.client.session import Session
 from cilia.contracts.kinds import KINDS
-from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
 from cilia.contracts.names import display_key, suggest
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import POLICIES, PolicyObject
@@ -81,7 +81,7 @@ def select_objects(
 async def _list_services(session: Session, kinds: tuple[str, ...]) -> AsyncIterator[ServiceObject]:
     after = ""
     while True:
-        page = await session.request("loadbalancer", "get", GetObjects(kinds=kinds, after=after), ObjectsGot)
+        page = await session.call(LOADBALANCER_GET, GetObjects(kinds=kinds, after=after))
         if page.has_more is None:
             raise Failure("the loadbalancer component is too old to list objects; upgrade it, or use 'cilia service'")
         for each in page.objects:

@@ -14,13 +14,13 @@ from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.explain import add_flow, add_report, flow_request, report
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import with_session
-from cilia.contracts.explanations import Explained
+from cilia.contracts import timeline
+from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.ids import Identity
 from cilia.contracts.mesh import cluster_of
-from cilia.contracts.messages import Message
 from cilia.contracts.names import in_cluster
 from cilia.contracts.tables import policy_name, policy_object_key
-from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy
+from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastPolicy
 from cilia.errors import BadInput, Unavailable, Unknown
 
 T = TypeVar("T")
@@ -70,7 +70,7 @@ def _parse_time(text: str) -> int:
 
 async def show_policies(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of policies, or the named policies as YAML."""
-    listed = await _list(session, "policies-at", arguments.time, Page[PastPolicy])
+    listed = await _list(session, timeline.HUBBLE_POLICIES_AT, arguments.time)
     known = {policy_object_key(each.kind, each.namespace, each.name): each for each in listed}
     keys = [_find_policy(arguments, known, name) for name in arguments.names] or [
         key for key in sorted(known, key=policy_name) if arguments.namespace in (None, known[key].namespace)
@@ -104,7 +104,7 @@ async def show_identities(arguments: argparse.Namespace, session: Session) -> No
 async def show_endpoints(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of endpoints."""
     labels = await _labels(session, arguments.time) if arguments.selector.terms else {}
-    listed = await _list(session, "endpoints-at", arguments.time, Page[PastEndpoint])
+    listed = await _list(session, timeline.HUBBLE_ENDPOINTS_AT, arguments.time)
     found = [
         each
         for each in sorted(listed, key=lambda each: (cluster_of(each.node), each.namespace, each.name))
@@ -126,24 +126,24 @@ async def show_endpoints(arguments: argparse.Namespace, session: Session) -> Non
 async def show_verdict(arguments: argparse.Namespace, session: Session) -> int:
     """Print the explanation of a flow."""
     return report(
-        arguments, await _ask(session, "verdict-at", ExplainAt(arguments.time, flow_request(arguments)), Explained)
+        arguments, await _ask(session, timeline.HUBBLE_VERDICT_AT, ExplainAt(arguments.time, flow_request(arguments)))
     )
 
 
 async def _labels(session: Session, time_ns: int) -> dict[Identity, tuple[str, ...]]:
-    return {each.identity: each.labels for each in await _list(session, "identities-at", time_ns, Page[PastIdentity])}
+    return {each.identity: each.labels for each in await _list(session, timeline.HUBBLE_IDENTITIES_AT, time_ns)}
 
 
-async def _list(session: Session, call: str, time_ns: int, reply: type[Page[T]]) -> list[T]:
-    pages = [await _ask(session, call, ListAt(time_ns), reply)]
+async def _list(session: Session, call: Call[ListAt, Page[T]], time_ns: int) -> list[T]:
+    pages = [await _ask(session, call, ListAt(time_ns))]
     while pages[-1].next:
-        pages.append(await _ask(session, call, ListAt(time_ns, pages[-1].next), reply))
+        pages.append(await _ask(session, call, ListAt(time_ns, pages[-1].next)))
     return [item for page in pages for item in page.items]
 
 
-async def _ask(session: Session, call: str, request: Message, reply: type[T]) -> T:
+async def _ask(session: Session, call: Call[Q, R], request: Q) -> R:
     try:
-        return await session.request("hubble", call, request, reply, timeout=ANSWER_SECONDS)
+        return await session.call(call, request, timeout=ANSWER_SECONDS)
     except Unavailable as error:
         raise Unavailable(
             error.who,

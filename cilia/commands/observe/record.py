@@ -10,7 +10,7 @@ from msgspec import structs
 from cilia.client.formatting import count, format_time
 from cilia.client.session import Session
 from cilia.commands.output import note, note_if_slow
-from cilia.contracts.flows import FlowPage, ListFlows, RecordedFlow, RecordedPeer
+from cilia.contracts.flows import RECORDER_FLOWS, FlowPage, ListFlows, RecordedFlow, RecordedPeer
 from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, Endpoint
 from cilia.errors import Unavailable
@@ -71,7 +71,7 @@ async def _ask(session: Session, query: ListFlows) -> FlowPage:
     with note_if_slow("waiting for the recorder"):
         while True:
             try:
-                return await session.request("recorder", "flows", query, FlowPage)
+                return await session.call(RECORDER_FLOWS, query)
             except Unavailable:
                 if loop.time() > deadline:
                     raise

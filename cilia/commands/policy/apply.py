@@ -30,7 +30,14 @@ from cilia.commands.session import with_session
 from cilia.contracts.ids import Revision
 from cilia.contracts.names import display_key
 from cilia.contracts.origins import is_imported
-from cilia.contracts.policies import ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
+from cilia.contracts.policies import (
+    POLICY_APPLY,
+    POLICY_DELETE,
+    ChangeAction,
+    DeletePolicies,
+    PoliciesChanged,
+    PolicyChange,
+)
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.diagnostics.telemetry import TelemetryConfig, open_telemetry, span
 from cilia.errors import BadInput, Unknown
@@ -177,12 +184,13 @@ def run_traced(
 async def try_to_store(arguments: argparse.Namespace, documents: Sequence[str], cause: str, session: Session) -> Trial:
     """Check with a dry run that the policies can be stored."""
     request = request_to_store(arguments, session, documents=documents, cause=cause)
-    return Trial(await session.change("apply", replace(request, dry_run=True)), request)
+    return Trial(await session.change(POLICY_APPLY, replace(request, dry_run=True)), request)
 
 
 async def _delete(arguments: argparse.Namespace, session: Session) -> int:
-    planned, request = await try_to_delete(arguments, session)
-    changed = planned if request is None or is_dry(arguments) else await session.change("delete", request)
+    changed, request = await try_to_delete(arguments, session)
+    if isinstance(request, DeletePolicies) and not is_dry(arguments):
+        changed = await session.change(POLICY_DELETE, request)
     return await report_change(arguments, session, changed)
 
 

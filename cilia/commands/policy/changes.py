@@ -15,12 +15,13 @@ from cilia.commands.arguments import add_dry_run, add_output, add_seconds
 from cilia.commands.output import note, warn
 from cilia.commands.policy.files import join_documents
 from cilia.commands.session import if_known
+from cilia.contracts import policies
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.inspection import Condition, IdlePolicies, InspectPolicies
+from cilia.contracts.inspection import POLICY_IDLE, Condition, InspectPolicies
 from cilia.contracts.loadbalancer import ServicesChanged
 from cilia.contracts.names import display_key
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
-from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
+from cilia.contracts.realisation import POLICY_WAIT, NodeRealised, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, Staleness, policy_name
 from cilia.diagnostics.metrics import percentile
 from cilia.errors import Unavailable
@@ -89,7 +90,7 @@ async def store(
     """
     request = request_to_store(arguments, session, documents=documents, cause=cause)
     request = replace(request, based_on={key: row.applied_ns if row else 0 for key, row in based_on.items()})
-    return await report_change(arguments, session, await session.change("apply", request))
+    return await report_change(arguments, session, await session.change(policies.POLICY_APPLY, request))
 
 
 def request_to_store(
@@ -178,11 +179,7 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
     kept = {each.key: each.after for each in changed.changes if each.action is not ChangeAction.DELETED}
     request = InspectPolicies((), proposed=kept) if dry else InspectPolicies(tuple(kept), changed.revision)
     idle = (
-        await if_known(
-            "the endpoints that the policies select", session.request("policy", "idle", request, IdlePolicies)
-        )
-        if kept
-        else None
+        await if_known("the endpoints that the policies select", session.call(POLICY_IDLE, request)) if kept else None
     )
     if idle is None:
         return []
@@ -223,8 +220,7 @@ async def await_realised(
     while True:
         seconds = min(PROGRESS_SECONDS, max(deadline - loop.time(), 0.0))
         request = WaitRealised(revision, seconds)
-        subject = session.bus.subjects.request(owner, "wait")
-        realised = await session.bus.request(subject, request, Realised, timeout=seconds + 5)
+        realised = await session.bus.call(POLICY_WAIT.of(owner), request, timeout=seconds + 5)
         if realised.complete or loop.time() >= deadline:
             return realised
         late = name_some(name_prefix + node for node in realised.stragglers)

@@ -10,7 +10,7 @@ import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -32,7 +32,9 @@ from cilia.commands.policy.changes import (
     print_changes,
 )
 from cilia.commands.session import open_session
-from cilia.contracts.history import HistoryQuery, PolicyHistory, RevertPolicies
+from cilia.contracts import policies
+from cilia.contracts.calls import Call
+from cilia.contracts.history import POLICY_HISTORY, POLICY_REVERT, HistoryQuery, RevertPolicies
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised
@@ -131,8 +133,10 @@ async def _make(sessions: Sequence[Session], trials: Sequence[Trial]) -> list[Po
     async def make(session: Session, trial: Trial) -> PoliciesChanged:
         if trial.request is None:
             return trial.planned
-        call = "apply" if isinstance(trial.request, ApplyPolicies) else "delete"
-        return await session.change(call, replace(trial.request, cause=f"{trial.request.cause or call} {mark}"))
+        call: Call[Any, PoliciesChanged] = (
+            policies.POLICY_APPLY if isinstance(trial.request, ApplyPolicies) else policies.POLICY_DELETE
+        )
+        return await session.change(call, replace(trial.request, cause=f"{trial.request.cause or call.name} {mark}"))
 
     try:
         made = await asyncio.gather(*(_outcome(make(*each)) for each in zip(sessions, trials, strict=True)))
@@ -158,7 +162,7 @@ async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) 
     if revision is None:
         note(f"{session.cluster}: nothing was stored")
         return
-    reverted = await _outcome(session.change("revert", RevertPolicies(revision, session.person)))
+    reverted = await _outcome(session.change(POLICY_REVERT, RevertPolicies(revision, session.person)))
     if isinstance(reverted, Failure):
         warn(f"{session.cluster} may still have the change, revision {revision}: {reverted}")
     else:
@@ -166,7 +170,7 @@ async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) 
 
 
 async def _find_revision(session: Session, mark: str) -> Revision | None:
-    history = await session.request("policy", "history", HistoryQuery(limit=LOOKED_AT, brief=True), PolicyHistory)
+    history = await session.call(POLICY_HISTORY, HistoryQuery(limit=LOOKED_AT, brief=True))
     return next((row.revision for row in history.rows if row.change.cause.endswith(mark)), None)
 
 

@@ -15,6 +15,7 @@ from cilia.commands.policy.learnt import explain_with_cache
 from cilia.commands.policy.node_drops import NodeDrops
 from cilia.commands.service_names import as_address, find_services
 from cilia.commands.session import if_known
+from cilia.contracts import explanations
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import BackendVerdict, Explained, ExplainFlow, PeerSelector, Side, VerdictReason
 from cilia.contracts.protocols import protocol_name
@@ -69,7 +70,7 @@ async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explaine
 async def _explain(session: Session, drops: NodeDrops, request: ExplainFlow) -> Explained:
     frontend = await _find(session, request)
     if frontend is None:
-        return await session.request("policy", "explain", request, Explained)
+        return await session.call(explanations.POLICY_EXPLAIN, request)
     rows = await session.read(BACKENDS, shards={shard_of(frontend.name)})
     backends = sorted(
         (key.address, key.ports[frontend.place], row.pod) for key, row in rows.items() if frontend.leads_to(key, row)
@@ -89,7 +90,7 @@ async def _explain(session: Session, drops: NodeDrops, request: ExplainFlow) -> 
 
 async def _judge(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:
     request = replace(request, destination=PeerSelector(address), port=port, names=())
-    explained = await session.request("policy", "explain", request, Explained)
+    explained = await session.call(explanations.POLICY_EXPLAIN, request)
     if explained.egress.needs_names:
         notes = ("toFQDNs does not apply to the backends of a Service",)
         explained = replace(explained, egress=replace(explained.egress, notes=notes, needs_names=False))

@@ -17,7 +17,18 @@ from cilia.commands.policy.learnt import explain_with_cache
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import with_session
 from cilia.contracts.explanations import Explained, ExplainFlow
-from cilia.contracts.history import Blamed, HistoryQuery, HistoryRow, Origin, PolicyHistory, RollbackPolicies
+from cilia.contracts.history import (
+    LOADBALANCER_HISTORY,
+    POLICY_BLAME,
+    POLICY_HISTORY,
+    POLICY_ROLLBACK,
+    Blamed,
+    HistoryQuery,
+    HistoryRow,
+    Origin,
+    PolicyHistory,
+    RollbackPolicies,
+)
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.realisation import Realised
@@ -25,8 +36,8 @@ from cilia.contracts.tables import POLICIES, policy_name
 from cilia.errors import BadInput, Refused
 
 COLUMNS = ("revision", "time", "author", "cause")
-OWNERS = {"policy": "policy", "service": "loadbalancer"}
-"""Command -> the component that stores its history."""
+HISTORY_CALLS = {"policy": POLICY_HISTORY, "service": LOADBALANCER_HISTORY}
+"""Command -> the call that lists its revisions."""
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -92,7 +103,7 @@ async def ask_history(session: Session, query: HistoryQuery, noun: str = "policy
     Raises:
         BadInput: The requested revision does not exist.
     """
-    ask = partial(session.request, OWNERS[noun], "history", reply=PolicyHistory, timeout=CHANGE_SECONDS)
+    ask = partial(session.call, HISTORY_CALLS[noun], timeout=CHANGE_SECONDS)
     try:
         return await ask(query)
     except Refused as refused:
@@ -165,7 +176,7 @@ async def _return_to(arguments: argparse.Namespace, session: Session, revision: 
     request = RollbackPolicies(
         Revision(revision), session.person, is_dry(arguments), cause=cause, message=arguments.message
     )
-    return await report_change(arguments, session, await session.change("rollback", request))
+    return await report_change(arguments, session, await session.change(POLICY_ROLLBACK, request))
 
 
 async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
@@ -173,7 +184,7 @@ async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
     responses: dict[ExplainFlow, Blamed] = {}
 
     async def explain(request: ExplainFlow) -> Explained:
-        responses[request] = await session.request("policy", "blame", request, Blamed)
+        responses[request] = await session.call(POLICY_BLAME, request)
         return responses[request].explained
 
     request, explained = await explain_with_cache(session, flow_request(arguments), explain)

@@ -10,7 +10,7 @@ from cilia.client.session import Session
 from cilia.commands.output import warn
 from cilia.commands.policy.learnt import MAX_PODS, find_pods
 from cilia.commands.session import if_known
-from cilia.contracts.agent import EndpointState, LocalEndpoint, LocalEndpoints
+from cilia.contracts.agent import AGENT_ENDPOINT_LIST, EndpointState, LocalEndpoint
 from cilia.contracts.explanations import Explained, Side, VerdictReason
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
@@ -46,7 +46,7 @@ class NodeDrops:
         return self._pods.get(name, [])
 
     async def _ask(self, node: NodeName) -> None:
-        asking = self.session.ask_node(node, "endpoint-list", Empty(), LocalEndpoints)
+        asking = self.session.ask_node(node, AGENT_ENDPOINT_LIST, Empty())
         report = await if_known(f"whether {node} drops the flow regardless of the rules", asking)
         self._reports[node] = report.endpoints if report else ()
 

@@ -15,7 +15,7 @@ from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
 from cilia.contracts.names import display_key
-from cilia.contracts.service_parts import ListServiceParts, ServicePart, ServiceParts
+from cilia.contracts.service_parts import POLICY_SERVICES, ListServiceParts, ServicePart
 from cilia.contracts.tables import POLICIES
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
@@ -133,7 +133,7 @@ async def _fetch_services(arguments: argparse.Namespace) -> dict[str, ServicePar
     parts: dict[str, ServicePart] = {}
     async with open_session(arguments) as session:
         while True:
-            page = await session.request("policy", "services", ListServiceParts(max(parts, default="")), ServiceParts)
+            page = await session.call(POLICY_SERVICES, ListServiceParts(max(parts, default="")))
             if not page.parts:
                 return parts
             parts |= page.parts

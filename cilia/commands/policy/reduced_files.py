@@ -10,7 +10,7 @@ from cilia.client.session import Session
 from cilia.commands.policy.files import join_documents
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.origins import is_imported
-from cilia.contracts.policies import ApplyPolicies, NodeForecast, PolicyFile
+from cilia.contracts.policies import POLICY_APPLY, ApplyPolicies, NodeForecast, PolicyFile
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import Refused, Unavailable
 from cilia.policy.errors import BadPolicy
@@ -154,7 +154,7 @@ class DirectoryReduction:
             text, author=self.session.person, dry_run=True, allow_unenforced=True, allow_overflow=True
         )
         try:
-            return (await self.session.change("apply", request)).forecast
+            return (await self.session.change(POLICY_APPLY, request)).forecast
         except Refused as refused:
             if refused.problem.code in (ProblemCode.UNAVAILABLE, ProblemCode.BUSY):  # no reason to drop a rule
                 raise Unavailable("policy", refused.problem.message) from refused

@@ -14,6 +14,7 @@ from cilia.client.policy_fitting import canonical
 from cilia.client.session import Session
 from cilia.commands.policy.files import join_documents
 from cilia.commands.policy.reduced_files import DirectoryReduction, is_too_large, read_objects
+from cilia.contracts import policies
 from cilia.contracts.ids import history_of
 from cilia.contracts.policies import DeletePolicies, PoliciesChanged, PolicyChange, PolicyFile, SyncPolicies
 from cilia.contracts.tables import POLICIES
@@ -113,7 +114,7 @@ class SplitSync:
     async def _delete(self, keys: Sequence[str]) -> None:
         request = DeletePolicies(tuple(keys), self.request.author, cause=self.request.cause)
         try:
-            self._changes += (await self.session.change("delete", request)).changes if keys else ()
+            self._changes += (await self.session.change(policies.POLICY_DELETE, request)).changes if keys else ()
         except Refused as refused:
             if len(keys) == 1 or not is_too_large(refused):
                 raise

@@ -3,7 +3,7 @@
 import argparse
 import time
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -16,9 +16,11 @@ from cilia.commands.output import note, warn
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.names import NAME, find_named, select_keys
 from cilia.commands.session import with_session
-from cilia.contracts.agent import EndpointPolicy, PolicyRule
+from cilia.contracts import inspection
+from cilia.contracts.agent import AGENT_POLICY_GET, EndpointPolicy, PolicyRule
+from cilia.contracts.calls import Call, R
 from cilia.contracts.direction import Direction
-from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, PolicyStates, SelectorUse, SelectorUses
+from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, SelectorUse
 from cilia.contracts.layer7 import Unmatched
 from cilia.contracts.origins import is_imported
 from cilia.contracts.shared_sets import SHARED_SET
@@ -29,8 +31,7 @@ from cilia.policy.explain.clauses import describe_clause, split_rule
 from cilia.policy.language.left_out import LEFT_OUT, read_mark
 from cilia.policy.stored.recovery import decode_document
 
-R = TypeVar("R")
-AT_ONCE = {"states": 2000, "selectors": 100}
+AT_ONCE: dict[object, int] = {inspection.POLICY_STATES: 2000, inspection.POLICY_SELECTORS: 100}
 """Call -> maximum number of policies per request, so that the response fits in a NATS message."""
 
 
@@ -78,9 +79,9 @@ def add_verbs(verbs: Nouns) -> None:
     add_output(selectors, list[SelectorUse])
 
 
-async def _inspect(session: Session, call: str, keys: Sequence[str], reply: type[R]) -> AsyncIterator[R]:
+async def _inspect(session: Session, call: Call[InspectPolicies, R], keys: Sequence[str]) -> AsyncIterator[R]:
     for first in range(0, len(keys), AT_ONCE[call]):
-        yield await session.request("policy", call, InspectPolicies(tuple(keys[first : first + AT_ONCE[call]])), reply)
+        yield await session.call(call, InspectPolicies(tuple(keys[first : first + AT_ONCE[call]])))
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
@@ -91,7 +92,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         output.table(("policy",), [(key,) for key in keys], empty="no policies")
         return
     try:
-        async for some in _inspect(session, "states", keys, PolicyStates):
+        async for some in _inspect(session, inspection.POLICY_STATES, keys):
             states |= some.states
     except (Unavailable, Refused) as error:
         warn(f"failed to look up the state of the policies: {error}")
@@ -127,7 +128,7 @@ def _row(key: str, view: PolicyView) -> tuple[object, ...]:
 async def show_selectors(arguments: argparse.Namespace, session: Session) -> None:
     """Print the selectors of policies."""
     keys = select_keys(arguments, await session.read(POLICIES))
-    uses = [use async for some in _inspect(session, "selectors", keys, SelectorUses) for use in some.selectors]
+    uses = [use async for some in _inspect(session, inspection.POLICY_SELECTORS, keys) for use in some.selectors]
     if arguments.output.is_data:
         arguments.output.data(uses)
     else:
@@ -154,7 +155,7 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
 
 async def _show_entries(arguments: argparse.Namespace, session: Session) -> None:
     node, reference = await session.find_endpoint(qualify(arguments, arguments.endpoint))
-    policy = await session.ask_node(node, "policy-get", reference, EndpointPolicy)
+    policy = await session.ask_node(node, AGENT_POLICY_GET, reference)
     if arguments.output.is_data:
         arguments.output.data(policy)
         return

@@ -24,6 +24,7 @@ from cilia.commands.policy.files import SUFFIXES, join_documents, read_file
 from cilia.commands.policy.reduced_files import DirectoryReduction, is_too_large
 from cilia.commands.policy.split_sync import SplitSync
 from cilia.commands.session import with_session
+from cilia.contracts import policies
 from cilia.contracts.distribution import Beacon
 from cilia.contracts.messages import Message, ProblemCode
 from cilia.contracts.names import display_key
@@ -234,7 +235,7 @@ class Watcher:
 
     async def _send(self, request: SyncPolicies) -> PoliciesChanged:
         try:
-            return await self.session.change("sync", request)
+            return await self.session.change(policies.POLICY_SYNC, request)
         except Refused as refused:
             if refused.problem.code in (ProblemCode.UNAVAILABLE, ProblemCode.BUSY) and not self.arguments.once:
                 raise Unavailable("policy", refused.problem.message) from refused
@@ -253,7 +254,7 @@ class Watcher:
                 allow_unenforced=given.allow_unenforced,
             )
             try:
-                await self.session.request("policy", "apply", request, PoliciesChanged)
+                await self.session.call(policies.POLICY_APPLY, request)
             except Refused as refused:
                 if error := self._parse_error(file) if is_too_large(refused) else describe_problem(refused.problem):
                     broken[file.name] = error

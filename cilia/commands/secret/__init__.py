@@ -8,7 +8,7 @@ from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or_all, qualify
 from cilia.commands.secret import changes, encryption
 from cilia.commands.session import with_session
-from cilia.contracts.secrets import ListSecrets, SecretsListed, SecretSummary
+from cilia.contracts.secrets import POLICY_SECRET_LIST, ListSecrets, SecretSummary
 from cilia.contracts.tables import policy_name
 from cilia.errors import Unknown
 
@@ -26,7 +26,7 @@ def add_parser(nouns: Nouns) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the stored secrets, and the missing ones that policies name."""
-    listed = await session.request("policy", "secret-list", ListSecrets(), SecretsListed)
+    listed = await session.call(POLICY_SECRET_LIST, ListSecrets())
     known = {each.name: each for each in listed.secrets}
     names = [qualify(arguments, name) for name in arguments.names]
     for name in names:

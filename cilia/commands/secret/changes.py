@@ -12,16 +12,18 @@ from cilia.commands.output import Output, say, warn
 from cilia.commands.policy.files import add_files, read_files
 from cilia.commands.secret.manifests import SecretManifests
 from cilia.commands.session import with_session
-from cilia.contracts.agent import AwaitSecrets
-from cilia.contracts.messages import Empty
+from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets
+from cilia.contracts.calls import Call, Q
 from cilia.contracts.secrets import (
     MAX_SECRET_BYTES,
+    POLICY_SECRET_APPLY,
+    POLICY_SECRET_DELETE,
+    POLICY_SECRET_LIST,
     ApplySecret,
     DeleteSecret,
     ListSecrets,
     Secret,
     SecretChanged,
-    SecretsListed,
 )
 from cilia.contracts.tables import NODES
 from cilia.errors import BadInput, Failure, Unavailable, Unknown
@@ -93,13 +95,13 @@ def create(arguments: argparse.Namespace) -> int:
 
 async def delete(arguments: argparse.Namespace, session: Session) -> None:
     """Delete secrets. If a name is unknown, none is deleted."""
-    listed = await session.request("policy", "secret-list", ListSecrets(), SecretsListed)
+    listed = await session.call(POLICY_SECRET_LIST, ListSecrets())
     stored = {each.name for each in listed.secrets if not each.is_missing}
     names = {qualify(arguments, name) for name in arguments.names}
     if names - stored and not arguments.ignore_not_found:
         raise Unknown("secret", min(names - stored), stored)
     requests = (DeleteSecret(name, session.person) for name in sorted(names & stored))
-    await _send(session, "secret-delete", requests, arguments.output)
+    await _send(session, POLICY_SECRET_DELETE, requests, arguments.output)
     await _wait(arguments, session, names)
 
 
@@ -133,7 +135,7 @@ def _read_bytes(path: str) -> bytes:
 def _store(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_be_new: bool) -> int:
     async def send(_: argparse.Namespace, session: Session) -> None:
         requests = (ApplySecret(secret, session.person, must_be_new) for secret in secrets)
-        await _send(session, "secret-apply", requests, arguments.output)
+        await _send(session, POLICY_SECRET_APPLY, requests, arguments.output)
         await _wait(arguments, session, (secret.name for secret in secrets))
 
     for secret in secrets:
@@ -145,10 +147,10 @@ def _store(arguments: argparse.Namespace, secrets: Collection[Secret], *, must_b
     return with_session(send)(arguments)
 
 
-async def _send(session: Session, call: str, requests: Iterable[ApplySecret | DeleteSecret], output: Output) -> None:
+async def _send(session: Session, call: Call[Q, SecretChanged], requests: Iterable[Q], output: Output) -> None:
     results = []
     for request in requests:
-        results.append(changed := await session.request("policy", call, request, SecretChanged))
+        results.append(changed := await session.call(call, request))
         if not output.is_data:
             say(f"{changed.action:<9} Secret/{changed.name}")
         for text in changed.warnings:
@@ -162,7 +164,7 @@ async def _wait(arguments: argparse.Namespace, session: Session, names: Iterable
     if not arguments.wait:
         return
     nodes, request = sorted(await session.read(NODES)), AwaitSecrets(tuple(names), arguments.timeout)
-    answers = await session.ask_nodes(nodes, "secrets-wait", request, Empty, arguments.timeout + 1)
+    answers = await session.ask_nodes(nodes, AGENT_SECRETS_WAIT, request, arguments.timeout + 1)
     if late := [f"{node}: {answer}" for node, answer in answers.items() if isinstance(answer, Failure)]:
         raise Unavailable(
             "a node",

@@ -7,7 +7,7 @@ from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.output import note, say
 from cilia.commands.session import with_session
 from cilia.contracts.principals import Role
-from cilia.contracts.secrets import SecretsEncryption, SetSecretsEncryption
+from cilia.contracts.secrets import POLICY_SECRET_ENCRYPTION, SecretsEncryption, SetSecretsEncryption
 from cilia.errors import Failure, NoResponders
 from cilia.pki.sealing import KEY_HOLDERS
 
@@ -34,7 +34,7 @@ async def convert(arguments: argparse.Namespace, session: Session) -> None:
     request, views, problems = SetSecretsEncryption(arguments.encrypts), [], []
     for component in KEY_HOLDERS:
         try:
-            result = await session.request(component, "secret-encryption", request, SecretsEncryption, timeout=60.0)
+            result = await session.call(POLICY_SECRET_ENCRYPTION.of(component), request, timeout=60.0)
         except NoResponders:
             if component is not Role.MESH:
                 raise

@@ -12,7 +12,7 @@ from cilia.balancing.fields import MAX_WEIGHT
 from cilia.balancing.manifests import ServiceManifests
 from cilia.balancing.warnings import object_warnings
 from cilia.client.formatting import count
-from cilia.client.session import CHANGE_SECONDS, Session
+from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_namespace, command, parse_number, qualify
 from cilia.commands.output import warn
 from cilia.commands.policy.apply import ValidObject, print_valid
@@ -20,8 +20,10 @@ from cilia.commands.policy.changes import add_change, add_wait, await_realised, 
 from cilia.commands.policy.files import add_files, join_documents, read_files
 from cilia.commands.service_names import NAME, find_services
 from cilia.commands.session import with_session
+from cilia.contracts import loadbalancer
+from cilia.contracts.calls import Call, Q
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, MapForecast, MarkBackend, ServicesChanged
-from cilia.contracts.messages import Message, Problem
+from cilia.contracts.messages import Problem
 from cilia.contracts.realisation import Realised
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import BackendState
@@ -97,7 +99,9 @@ def apply_objects(arguments: argparse.Namespace) -> int:
         return print_valid(arguments, check_services(objects.values()))
 
     async def store(arguments: argparse.Namespace, session: Session) -> int:
-        return await _change(arguments, session, "apply", request_to_apply(arguments, session, objects.values()))
+        return await _change(
+            arguments, session, loadbalancer.LOADBALANCER_APPLY, request_to_apply(arguments, session, objects.values())
+        )
 
     return with_session(store)(arguments)
 
@@ -135,7 +139,7 @@ def delete_objects(arguments: argparse.Namespace) -> int:
     async def remove(arguments: argparse.Namespace, session: Session) -> int:
         await find_services(session, services)
         request = DeleteServices(tuple(dict.fromkeys(keys)), session.person, arguments.message, is_dry(arguments))
-        return await _change(arguments, session, "delete", request)
+        return await _change(arguments, session, loadbalancer.LOADBALANCER_DELETE, request)
 
     return with_session(remove)(arguments)
 
@@ -150,22 +154,25 @@ def mark_backend(arguments: argparse.Namespace) -> int:
         backend = arguments.backend.removeprefix(f"{service.partition('/')[0]}/")
         state = BackendState(arguments.state) if arguments.state else None
         return await _change(
-            arguments, session, "mark", MarkBackend(service, backend, state, arguments.weight, session.person)
+            arguments,
+            session,
+            loadbalancer.LOADBALANCER_MARK,
+            MarkBackend(service, backend, state, arguments.weight, session.person),
         )
 
     return with_session(mark)(arguments)
 
 
-async def _change(arguments: argparse.Namespace, session: Session, call: str, request: Message) -> int:
+async def _change(arguments: argparse.Namespace, session: Session, call: Call[Q, ServicesChanged], request: Q) -> int:
     """Request a change, report it, wait for it with ``--wait``, and return the exit code."""
     report = await follow_services(arguments, session, await send_change(session, call, request))
     return await conclude(arguments, session, report, report.realisation)
 
 
-async def send_change(session: Session, call: str, request: Message) -> ServicesChanged:
+async def send_change(session: Session, call: Call[Q, ServicesChanged], request: Q) -> ServicesChanged:
     """Send a change to the loadbalancer component."""
     try:
-        return await session.request("loadbalancer", call, request, ServicesChanged, timeout=CHANGE_SECONDS)
+        return await session.change(call, request)
     except Refused as refused:  # the component reports exact keys, because the Kubernetes watcher reads them
         problem = refused.problem
         message, value = (_POOL_KEY.sub(f"{PoolSpec.kind}/", text) for text in (problem.message, problem.value))

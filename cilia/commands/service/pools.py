@@ -11,7 +11,7 @@ from cilia.commands.origins import with_origins
 from cilia.commands.output import note
 from cilia.commands.session import with_session
 from cilia.contracts.announcements import Condition
-from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
 from cilia.contracts.service_objects import PoolSpec
 
 PLENTY = 1 << 32
@@ -43,7 +43,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of pools."""
-    got = await session.request("loadbalancer", "get", GetObjects(), ObjectsGot)
+    got = await session.call(LOADBALANCER_GET, GetObjects())
     pools = [
         _view(each.spec, each.document, got.used.get(each.spec.name, 0), got.conditions.get(each.spec.key, ()))
         for each in sorted(got.objects, key=lambda each: each.spec.name)

@@ -17,8 +17,8 @@ from cilia.commands.service_names import as_address, find_services, with_port
 from cilia.commands.session import if_known, with_session
 from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes
-from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
-from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
+from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
+from cilia.contracts.loadbalancer import AGENT_SERVICES_TRACE, TracedBackend, TraceService
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.sharing import Sharing
@@ -78,7 +78,7 @@ def add_verbs(verbs: Nouns) -> None:
 async def trace(arguments: argparse.Namespace, session: Session) -> None:
     """Query the client's agent, and then the policy component. No packet is sent to a backend."""
     client, flow = await _find_flow(arguments, session)
-    traced = await session.ask_node(client.node.name, "services-trace", flow, ServiceTraced)
+    traced = await session.ask_node(client.node.name, AGENT_SERVICES_TRACE, flow)
     backends = await _judge(session, flow, sorted(traced.backends, key=lambda each: -each.chance))
     missing = await explain_service(session, traced.service, partial(_narrow, flow))
     result = ServiceTrace(
@@ -136,7 +136,7 @@ async def _judge(session: Session, flow: TraceService, backends: Sequence[Traced
             continue
         port = f"{each.port}/{protocol_name(flow.protocol)}"
         request = ExplainFlow(PeerSelector(flow.source), PeerSelector(each.address), port)
-        explained = await if_known("the policy verdict", session.request("policy", "explain", request, Explained))
+        explained = await if_known("the policy verdict", session.call(POLICY_EXPLAIN, request))
         if explained is None:
             break
         judged[index] = replace(each, policy=explained)

@@ -17,7 +17,7 @@ from cilia.commands.service_names import find_services, with_port
 from cilia.commands.session import with_session
 from cilia.commands.sharing.causes import MissingBackends
 from cilia.commands.sharing.queries import explain_service, print_causes
-from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.redirects import Redirect, RedirectSpec
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
@@ -136,7 +136,7 @@ def _row(view: ServiceView) -> tuple[object, ...]:
 
 async def _read_details(session: Session, view: ServiceView) -> ServiceDetails:
     name = f"{view.namespace}/{view.name}"
-    objects = (await session.request("loadbalancer", "get", GetObjects(name), ObjectsGot)).objects
+    objects = (await session.call(LOADBALANCER_GET, GetObjects(name))).objects
     slices = tuple(sorted(each.spec.name for each in objects if isinstance(each.spec, SliceSpec)))
     for each in objects:
         if isinstance(each.spec, ServiceSpec | RedirectSpec):

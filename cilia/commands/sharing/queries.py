@@ -8,8 +8,8 @@ from cilia.commands.contexts import NoContext, open_other
 from cilia.commands.output import say, warn
 from cilia.commands.session import if_known
 from cilia.commands.sharing.causes import Cause, ClusterView, MissingBackends, find_causes, has_remote_backends
-from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
-from cilia.contracts.mesh_service import MeshReport
+from cilia.contracts.loadbalancer import LOADBALANCER_GET, GetObjects
+from cilia.contracts.mesh_service import MESH_SURVEY, MeshReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.sharing import Sharing
 from cilia.errors import Failure, Refused, Unavailable
@@ -23,7 +23,7 @@ async def read_sharing(session: Session, name: str = "") -> dict[str, Sharing] |
     found: dict[str, Sharing] = {}
     while True:
         request = GetObjects(name, after=max(found, default=""), sharing=True)
-        page = await session.request("loadbalancer", "get", request, ObjectsGot)
+        page = await session.call(LOADBALANCER_GET, request)
         if page.sharing is None:
             return None
         found |= page.sharing
@@ -64,7 +64,7 @@ def print_causes(causes: Sequence[MissingBackends]) -> None:
 
 async def _read_mesh(session: Session) -> MeshReport | None:
     try:
-        return await session.request("mesh", "survey", Empty(), MeshReport, timeout=GLANCE_SECONDS)
+        return await session.call(MESH_SURVEY, Empty(), timeout=GLANCE_SECONDS)
     except (Refused, Unavailable):
         return None
 

@@ -10,28 +10,28 @@ import socket
 from collections.abc import Awaitable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from cilia.client.data import as_data
 from cilia.client.session import Session
 from cilia.commands.sysdump.collection import Collection
 from cilia.contracts import services
-from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapList, MapQuery
-from cilia.contracts.encryption import EncryptionStatus
-from cilia.contracts.fqdn import FqdnPage, ListFqdns
-from cilia.contracts.history import HistoryQuery, PolicyHistory
+from cilia.contracts.agent import AGENT_ENDPOINT_LIST, AGENT_MAP_GET, AGENT_MAP_LIST, AGENT_STATUS, MapQuery
+from cilia.contracts.calls import Call, Q, R
+from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus
+from cilia.contracts.fqdn import AGENT_FQDN_LIST, ListFqdns
+from cilia.contracts.history import POLICY_HISTORY, HistoryQuery, PolicyHistory
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import REMOTE_NODES
-from cilia.contracts.mesh_service import MeshReport
-from cilia.contracts.messages import Empty, Message
+from cilia.contracts.mesh_service import MESH_SURVEY
+from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
-from cilia.contracts.reports import Report
+from cilia.contracts.reports import PROCESS_REPORT, Report
 from cilia.contracts.tables import ENDPOINTS, FINDINGS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, STALE_NODES, Table
 from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.localcluster.discovery import cluster_names, state_directory
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
-R = TypeVar("R")
 SHOWN: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPOINTS)
 KEYED: Final = (services.SERVICES, services.BACKENDS)
 """Tables whose rows don't repeat their keys."""
@@ -84,31 +84,31 @@ async def _policies(session: Session) -> list[dict[str, Any]]:
 
 
 async def _history(session: Session) -> PolicyHistory:
-    return await session.request("policy", "history", HistoryQuery(limit=HISTORY, brief=True), PolicyHistory)
+    return await session.call(POLICY_HISTORY, HistoryQuery(limit=HISTORY, brief=True))
 
 
 async def _encryption(session: Session) -> EncryptionStatus | None:
     try:
-        return await session.request("ipam", "encryption-status", Empty(), EncryptionStatus)
+        return await session.call(IPAM_ENCRYPTION_STATUS, Empty())
     except NoResponders:  # an older ipam lacks the call
         return None
 
 
 async def _collect_service(session: Session, collection: Collection, service: str) -> None:
-    asking = session.ask_replicas(service, "report", Empty(), Report)
+    asking = session.ask_replicas(PROCESS_REPORT.of(service), Empty())
     for report in await collection.read(f"services/{service}", asking) or ():
         _put_report(collection, f"services/{service}/{report.name}", report)
 
 
 async def _collect_optional(session: Session, collection: Collection, service: str) -> None:
     with suppress(Refused, Unavailable):  # the component is optional
-        for report in await session.ask_replicas(service, "report", Empty(), Report):
+        for report in await session.ask_replicas(PROCESS_REPORT.of(service), Empty()):
             _put_report(collection, f"services/{service}/{report.name}", report)
 
 
 async def _collect_mesh(session: Session, collection: Collection) -> None:
     with suppress(Refused, Unavailable):  # the mesh component is optional
-        collection.put("mesh.json", await session.request("mesh", "survey", Empty(), MeshReport))
+        collection.put("mesh.json", await session.call(MESH_SURVEY, Empty()))
         await collection.add(f"tables/{REMOTE_NODES.name}.json", _rows(session, REMOTE_NODES))
 
 
@@ -124,25 +124,25 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
     """Add a node's status, endpoints and maps. Skip the node if its agent does not respond."""
     folder = f"nodes/{node}"
 
-    def ask(call: str, message: Message, reply: type[R]) -> Awaitable[R]:
-        return session.ask_node(node, call, message, reply, timeout=collection.seconds)
+    def ask(call: Call[Q, R], message: Q) -> Awaitable[R]:
+        return session.ask_node(node, call, message, timeout=collection.seconds)
 
-    status = await collection.read(folder, ask("status", Empty(), AgentStatus))
+    status = await collection.read(folder, ask(AGENT_STATUS, Empty()))
     if status is None:
         return
     collection.put(f"{folder}/status.json", status)
-    if report := await collection.read(f"{folder}/process.json", ask("report", Empty(), Report)):
+    if report := await collection.read(f"{folder}/process.json", ask(PROCESS_REPORT, Empty())):
         _put_report(collection, folder, report)
-    await collection.add(f"{folder}/endpoints.json", ask("endpoint-list", Empty(), LocalEndpoints))
-    maps = await collection.read(f"{folder}/maps.json", ask("map-list", Empty(), MapList))
+    await collection.add(f"{folder}/endpoints.json", ask(AGENT_ENDPOINT_LIST, Empty()))
+    maps = await collection.read(f"{folder}/maps.json", ask(AGENT_MAP_LIST, Empty()))
     if maps is None:
         return
     collection.put(f"{folder}/maps.json", maps)
     if any(each.name in PACKED_MAPS for each in maps.maps):  # older agents lack the maps and the call
-        await collection.add(f"{folder}/fqdn.json", ask("fqdn-list", ListFqdns(expired=True), FqdnPage))
+        await collection.add(f"{folder}/fqdn.json", ask(AGENT_FQDN_LIST, ListFqdns(expired=True)))
     for each in maps.maps:
         if each.entries >= 0 and each.name not in PACKED_MAPS:  # some maps, such as rings, cannot be listed
-            asking = ask("map-get", MapQuery(each.name, ENTRIES), MapContents)
+            asking = ask(AGENT_MAP_GET, MapQuery(each.name, ENTRIES))
             await collection.add(f"{folder}/maps/{each.name}.json", asking)
 
 

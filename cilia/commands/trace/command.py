@@ -13,7 +13,7 @@ from cilia.commands.arguments import Nouns, add_namespace, add_output, add_secon
 from cilia.commands.output import note, note_if_slow, say
 from cilia.commands.session import note_listening, with_session
 from cilia.commands.trace.tracer import trace_drops
-from cilia.contracts.kernel_drops import EndpointPlace, KernelDrop
+from cilia.contracts.kernel_drops import AGENT_ENDPOINT_PLACE, EndpointPlace, KernelDrop
 from cilia.errors import BadInput, Failure
 from cilia.net.netns import boot_id
 
@@ -72,7 +72,7 @@ async def _locate(session: Session, pod: str) -> EndpointPlace:
         Failure: The pod is on another machine, or the user is not root.
     """
     node, reference = await session.find_endpoint(pod)
-    place = await session.ask_node(node, "endpoint-place", reference, EndpointPlace)
+    place = await session.ask_node(node, AGENT_ENDPOINT_PLACE, reference)
     if place.boot_id != boot_id():
         raise BadInput(pod, f"is on {node}, which is another machine; run 'cilia trace' there")
     if os.geteuid():

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from cilia.contracts import agent
 from cilia.contracts.agent import (
     AgentStatus,
     AuditEndpoint,
@@ -21,9 +22,10 @@ from cilia.contracts.agent import (
     RelabelEndpoint,
 )
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.kernel_drops import EndpointPlace
+from cilia.contracts.kernel_drops import AGENT_ENDPOINT_PLACE, EndpointPlace
 from cilia.contracts.messages import Empty, OwnCertificate, Problem, ProblemCode
-from cilia.contracts.node_addresses import AwaitNodeAddresses
+from cilia.contracts.node_addresses import AGENT_NODES_WAIT, AwaitNodeAddresses
+from cilia.contracts.replicas import PROCESS_CERTIFICATE
 from cilia.datapath.objects import LoadedObject
 from cilia.errors import Refused
 from cilia.net.netns import boot_id, own_netns_cookie
@@ -75,24 +77,24 @@ class Api:
     def calls(self) -> Calls:
         """Return every call with the type of its arguments."""
         return {
-            "status": (Empty, self._status),
-            "certificate": (Empty, self._certificate),
-            "endpoint-create": (CreateEndpoint, refusing(self._create)),
-            "endpoint-delete": (EndpointReference, refusing(self._delete)),
-            "endpoint-relabel": (RelabelEndpoint, refusing(self._relabel)),
-            "endpoint-label": (LabelEndpoint, refusing(self._label)),
-            "endpoint-audit": (AuditEndpoint, refusing(self._audit)),
-            "endpoint-republish": (EndpointReference, refusing(self._republish)),
-            "endpoint-list": (Empty, self._list),
-            "endpoint-get": (EndpointReference, refusing(self._get)),
-            "endpoint-place": (EndpointReference, refusing(self._place)),
-            "policy-get": (EndpointReference, refusing(self._policy_of)),
-            "prefixes-wait": (AwaitPrefixes, refusing(self._await_prefixes)),
-            "nodes-wait": (AwaitNodeAddresses, refusing(self._await_nodes)),
-            "addresses-wait": (AwaitAddresses, refusing(self._await_addresses)),
-            "policy-wait": (AwaitPolicy, refusing(self._await_policy)),
-            "map-list": (Empty, self._maps),
-            "map-get": (MapQuery, refusing(self._map)),
+            **agent.AGENT_STATUS.handled_by(self._status),
+            **PROCESS_CERTIFICATE.handled_by(self._certificate),
+            **agent.AGENT_ENDPOINT_CREATE.handled_by(refusing(self._create)),
+            **agent.AGENT_ENDPOINT_DELETE.handled_by(refusing(self._delete)),
+            **agent.AGENT_ENDPOINT_RELABEL.handled_by(refusing(self._relabel)),
+            **agent.AGENT_ENDPOINT_LABEL.handled_by(refusing(self._label)),
+            **agent.AGENT_ENDPOINT_AUDIT.handled_by(refusing(self._audit)),
+            **agent.AGENT_ENDPOINT_REPUBLISH.handled_by(refusing(self._republish)),
+            **agent.AGENT_ENDPOINT_LIST.handled_by(self._list),
+            **agent.AGENT_ENDPOINT_GET.handled_by(refusing(self._get)),
+            **AGENT_ENDPOINT_PLACE.handled_by(refusing(self._place)),
+            **agent.AGENT_POLICY_GET.handled_by(refusing(self._policy_of)),
+            **agent.AGENT_PREFIXES_WAIT.handled_by(refusing(self._await_prefixes)),
+            **AGENT_NODES_WAIT.handled_by(refusing(self._await_nodes)),
+            **agent.AGENT_ADDRESSES_WAIT.handled_by(refusing(self._await_addresses)),
+            **agent.AGENT_POLICY_WAIT.handled_by(refusing(self._await_policy)),
+            **agent.AGENT_MAP_LIST.handled_by(self._maps),
+            **agent.AGENT_MAP_GET.handled_by(refusing(self._map)),
         }
 
     async def _certificate(self, _: Empty) -> OwnCertificate:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from cilia.contracts import docker
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.docker import REPORT_SECONDS, DockerReport, FreeAddresses
 from cilia.contracts.messages import Empty
@@ -37,9 +38,9 @@ class DockerSubsystem(Subsystem):
 
     def calls(self) -> Calls:
         return {
-            "docker-addresses": (Empty, refusing(self._addresses)),
-            "docker-report": (DockerReport, self._store),
-            "docker-resolver": (EndpointReference, refusing(self._resolver)),
+            **docker.AGENT_DOCKER_ADDRESSES.handled_by(refusing(self._addresses)),
+            **docker.AGENT_DOCKER_REPORT.handled_by(self._store),
+            **docker.AGENT_DOCKER_RESOLVER.handled_by(refusing(self._resolver)),
         }
 
     def problems(self) -> tuple[str, ...]:

@@ -1,10 +1,10 @@
 """Converts the agent's exceptions into API errors that name the offending field."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
 
+from cilia.contracts.calls import Q, R
 from cilia.contracts.labels import BadLabel
-from cilia.contracts.messages import Message, Problem, ProblemCode
+from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.errors import DatapathError, MapFull
 from cilia.errors import Refused
 from cilia.net.netns import NoNetworkNamespace
@@ -27,8 +27,6 @@ from services.agent.errors import (
     TooSlow,
     UnknownEndpoint,
 )
-
-M = TypeVar("M", bound=Message)
 
 
 def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError | TimeoutError) -> Problem:
@@ -72,10 +70,10 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
             return Problem(ProblemCode.INTERNAL, str(error))
 
 
-def refusing(answer: Callable[[Any], Awaitable[M]]) -> Callable[[Any], Awaitable[M]]:
+def refusing(answer: Callable[[Q], Awaitable[R]]) -> Callable[[Q], Awaitable[R]]:
     """Wrap a handler so that the agent's exceptions are raised as Refused."""
 
-    async def call(request: Any) -> M:
+    async def call(request: Q) -> R:
         try:
             return await answer(request)
         except (AgentError, NoNetworkNamespace, BadLabel, DatapathError, TimeoutError) as error:

@@ -69,7 +69,7 @@ class Socket:
             log.exception("failed to handle an API request")
             return Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
 
-    async def _answer(self, call: Call) -> Message:
+    async def _answer(self, call: Call) -> Any:
         if call.call not in self._calls:
             raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call.call!r}", "call", call.call))
         decoder, answer = self._calls[call.call]

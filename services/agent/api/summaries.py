@@ -5,12 +5,9 @@ They let a client show the status of the cluster without sending a request to ev
 
 import logging
 from collections.abc import Callable
-from typing import cast
 
 from msgspec import Raw
 
-from cilia.contracts.agent import AgentStatus
-from cilia.contracts.flow_events import FlowStatus
 from cilia.contracts.messages import Empty
 from cilia.contracts.summaries import SMALL_CLUSTER_NODES, SummarizedCall, encode_summaries
 from cilia.rpc.calls import Calls
@@ -24,7 +21,7 @@ async def summarize(calls: Calls, count_nodes: Callable[[], int]) -> dict[str, R
         return {}
     (_, status), (_, flow_status) = calls[SummarizedCall.STATUS], calls[SummarizedCall.FLOW_STATUS]
     try:
-        return encode_summaries(cast(AgentStatus, await status(Empty())), cast(FlowStatus, await flow_status(Empty())))
+        return encode_summaries(await status(Empty()), await flow_status(Empty()))
     except Exception:  # a broken status report must not make the node stale
         log.exception("failed to summarize the agent's status; sending the heartbeat without a summary")
         return {}

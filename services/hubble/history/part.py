@@ -11,7 +11,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from cilia.bus import Bus
-from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
+from cilia.contracts.flow_events import HUBBLE_FLOWS, ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.timeline import Coverage, Span
 from cilia.diagnostics.metrics import Metrics
 from cilia.errors import Unavailable
@@ -51,7 +51,7 @@ async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics, *, clu
     wanted = ObserveFlows(rate=config.rate, records_seconds=config.records_seconds).with_layer7()
     _measure(metrics, archive, recorder)
     own: Calls = {
-        "flows": (RecallFlows, partial(_recall, archive, recorder)),
+        **HUBBLE_FLOWS.handled_by(partial(_recall, archive, recorder)),
         **TimelineRequests(recorder.database, recorder.reach, options).calls,
     }
     replicas = Replicas(bus, own, partial(_survey, archive, recorder))

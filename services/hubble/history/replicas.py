@@ -21,7 +21,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.concurrency.deadline import seconds_left
 from cilia.concurrency.notify import Wakeup
-from cilia.contracts.flow_events import RecalledFlows, RecallFlows
+from cilia.contracts.flow_events import HUBBLE_FLOWS, RecalledFlows, RecallFlows
 from cilia.contracts.messages import Message, ProblemCode
 from cilia.contracts.timeline import Coverage, ExplainAt, ListAt
 from cilia.errors import Refused, Unavailable
@@ -110,7 +110,7 @@ class Replicas:
         others = [coverage for name, (_, coverage) in self._valid().items() if name != self._name]
         timeout = min(seconds_left() / 2, ANSWER_SECONDS)
         asked = (self._recall_from(coverage, request, timeout) for coverage in others)
-        own = asyncio.wait_for(self._own["flows"][1](request), timeout if others else None)
+        own = asyncio.wait_for(self._own[HUBBLE_FLOWS.name][1](request), timeout if others else None)
         results = await asyncio.gather(own, *asked, return_exceptions=True)
         errors = [each for each in results if isinstance(each, BaseException)]
         for error in errors:
@@ -126,7 +126,7 @@ class Replicas:
         )
 
     async def _recall_from(self, coverage: Coverage, request: RecallFlows, timeout: float) -> RecalledFlows:
-        subject = self._bus.subjects.request("history", f"{coverage.replica}-flows")
+        subject = self._bus.subjects.request("history", f"{coverage.replica}-{HUBBLE_FLOWS.name}")
         try:
             page = await self._bus.request(subject, request, RecalledFlows, timeout=timeout)
         except Unavailable:

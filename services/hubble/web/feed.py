@@ -14,7 +14,7 @@ from cilia.client.session import Session
 from cilia.concurrency.notify import Wakeup
 from cilia.concurrency.pace import Pace
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter
-from cilia.contracts.flows import FlowPage, ListFlows
+from cilia.contracts.flows import RECORDER_FLOWS, ListFlows
 from cilia.contracts.names import is_label
 from cilia.errors import Refused, Unavailable
 from cilia.flows.selection import Selection
@@ -157,7 +157,7 @@ class Feed:
         selection, query = Selection(choice.wanted), ListFlows(with_queries=True, with_requests=True)
         try:
             while not view.links.refused:
-                page = await self.session.request("recorder", "flows", query, FlowPage)
+                page = await self.session.call(RECORDER_FLOWS, query)
                 for flow in page.flows:
                     if selection.matches(event := as_event(flow)):
                         view.links.add(event, flow.count)

@@ -13,7 +13,7 @@ from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.node_health import WHOLE_ROW, PeerHealth, Reachability
-from cilia.contracts.realisation import Realised, WaitRealised
+from cilia.contracts.realisation import POLICY_WAIT, Realised, WaitRealised
 from cilia.errors import Failure, Refused, Unavailable
 from services.hubble.web.messages import NodeRow, Overview, Path
 
@@ -54,7 +54,7 @@ class Surveyor:
     async def _propagation(self, revision: Revision) -> Realised | None:
         request = WaitRealised(revision, PROPAGATION_SECONDS)
         try:
-            return await self._session.request("policy", "wait", request, Realised, timeout=ANSWER_SECONDS)
+            return await self._session.call(POLICY_WAIT, request, timeout=ANSWER_SECONDS)
         except (Refused, Unavailable):
             return None
 

@@ -7,13 +7,12 @@ from typing import Final
 from cilia.client.data import dump_yaml
 from cilia.client.explanations import describe_mismatch, describe_reason
 from cilia.client.session import Session
-from cilia.contracts import timeline
-from cilia.contracts.explanations import Explained, ExplainFlow, MismatchKind, PeerSelector, Side
+from cilia.contracts.explanations import POLICY_EXPLAIN, ExplainFlow, MismatchKind, PeerSelector, Side
 from cilia.contracts.flow_events import FlowVerdict
 from cilia.contracts.http_requests import HttpRequest
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import POLICIES, policy_name, policy_object_key
-from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastPolicy
+from cilia.contracts.timeline import HUBBLE_POLICIES_AT, HUBBLE_TIMELINE, HUBBLE_VERDICT_AT, ExplainAt, ListAt
 from cilia.errors import Refused, Unavailable
 from cilia.policy.stored.recovery import decode_document
 from services.hubble.web.messages import Change, Citation, Explanation, Question, Ruling, Timeline
@@ -41,9 +40,9 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
         request=None if request == HttpRequest() else request,
     )
     if time_ns:
-        explained = await session.request("hubble", "verdict-at", ExplainAt(time_ns, flow), Explained)
+        explained = await session.call(HUBBLE_VERDICT_AT, ExplainAt(time_ns, flow))
     else:
-        explained = await session.request("policy", "explain", flow, Explained)
+        explained = await session.call(POLICY_EXPLAIN, flow)
     sides = [ruling_of(explained.egress), ruling_of(explained.ingress)]
     cited = [*dict.fromkeys(each.policy for side in sides for each in (*side.deciding, *side.nearest))]
     documents = await _read_documents(session, cited[:MAX_DOCUMENTS], time_ns) if cited else {}
@@ -85,7 +84,7 @@ async def _read_documents(session: Session, keys: Collection[str], time_ns: int)
         return {key: row.document for key, row in (await session.read(POLICIES)).items() if key in keys}
     found, after = dict[str, str](), ""
     while True:
-        page = await session.request("hubble", "policies-at", ListAt(time_ns, after), Page[PastPolicy])
+        page = await session.call(HUBBLE_POLICIES_AT, ListAt(time_ns, after))
         for each in page.items:
             if (key := policy_object_key(each.kind, each.namespace, each.name)) in keys:
                 found[key] = each.document
@@ -96,7 +95,7 @@ async def _read_documents(session: Session, keys: Collection[str], time_ns: int)
 async def read_timeline(session: Session) -> Timeline | None:
     """Return the history's time range and latest policy changes, or None if there is no history."""
     try:
-        kept = await session.request("hubble", "timeline", Empty(), timeline.Timeline)
+        kept = await session.call(HUBBLE_TIMELINE, Empty())
     except (Refused, Unavailable):
         return None
     moments = kept.moments[-MAX_CHANGES:]

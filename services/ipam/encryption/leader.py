@@ -20,7 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
-from cilia.contracts.encryption import EncryptionStatus, Plan, Progress, Step, Straggler
+from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus, Plan, Progress, Step, Straggler
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Empty
@@ -65,7 +65,7 @@ class EncryptionLeader:
         """Serve ``encryption-status`` and take steps until cancelled."""
         async with asyncio.TaskGroup() as group:
             self._poller = poller = Poller(self.bus, self.cache, group)
-            group.create_task(serve_alone(self.bus, "ipam", {"encryption-status": (Empty, self.status)}))
+            group.create_task(serve_alone(self.bus, "ipam", IPAM_ENCRYPTION_STATUS.handled_by(self.status)))
             group.create_task(self.recovery.consult_with_retry())
             try:
                 while True:

@@ -6,7 +6,8 @@ from typing import Final
 
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
-from cilia.contracts.encryption import NodeEncryption, Phase, Plan, SyncEncryption
+from cilia.contracts.agent import AGENT_STATUS
+from cilia.contracts.encryption import AGENT_ENCRYPTION_SYNC, NodeEncryption, Phase, Plan, SyncEncryption
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
 from cilia.errors import NoResponders, Refused, Unavailable
@@ -73,9 +74,7 @@ class Poller:
             if self._has_nothing_to_disable(name):
                 return ""
             try:
-                await self._bus.request(
-                    self._bus.subjects.node(name, "status"), Empty(), Empty, timeout=TIMEOUT_SECONDS
-                )
+                await self._bus.call_node(name, AGENT_STATUS.decoded_as(Empty), Empty(), timeout=TIMEOUT_SECONDS)
             except NoResponders:
                 return "its agent is not running, or not connected to NATS"
             state = await self._request_sync(name)  # the agent may have started between the two requests
@@ -88,9 +87,9 @@ class Poller:
         return state.waiting or PENDING
 
     async def _request_sync(self, name: NodeName) -> NodeEncryption | None:
-        subject, request = self._bus.subjects.node(name, "encryption-sync"), SyncEncryption(self._plan.version)
+        request = SyncEncryption(self._plan.version)
         try:
-            return await self._bus.request(subject, request, NodeEncryption, timeout=TIMEOUT_SECONDS)
+            return await self._bus.call_node(name, AGENT_ENCRYPTION_SYNC, request, timeout=TIMEOUT_SECONDS)
         except NoResponders:
             return None
 

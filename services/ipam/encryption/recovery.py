@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
-from cilia.contracts.encryption import TARGETS, Phase, Plan, Step, strongest, weakest
+from cilia.contracts.agent import AGENT_STATUS
+from cilia.contracts.encryption import AGENT_ENCRYPTION_PLAN, TARGETS, Phase, Plan, Step, strongest, weakest
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.messages import Empty
@@ -135,12 +136,12 @@ class Recovery:
 
     async def _fetch_copy(self, node: NodeName) -> Plan | None:
         """Return a node's copy; None if its agent runs but is too old to send it."""
-        bus, subject = self._bus, self._bus.subjects.node(node, "encryption-plan")
+        bus = self._bus
         with suppress(NoResponders):
-            return await bus.request(subject, Empty(), Plan, timeout=ANSWER_SECONDS)
-        await bus.request(bus.subjects.node(node, "status"), Empty(), Empty, timeout=ANSWER_SECONDS)
+            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=ANSWER_SECONDS)
+        await bus.call_node(node, AGENT_STATUS.decoded_as(Empty), Empty(), timeout=ANSWER_SECONDS)
         with suppress(NoResponders):  # the agent may have started between the two requests
-            return await bus.request(subject, Empty(), Plan, timeout=ANSWER_SECONDS)
+            return await bus.call_node(node, AGENT_ENCRYPTION_PLAN, Empty(), timeout=ANSWER_SECONDS)
         return None
 
 

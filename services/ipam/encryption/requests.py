@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from cilia.contracts import encryption
 from cilia.contracts.encryption import TARGETS, ChangeEncryption, Phase, Plan, PublishKeys, key_problem
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
@@ -35,8 +36,8 @@ class EncryptionRequests:
     def calls(self) -> Calls:
         """The request handlers by name, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "encryption-keys": (PublishKeys, self.publish_keys),
-            "encryption-change": (ChangeEncryption, self.change),
+            **encryption.IPAM_ENCRYPTION_KEYS.handled_by(self.publish_keys),
+            **encryption.IPAM_ENCRYPTION_CHANGE.handled_by(self.change),
         }
 
     async def publish_keys(self, request: PublishKeys) -> Plan:

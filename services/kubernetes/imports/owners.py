@@ -7,15 +7,16 @@ Each request has a fencing token, so that a delayed request cannot overwrite a l
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from cilia.balancing import parse as balancing
+from cilia.contracts.calls import Call
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
-from cilia.contracts.loadbalancer import ApplyServices, DeleteServices
+from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, LOADBALANCER_DELETE, ApplyServices
 from cilia.contracts.messages import Message, ProblemCode, Revised
 from cilia.contracts.origins import Fence
-from cilia.contracts.policies import ApplyPolicies, DeletePolicies, NodeForecast, PoliciesChanged
+from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies, NodeForecast, PoliciesChanged
 from cilia.contracts.principals import Role
 from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.kvstore import Txn, put, unchanged
@@ -33,13 +34,14 @@ _PASSING: Final = (ProblemCode.UNAVAILABLE, ProblemCode.BUSY, ProblemCode.FORBID
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """A component that stores imported objects: its kinds, its parser and its two request types."""
+    """A component that stores imported objects: its kinds, its parser and its two calls."""
 
     role: Role
     kinds: Collection[str]
     parse: Callable[[str], object]
-    apply: Callable[..., Message]
-    delete: Callable[..., Message]
+    build_apply: Callable[..., Message]
+    apply: Call[Any, Any]
+    delete: Call[Any, Any]
 
     def fault_of(self, text: str) -> str:
         """Return why an object is invalid, with field and value, or an empty string if it
@@ -57,14 +59,16 @@ POLICY: Final = Owner(
     (policy.NP, policy.CNP, policy.CCNP, policy.CIDR_GROUP),
     partial(policy.parse_policies, allow_unenforced=True),
     partial(ApplyPolicies, allow_unenforced=True),  # rejecting a new policy would leave its pods open
-    DeletePolicies,
+    POLICY_APPLY,
+    POLICY_DELETE,
 )
 LOADBALANCER: Final = Owner(
     Role.LOADBALANCER,
     tuple(balancing.KINDS),
     partial(balancing.parse_objects, is_imported=True),
     ApplyServices,
-    DeleteServices,
+    LOADBALANCER_APPLY,
+    LOADBALANCER_DELETE,
 )
 
 
@@ -113,23 +117,26 @@ class Client:
             Unavailable: The outcome is unknown. Call :meth:`settle` before the next request.
         """
         text = _as_list(texts)
-        await self._ask("apply", partial(self.owner.apply, text, **options), Revised, _seconds_for(text))
+        await self._ask(
+            self.owner.apply.decoded_as(Revised), partial(self.owner.build_apply, text, **options), _seconds_for(text)
+        )
 
     async def forecast_policy(self, text: str) -> Sequence[NodeForecast]:
         """Check a policy without storing it. Raises the same errors as :meth:`apply`."""
-        request = partial(self.owner.apply, _as_list([text]), dry_run=True, allow_overflow=True)
-        return (await self._ask("apply", request, PoliciesChanged, _seconds_for(text))).forecast
+        request = partial(self.owner.build_apply, _as_list([text]), dry_run=True, allow_overflow=True)
+        return (await self._ask(POLICY_APPLY, request, _seconds_for(text))).forecast
 
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete objects atomically. Raises the same errors as :meth:`apply`."""
-        await self._ask("delete", partial(self.owner.delete, tuple(keys)), Revised, ANSWER_SECONDS + len(keys) / 10)
+        call = self.owner.delete.decoded_as(Revised)
+        await self._ask(call, lambda **fields: call.request(tuple(keys), **fields), ANSWER_SECONDS + len(keys) / 10)
 
-    async def _ask(self, call: str, request: Callable[..., Message], reply: type[R], seconds: float) -> R:
+    async def _ask(self, call: Call[Any, R], request: Callable[..., Message], seconds: float) -> R:
         bus, role = self._term.bus, self.owner.role
         fence, self._fence = self._fence, None
         try:
             message = request(author=Role.KUBERNETES.value, fence=fence)
-            answer = await bus.request(bus.subjects.request(role, call), message, reply, timeout=seconds)
+            answer = await bus.call(call, message, timeout=seconds)
         except NoResponders:
             self._fence = fence
             raise

@@ -12,9 +12,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from cilia.bus import Bus
-from cilia.contracts.inspection import InspectPolicies, PolicyState, PolicyStates, Spread
+from cilia.contracts.inspection import POLICY_STATES, InspectPolicies, PolicyState, PolicyStates, Spread
 from cilia.contracts.kinds import KINDS, kind_of
-from cilia.contracts.principals import Role
 from cilia.errors import Refused, Unavailable
 from cilia.policy.language import enforcement
 from services.kubernetes.imports.inventory import Inventory
@@ -90,14 +89,14 @@ class Survey:
                 await asyncio.sleep(1)
 
     async def _ask(self, keys: Sequence[str]) -> None:
-        stored, subject = self._inventory.stored, self._bus.subjects.request(Role.POLICY, "states")
+        stored = self._inventory.stored
         revisions = {key: stored[key].revision for key in keys if key in stored}
         if not revisions:
             return
         newest = max(*revisions.values(), self._inventory.enforcement)
         try:
             request = InspectPolicies(tuple(revisions), newest, counts_nodes=True)
-            answer = await self._bus.request(subject, request, PolicyStates, timeout=ANSWER_SECONDS)
+            answer = await self._bus.call(POLICY_STATES, request, timeout=ANSWER_SECONDS)
         except (Unavailable, Refused) as error:
             log.info("failed to query the enforcement status of policies, will retry: %s", error)
             answer = PolicyStates({})

@@ -11,9 +11,8 @@ import msgspec
 
 from cilia.contracts import tables
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.ipam import LabelNode
+from cilia.contracts.ipam import IPAM_LABEL, LabelNode
 from cilia.contracts.keys import Keys
-from cilia.contracts.messages import Revised
 from cilia.contracts.names import node_name
 from cilia.contracts.node_labels import NodeLabels
 from cilia.kvstore import Record, Reset, replicate
@@ -109,4 +108,4 @@ class LabelSender:
 
     async def _send(self, name: str, labels: dict[str, str] | None, stored: Record | None) -> None:
         bus, based_on = self._term.bus, Revision(stored.mod_revision if stored else 0)
-        await bus.request(bus.subjects.request("ipam", "label"), LabelNode(NodeName(name), labels, based_on), Revised)
+        await bus.call(IPAM_LABEL, LabelNode(NodeName(name), labels, based_on))

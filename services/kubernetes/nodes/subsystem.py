@@ -19,11 +19,11 @@ from functools import partial
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.agent import AgentState, AgentStatus
+from cilia.contracts.agent import AGENT_STATUS, AgentState
 from cilia.contracts.ids import NodeName
-from cilia.contracts.ipam import UnregisterNode
+from cilia.contracts.ipam import IPAM_UNREGISTER, UnregisterNode
 from cilia.contracts.keys import Keys
-from cilia.contracts.messages import Empty, Revised
+from cilia.contracts.messages import Empty
 from cilia.contracts.names import node_name
 from cilia.contracts.tables import NODES, STALE_NODES
 from cilia.process.lifecycle import Loop
@@ -95,9 +95,7 @@ class Nodes:
         """
         if has_network(node) and not is_tainted(node):
             return True
-        status = await term.bus.request(
-            term.bus.subjects.node(name, "status"), Empty(), AgentStatus, timeout=ANSWER_SECONDS
-        )
+        status = await term.bus.call_node(name, AGENT_STATUS, Empty(), timeout=ANSWER_SECONDS)
         if status.state is not AgentState.READY:
             return False
         resource = self._nodes.resource
@@ -113,8 +111,6 @@ class Nodes:
     async def _unregister(self, term: Term, key: str, name: NodeName) -> bool:
         if not (await self._nodes.is_gone(key) and term.api.leading()):
             return False
-        await term.bus.request(
-            term.bus.subjects.request("ipam", "unregister"), UnregisterNode(name, only_stale=True), Revised
-        )
+        await term.bus.call(IPAM_UNREGISTER, UnregisterNode(name, only_stale=True))
         log.info("removed a node because its Kubernetes Node was deleted", extra={"node": key})
         return True

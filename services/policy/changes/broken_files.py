@@ -13,10 +13,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.contracts.inspection import PolicySummary
+from cilia.contracts.inspection import POLICY_SUMMARY, PolicySummary
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
-from cilia.contracts.policies import PoliciesChanged, SyncPolicies
+from cilia.contracts.policies import POLICY_SYNC, PoliciesChanged, SyncPolicies
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd
 from cilia.kvstore.errors import KvstoreError
@@ -47,7 +47,7 @@ class BrokenFiles:
     @property
     def calls(self) -> Calls:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
-        return {"sync": (SyncPolicies, self.sync), "summary": (Empty, self.summary)}
+        return {**POLICY_SYNC.handled_by(self.sync), **POLICY_SUMMARY.handled_by(self.summary)}
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
         """Store a directory, and record its broken files. A single sync has its exit code."""

@@ -18,7 +18,7 @@ from typing import Final
 
 from cilia.abi.enums import PolicyLimit
 from cilia.bus import Bus
-from cilia.contracts.agent import MapList
+from cilia.contracts.agent import AGENT_MAP_LIST, MapList
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.messages import Empty
 from cilia.contracts.policies import NodeForecast
@@ -110,7 +110,7 @@ class MapCapacities:
 
     async def of(self, nodes: set[NodeName]) -> dict[NodeName, int]:
         """Return the nodes' capacities. The default is assumed for a node that does not respond."""
-        await Fanout(self.bus, "map-list", Empty(), MapList).stream(nodes - self.known.keys(), ASK_SECONDS, self._note)
+        await Fanout(self.bus, AGENT_MAP_LIST, Empty()).stream(nodes - self.known.keys(), ASK_SECONDS, self._note)
         return {node: self.known.get(node, int(PolicyLimit.ENTRIES)) for node in nodes}
 
     def _note(self, node: NodeName, answer: MapList | Failure) -> None:

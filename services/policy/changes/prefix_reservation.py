@@ -14,11 +14,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.agent import AwaitPrefixes
-from cilia.contracts.identity_service import AllocatePrefixes
+from cilia.contracts.agent import AGENT_PREFIXES_WAIT, AwaitPrefixes
+from cilia.contracts.calls import Call, Q
+from cilia.contracts.identity_service import IDENTITY_PREFIXES, AllocatePrefixes
 from cilia.contracts.ids import Revision
-from cilia.contracts.messages import Empty, Revised
-from cilia.contracts.node_addresses import AwaitNodeAddresses, Criterion, CriterionKind
+from cilia.contracts.messages import Empty
+from cilia.contracts.node_addresses import AGENT_NODES_WAIT, AwaitNodeAddresses, Criterion, CriterionKind
 from cilia.policy.stored.policies import has_unlisted_criteria, node_criteria_of
 from cilia.rpc.fanout import Fanout
 from services.policy.resolution.identity_nodes import IdentityNodes
@@ -59,8 +60,7 @@ class PrefixReservation:
             return
         named = self.named()
         new = tuple(prefix for prefix in wanted if prefix not in named)
-        subject = self.bus.subjects.request("identity", "prefixes")
-        made = await self.bus.request(subject, AllocatePrefixes(wanted), Revised)
+        made = await self.bus.call(IDENTITY_PREFIXES, AllocatePrefixes(wanted))
         if new:
             await self._spread(new, made.revision)
 
@@ -77,11 +77,10 @@ class PrefixReservation:
             )
         if not criteria:
             return
-        subject = self.bus.subjects.request("identity", "prefixes")
-        made = await self.bus.request(subject, AllocatePrefixes((), tuple(sorted(criteria))), Revised)
+        made = await self.bus.call(IDENTITY_PREFIXES, AllocatePrefixes((), tuple(sorted(criteria))))
         if made.revision > self._nodes_confirmed:
             request = AwaitNodeAddresses(made.revision, WAIT_SECONDS)
-            await self._ask_all("nodes-wait", request)
+            await self._ask_all(AGENT_NODES_WAIT, request, request.timeout_seconds)
             self._nodes_confirmed = made.revision
 
     async def _spread(self, prefixes: tuple[str, ...], revision: Revision) -> None:
@@ -96,12 +95,12 @@ class PrefixReservation:
                 WAIT_SECONDS,
             )
         request = AwaitPrefixes(prefixes, WAIT_SECONDS)
-        await self._ask_all("prefixes-wait", request)
+        await self._ask_all(AGENT_PREFIXES_WAIT, request, request.timeout_seconds)
 
-    async def _ask_all(self, call: str, request: AwaitPrefixes | AwaitNodeAddresses) -> None:
+    async def _ask_all(self, call: Call[Q, Empty], request: Q, seconds: float) -> None:
         if self.is_recovering():
             return
-        outcomes = await Fanout(self.bus, call, request, Empty).ask(self.nodes.nodes, request.timeout_seconds + 1)
+        outcomes = await Fanout(self.bus, call, request).ask(self.nodes.nodes, seconds + 1)
         failed = [(node, error) for node, error in outcomes.items() if not isinstance(error, Empty)]
         for node, error in failed[:MAX_LOGGED_NODES]:
             log.warning("failed to confirm that node %s has applied the new CIDR prefixes: %s", node, error)

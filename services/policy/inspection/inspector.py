@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 from msgspec import structs
 
 from cilia.concurrency.pace import Pace
+from cilia.contracts import inspection
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.inspection import (
     Condition,
@@ -74,11 +75,11 @@ class Inspector:
     def calls(self) -> Calls:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "states": (InspectPolicies, self.states),
-            "summary": (Empty, self.summary),
-            "idle": (InspectPolicies, self.idle),
-            "selectors": (InspectPolicies, self.selectors),
-            "isolation": (FindIsolation, self.isolation),
+            **inspection.POLICY_STATES.handled_by(self.states),
+            **inspection.POLICY_SUMMARY.handled_by(self.summary),
+            **inspection.POLICY_IDLE.handled_by(self.idle),
+            **inspection.POLICY_SELECTORS.handled_by(self.selectors),
+            **inspection.POLICY_ISOLATION.handled_by(self.isolation),
         }
 
     async def read_ahead(self) -> None:

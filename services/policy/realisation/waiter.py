@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast
 from cilia.concurrency.pace import Pace, in_steps
-from cilia.contracts.agent import AwaitPolicy
+from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised, WaitKnown, WaitRealised
@@ -156,7 +156,7 @@ class RevisionWaiter:
                 pause_seconds = ASK_AFTER_SECONDS
 
         request = AwaitPolicy(revision, ASK_TIMEOUT_SECONDS - ASK_AFTER_SECONDS)
-        await Fanout(self.bus, "policy-wait", request, Empty).stream(nodes, ASK_TIMEOUT_SECONDS, report)
+        await Fanout(self.bus, AGENT_POLICY_WAIT, request).stream(nodes, ASK_TIMEOUT_SECONDS, report)
         await asyncio.sleep(pause_seconds)
 
 

@@ -15,6 +15,7 @@ import msgspec
 
 from cilia.bus import Bus
 from cilia.concurrency.tempo import wait_for_beat
+from cilia.contracts import secrets
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.names import suggest
@@ -67,10 +68,10 @@ class SecretRequests:
     def calls(self) -> Calls:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "secret-apply": (ApplySecret, self._apply),
-            "secret-delete": (DeleteSecret, self._delete),
-            "secret-list": (ListSecrets, self._list),
-            "secret-fetch": (FetchSecrets, self._fetch),
+            **secrets.POLICY_SECRET_APPLY.handled_by(self._apply),
+            **secrets.POLICY_SECRET_DELETE.handled_by(self._delete),
+            **secrets.POLICY_SECRET_LIST.handled_by(self._list),
+            **secrets.POLICY_SECRET_FETCH.handled_by(self._fetch),
             **self.vault.calls,
         }
 

@@ -34,6 +34,8 @@ class ScriptedBus:
     def as_bus(self) -> Bus:
         return cast(Bus, self)
 
+    call, call_node = Bus.call, Bus.call_node
+
     async def request(self, subject: str, message: Any, _reply: type[Any], timeout: float = 10.0) -> Any:
         call = ".".join(subject.split(".")[-2:])
         self.asked.append((call, message))

@@ -24,6 +24,7 @@ from cilia.client.session import Session
 from cilia.commands.cli import main
 from cilia.commands.output import TerminalReporter
 from cilia.concurrency.pace import at_once
+from cilia.contracts.calls import Call
 from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.identity_service import LocatePods, PodsLocated
 from cilia.contracts.ids import Revision
@@ -117,6 +118,8 @@ class FakeBus:
         self._cluster = cluster
         self._listeners: list[tuple[str, Callable[[Any], Any]]] = []
 
+    call, call_node = Bus.call, Bus.call_node
+
     async def request(self, subject: str, message: Message, reply_type: type[Any], *, timeout: float) -> Any:
         service, call = subject.split(".")[-2:]
         short = subject.removeprefix(f"cilia.v1.{self._cluster.name}.")
@@ -196,9 +199,9 @@ class FakeSession(Session):
             return at_once(search_endpoints(index, request.search))
         return PodsLocated(tuple(index.at(request.addresses)))
 
-    async def ask_replicas(self, service: str, call: str, message: Message, reply: type[Any], **_: Any) -> list[Any]:
-        subject = self.bus.subjects.request(service, call)
-        return [*await self.bus.request(subject, message, tuple[reply, ...], timeout=0)]  # type: ignore[valid-type]
+    async def ask_replicas(self, call: Call[Any, Any], message: Message, **_: Any) -> list[Any]:
+        subject = self.bus.subjects.request(call.component, call.name)
+        return [*await self.bus.request(subject, message, tuple[call.reply, ...], timeout=0)]  # type: ignore[valid-type]
 
 
 @dataclass

@@ -19,7 +19,7 @@ from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict
 from cilia.contracts.flows import ShadowVerdicts
 from cilia.contracts.ids import EndpointId, NodeName
 from cilia.contracts.messages import Empty
-from cilia.contracts.settings import ChangeSettings, Settings
+from cilia.contracts.settings import PROCESS_SETTINGS_GET, PROCESS_SETTINGS_SET, ChangeSettings
 from cilia.contracts.tables import ENDPOINTS as ENDPOINT_TABLE
 from cilia.contracts.tables import NODES as NODE_TABLE
 from cilia.contracts.tables import Table
@@ -283,14 +283,14 @@ async def test_every_replica_is_asked_for_itself() -> None:
     broker = Broker()
     here = Session(broker.bus(), "test")
     with pytest.raises(Unavailable, match="settings-get"):
-        await here.ask_replicas("policy", "settings-get", Empty(), Settings)
+        await here.ask_replicas(PROCESS_SETTINGS_GET.of("policy"), Empty())
     replicas = {name: RunningSettings(name, OwnerConfig()) for name in ("a", "b", "c")}
     serving = [asyncio.ensure_future(serve_alone(broker.bus(), "policy", each.calls())) for each in replicas.values()]
     await asyncio.sleep(0)
     try:
-        answers = await here.ask_replicas("policy", "settings-get", Empty(), Settings)
+        answers = await here.ask_replicas(PROCESS_SETTINGS_GET.of("policy"), Empty())
         assert sorted(answer.process for answer in answers) == ["a", "b", "c"]
         with pytest.raises(Refused, match="no such setting"):
-            await here.ask_replicas("policy", "settings-set", ChangeSettings({"x": "1"}), Settings)
+            await here.ask_replicas(PROCESS_SETTINGS_SET.of("policy"), ChangeSettings({"x": "1"}))
     finally:
         await end(*serving)

@@ -11,7 +11,7 @@ import pytest
 
 from cilia.client.session import Session
 from cilia.commands.output import TerminalReporter
-from cilia.contracts.agent import CreateEndpoint
+from cilia.contracts.agent import AGENT_ENDPOINT_CREATE, CreateEndpoint
 from cilia.docker import containers
 from cilia.docker.containers import join_containers
 from cilia.docker.engine import NotConnectable, find_container
@@ -88,8 +88,8 @@ class FakeSession:
         self.is_away = False
         self.created: asyncio.Queue[tuple[str, CreateEndpoint]] = asyncio.Queue()
 
-    async def ask_node(self, node: str, call: str, request: CreateEndpoint, _reply: object) -> None:
-        assert call == "endpoint-create"
+    async def ask_node(self, node: str, call: object, request: CreateEndpoint) -> None:
+        assert call == AGENT_ENDPOINT_CREATE
         if self.is_away:
             self.is_away = False
             raise Unavailable(node, "nobody serves it")

@@ -32,6 +32,8 @@ class Cluster:
         self.journal, self.log, self.edits = Journal(), EventLog(NodeName("n1")), PolicyEdits(cast(Bus, self))
         self.requests, self.is_down = 0, False
 
+    call, call_node = Bus.call, Bus.call_node
+
     async def request(self, _subject: str, request: ListEdits, _reply: type, **_: Any) -> EditsListed:
         self.requests += 1
         if self.is_down:

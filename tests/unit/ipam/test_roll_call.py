@@ -1,5 +1,6 @@
 """Tests which nodes a recovery takes for deleted."""
 
+from cilia.bus import Bus
 from cilia.contracts.recovery import NodeRecovery
 from cilia.contracts.subjects import Subjects
 from cilia.errors import NoResponders
@@ -13,6 +14,8 @@ class Agents:
 
     def __init__(self, **lists):
         self.lists, self.rejoining = lists, []
+
+    call, call_node = Bus.call, Bus.call_node
 
     async def request(self, subject, message, _reply, *, timeout):
         if (node := self.subjects.asked_node(subject)) not in self.lists:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from cilia.bus import Bus
 from cilia.bus.config import BusConfig
 from cilia.contracts.messages import OwnCertificate
 from cilia.errors import NoResponders, Unavailable
@@ -28,6 +29,8 @@ class Cluster(ScriptedBus):
         self.questions = 0
         config = Config(cluster="test", nats=BusConfig(tls=credentials))
         self.certificates = Certificates(self.as_bus(), config, lambda: self.now)
+
+    call, call_node = Bus.call, Bus.call_node
 
     async def request(self, subject: str, *_: object, **__: object) -> OwnCertificate:
         self.questions += ".node1." in subject

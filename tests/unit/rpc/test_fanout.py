@@ -9,7 +9,8 @@ from msgspec import Raw, json
 from nats.aio.msg import Msg
 
 from cilia.contracts.agent import AgentStatus, LoopName, LoopStatus
-from cilia.contracts.flow_events import FlowStatus, RingState
+from cilia.contracts.calls import Call
+from cilia.contracts.flow_events import AGENT_FLOW_STATUS, FlowStatus, RingState
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, Reply
 from cilia.contracts.summaries import (
@@ -62,8 +63,8 @@ async def cluster(summaries: Summaries | None = None) -> AsyncIterator[tuple[Clu
 @in_fake_time
 async def test_hung_agents_cost_one_timeout_together_and_absent_ones_none() -> None:
     async with cluster() as (agents, _):
-        hung = await Fanout(agents.bus, "flow-status", Empty(), FlowStatus).ask(NAMES, 3)
-        absent = await Fanout(agents.bus, "other", Empty(), Empty).ask(NAMES, 3)
+        hung = await Fanout(agents.bus, AGENT_FLOW_STATUS, Empty()).ask(NAMES, 3)
+        absent = await Fanout(agents.bus, Call("agent", "other", Empty, Empty), Empty()).ask(NAMES, 3)
     assert [*map(type, hung.values())] == [Unavailable] * len(HUNG) + [FlowStatus] * len(LIVE)
     assert {*map(type, absent.values())} == {NoResponders}
     assert now() == pytest.approx(3, abs=0.1)

@@ -14,6 +14,7 @@ from typing import Any, Final, Self
 
 from cilia.abi.structs import FrontendKey
 from cilia.concurrency.pace import in_steps
+from cilia.contracts import loadbalancer
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
 from cilia.contracts.services import BACKENDS, SERVICES, SHARDS, ZONE_LABEL
@@ -113,8 +114,8 @@ class BalancerSubsystem(Subsystem):
     def calls(self) -> Calls:
         """Return the handlers that wait for a revision and trace a flow."""
         return {
-            "services-await": (AwaitServices, self._await),
-            "services-trace": (TraceService, self._trace),
+            **loadbalancer.AGENT_SERVICES_AWAIT.handled_by(self._await),
+            **loadbalancer.AGENT_SERVICES_TRACE.handled_by(self._trace),
         }
 
     def looks(self) -> dict[str, Look]:

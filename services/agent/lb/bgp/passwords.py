@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.bgp import GetPasswords, Passwords
+from cilia.contracts.bgp import KUBERNETES_BGP_PASSWORDS, GetPasswords, Passwords
 from cilia.errors import Refused, Unavailable
 from services.agent.config import Config
 
@@ -21,8 +21,7 @@ async def fetch_passwords(config: Config, bus: Bus, names: Collection[str], know
         return await asyncio.to_thread(_read_files, Path(config.state_directory, SECRETS_DIRECTORY), names)
     kept = {name: known[name] for name in names if name in known}
     try:
-        subject = bus.subjects.request("kubernetes", "bgp-passwords")
-        answer = await bus.request(subject, GetPasswords(config.node), Passwords, timeout=3.0)
+        answer = await bus.call(KUBERNETES_BGP_PASSWORDS, GetPasswords(config.node), timeout=3.0)
     except (Refused, Unavailable) as error:
         return Passwords(kept, {name: str(error) for name in names if name not in kept})
     return Passwords({name: kept[name] for name in kept.keys() - answer.missing} | answer.found, answer.missing)

@@ -14,8 +14,7 @@ from cilia.bird.control import CommandRefused
 from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.announcements import Announcements, Peering
-from cilia.contracts.bgp import ListBgpRoutes, Passwords
-from cilia.contracts.messages import Empty
+from cilia.contracts.bgp import AGENT_BGP_PEERS, AGENT_BGP_ROUTES, Passwords
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from cilia.reconcile.plan import Status
@@ -75,8 +74,8 @@ class BgpSubsystem(Subsystem):
     def calls(self) -> Calls:
         """Return the calls behind ``cilia bgp``."""
         return {
-            "bgp-peers": (Empty, self._monitor.read_peers),
-            "bgp-routes": (ListBgpRoutes, self._monitor.read_routes),
+            **AGENT_BGP_PEERS.handled_by(self._monitor.read_peers),
+            **AGENT_BGP_ROUTES.handled_by(self._monitor.read_routes),
         }
 
     def warnings(self) -> Iterable[str]:

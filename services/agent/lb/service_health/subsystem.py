@@ -6,7 +6,7 @@ from itertools import islice
 
 from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty
+from cilia.contracts.loadbalancer import LOADBALANCER_HEALTH
 from cilia.contracts.tables import ONE_SHARD
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
@@ -28,7 +28,7 @@ class CheckSubsystem(Subsystem):
 
     def __init__(self, config: Config, node: NodeSubsystem, directory: ServiceDirectory, events: EventLog) -> None:
         self._config, self._nodes, self._events = config, node.tables.nodes, events
-        send = partial(node.bus.request, node.bus.subjects.request("loadbalancer", "health"), reply_type=Empty)
+        send = partial(node.bus.call, LOADBALANCER_HEALTH)
         self._checker = Checker(events.node, partial(probe, is_alive=self._is_alive), send, self._note_finding)
         self._ports = HealthPorts(events.node, self._note_port)
         directory.listeners += [self._checker.follow, self._ports.follow]

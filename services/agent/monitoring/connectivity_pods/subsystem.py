@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.concurrency.notify import Wakeup
+from cilia.contracts import probes
 from cilia.contracts.agent import CreateEndpoint, EndpointReference
 from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe, ProbeProtocol
@@ -64,9 +65,9 @@ class ProbeSubsystem(Subsystem):
     def calls(self) -> Calls:
         """Return the handlers that create, use and remove test pods."""
         return {
-            "probe-open": (OpenProbe, refusing(self._open)),
-            "probe-attempt": (Attempt, refusing(self._attempt)),
-            "probe-close": (CloseProbes, refusing(self._close)),
+            **probes.AGENT_PROBE_OPEN.handled_by(refusing(self._open)),
+            **probes.AGENT_PROBE_ATTEMPT.handled_by(refusing(self._attempt)),
+            **probes.AGENT_PROBE_CLOSE.handled_by(refusing(self._close)),
         }
 
     def loops(self) -> dict[str, Loop]:

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.contracts.agent_events import AgentEventKind, AgentEvents, RecallEvents
+from cilia.contracts.agent_events import AGENT_EVENTS, AgentEventKind, AgentEvents, RecallEvents
 from cilia.contracts.ids import NodeName
 from cilia.diagnostics.metrics import Metrics, counter
 from cilia.errors import Unavailable
@@ -41,7 +41,7 @@ class EventSubsystem(Subsystem):
 
     def calls(self) -> Calls:
         """Return the handler that lists recent events."""
-        return {"events": (RecallEvents, self._recall)}
+        return AGENT_EVENTS.handled_by(self._recall)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that publishes."""

@@ -15,9 +15,8 @@ from typing import Final
 
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
-from cilia.contracts.flows import RecordFlows
+from cilia.contracts.flows import RECORDER_RECORD, RecordFlows
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty
 from cilia.errors import Refused, Unavailable
 from services.agent.monitoring.flows.aggregation import DistinctFlows
 
@@ -87,8 +86,7 @@ class FlowExport:
     async def send(self, batch: RecordFlows) -> bool:
         """Send a batch. Return True if the recorder acknowledged it."""
         try:
-            subject = self._bus.subjects.request("recorder", "record")
-            await self._bus.request(subject, batch, Empty, timeout=ANSWER_SECONDS)
+            await self._bus.call(RECORDER_RECORD, batch, timeout=ANSWER_SECONDS)
         except (Unavailable, Refused) as error:
             log.debug("failed to send aggregated flows to the recorder component, will retry: %s", error)
             return False

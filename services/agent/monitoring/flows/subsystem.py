@@ -10,6 +10,7 @@ from cilia.abi.enums import DnsOutcome
 from cilia.abi.maps import DNS_EVENTS, DNS_METRICS, EVENTS
 from cilia.abi.structs import DNS_EVENT, EVENT, Event
 from cilia.concurrency.pace import in_steps
+from cilia.contracts import flow_events
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.flow_events import AgentRun, Flow, FlowStatus, RecalledFlows, RecallFlows
 from cilia.contracts.ids import EndpointId
@@ -127,7 +128,10 @@ class FlowSubsystem(Subsystem):
 
     def calls(self) -> Calls:
         """Return the handlers for recent flows and flow statistics."""
-        return {"flows": (RecallFlows, self._recall), "flow-status": (Empty, self._status)}
+        return {
+            **flow_events.AGENT_FLOWS.handled_by(self._recall),
+            **flow_events.AGENT_FLOW_STATUS.handled_by(self._status),
+        }
 
     async def _status(self, _: Empty) -> FlowStatus:
         return self._recent.status(__version__)

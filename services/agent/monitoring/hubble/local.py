@@ -7,13 +7,13 @@ import itertools
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from cilia.bus import Bus
 from cilia.contracts.agent_events import AgentEvents
+from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.flow_events import ObserveFlows, RecallFlows
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Message
 from cilia.contracts.tables import Node
 from cilia.flows.observation import ANNOUNCE_SECONDS
 from cilia.relay.live import Backlog, meanwhile
@@ -21,8 +21,6 @@ from cilia.rpc.calls import Calls
 from services.agent.monitoring.events.log import EventLog
 from services.agent.monitoring.flows.observers import Observers
 from services.agent.monitoring.flows.reader import PUBLISH_SECONDS
-
-R = TypeVar("R")
 
 
 class LocalAgent:
@@ -44,9 +42,9 @@ class LocalAgent:
         """Return no unresponsive nodes, because the local agent always responds."""
         return ()
 
-    async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R:
+    async def ask(self, node: NodeName, call: Call[Q, R], request: Q) -> R:
         """Call the agent's request handler directly, without the bus."""
-        return cast(R, await self._calls[call][1](request))
+        return cast(R, await self._calls[call.name][1](request))
 
     async def history(self, request: RecallFlows) -> None:
         """Return None, because a node stores only its recent flows."""

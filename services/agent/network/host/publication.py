@@ -13,8 +13,8 @@ from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.ids import Incarnation, NodeName
-from cilia.contracts.ipam import TellAddresses
-from cilia.contracts.messages import ProblemCode, Revised
+from cilia.contracts.ipam import IPAM_ADDRESSES, TellAddresses
+from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
 
 log = logging.getLogger(__name__)
@@ -75,7 +75,7 @@ class AddressPublication:
         if request == self._told:
             return True
         try:
-            await self._bus.request(self._bus.subjects.request("ipam", "addresses"), request, Revised)
+            await self._bus.call(IPAM_ADDRESSES, request)
         except Refused as error:
             self.last_error = f"failed to publish the node's addresses: {error}"
             log.warning("%s", self.last_error)

@@ -17,7 +17,7 @@ from typing import Final
 
 from cilia.bus import Bus
 from cilia.contracts.identities import Reserved
-from cilia.contracts.identity_service import CheckOwners, OwnersChanged
+from cilia.contracts.identity_service import IDENTITY_OWNERS, CheckOwners
 from cilia.contracts.ids import Revision
 from cilia.contracts.tables import NOBODY
 from cilia.errors import Refused, Unavailable
@@ -120,6 +120,5 @@ class FlowOwners:
         """Request the endpoint generations that differ from the known ones."""
         known = tuple((text(address), self._owners.known.get(address, 0)) for address in addresses)
         request = CheckOwners(known, Revision(self._sequence()))
-        subject = self._bus.subjects.request("identity", "owners")
-        answer = await self._bus.request(subject, request, OwnersChanged, timeout=REQUEST_TIMEOUT_SECONDS)
+        answer = await self._bus.call(IDENTITY_OWNERS, request, timeout=REQUEST_TIMEOUT_SECONDS)
         return {number(address): owner for address, owner in answer.owners}

@@ -11,11 +11,11 @@ import msgspec
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus
-from cilia.contracts.identity_service import LocatePods, PodsChanged, PodsLocated
+from cilia.contracts.identity_service import IDENTITY_LOCATE, LocatePods, PodsChanged, PodsLocated
 from cilia.contracts.ids import Identity
-from cilia.contracts.inspection import FindIsolation, Isolations
+from cilia.contracts.inspection import POLICY_ISOLATION, FindIsolation
 from cilia.contracts.mesh import endpoint_name
-from cilia.contracts.policies import NamePolicies, PoliciesNamed
+from cilia.contracts.policies import POLICY_NAMES, NamePolicies
 from services.agent.base.address import number, text
 from services.agent.network.node.asked import Asked
 from services.agent.network.node.remote_pods import RemotePods
@@ -73,19 +73,14 @@ class Directory:
 
     async def _locate(self, addresses: Sequence[int]) -> PodsLocated:
         request = LocatePods(tuple(map(text, addresses)))
-        subject = self._bus.subjects.request("identity", "locate")
-        return await self._bus.request(subject, request, PodsLocated, timeout=REQUEST_TIMEOUT_SECONDS)
+        return await self._bus.call(IDENTITY_LOCATE, request, timeout=REQUEST_TIMEOUT_SECONDS)
 
     async def _find_isolating(self, sides: Sequence[Subject]) -> Mapping[Subject, tuple[str, ...]]:
         request = FindIsolation(tuple({side.identity for side in sides}))
-        subject = self._bus.subjects.request("policy", "isolation")
-        answer = await self._bus.request(subject, request, Isolations, timeout=REQUEST_TIMEOUT_SECONDS)
+        answer = await self._bus.call(POLICY_ISOLATION, request, timeout=REQUEST_TIMEOUT_SECONDS)
         found = ((side, (answer.egress if side.egress else answer.ingress).get(side.identity)) for side in sides)
         return {side: isolation.policies if isolation else () for side, isolation in found}
 
     async def _name(self, cookies: Sequence[int]) -> Mapping[int, str]:
-        subject = self._bus.subjects.request("policy", "names")
-        answer = await self._bus.request(
-            subject, NamePolicies(tuple(cookies)), PoliciesNamed, timeout=REQUEST_TIMEOUT_SECONDS
-        )
+        answer = await self._bus.call(POLICY_NAMES, NamePolicies(tuple(cookies)), timeout=REQUEST_TIMEOUT_SECONDS)
         return dict(answer.names)

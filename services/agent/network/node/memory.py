@@ -17,9 +17,10 @@ from msgspec.structs import replace
 
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Wakeup
+from cilia.contracts import recovery
 from cilia.contracts.ids import REVISIONS, NodeName, history_of
 from cilia.contracts.messages import Empty
-from cilia.contracts.policies import NamePolicies
+from cilia.contracts.policies import POLICY_NAMES, NamePolicies
 from cilia.contracts.recovery import AskRecovery, Checkpoint, ListSources, NodeRecovery, Sources
 from cilia.contracts.tables import ONE_SHARD
 from cilia.errors import Refused, Unavailable
@@ -76,7 +77,10 @@ class MemorySubsystem(Subsystem):
 
     def calls(self) -> Calls:
         """Return the calls of ipam's leader."""
-        return {"recovery": (AskRecovery, self._report), "recovery-sources": (Sources, self._receive)}
+        return {
+            **recovery.AGENT_RECOVERY.handled_by(self._report),
+            **recovery.AGENT_RECOVERY_SOURCES.handled_by(self._receive),
+        }
 
     def _note(self, offered: Checkpoint) -> None:
         """Take a beacon's checkpoint. After a replica's start, first have the old one verified."""
@@ -99,18 +103,17 @@ class MemorySubsystem(Subsystem):
             self._node.registration.row_went()
 
     async def _verify(self) -> None:
-        subject, request = self._bus.subjects.request("ipam", "sources"), ListSources(self._node.registration.node)
+        request = ListSources(self._node.registration.node)
         backoff = Backoff(REST_SECONDS, REQUEST_SECONDS)
         while True:
             await self._unverified.wait()
             offered = self._offered
             try:
-                self._learn((await self._bus.request(subject, request, Sources, timeout=REQUEST_SECONDS)).names)
+                self._learn((await self._bus.call(recovery.IPAM_SOURCES, request, timeout=REQUEST_SECONDS)).names)
             except (Refused, Unavailable) as error:
                 log.debug("failed to verify that etcd has lost no data, will retry after a beacon: %s", error)
                 with suppress(Refused, Unavailable):  # any request makes policy verify the checkpoint
-                    names = self._bus.subjects.request("policy", "names")
-                    await self._bus.request(names, NamePolicies(()), Empty, timeout=REQUEST_SECONDS)
+                    await self._bus.call(POLICY_NAMES.decoded_as(Empty), NamePolicies(()), timeout=REQUEST_SECONDS)
             else:
                 self._advance(offered)
                 backoff.reset()

@@ -19,10 +19,11 @@ from msgspec.structs import replace
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.contracts import ipam
 from cilia.contracts.encryption import Plan
 from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
-from cilia.contracts.ipam import Granted, GrowBlocks, Registered, RegisterNode, ShrinkBlocks
-from cilia.contracts.messages import Empty, ProblemCode, Revised
+from cilia.contracts.ipam import GrowBlocks, Registered, RegisterNode, ShrinkBlocks
+from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
 from cilia.files.disk import replace_file, set_aside, sync_files
 from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
@@ -248,9 +249,8 @@ class Registration:
         """Return a block. If ipam does not respond, the block stays unused until a retry."""
         self._pool.drop_block(cidr)
         await self._keep()
-        subject = self._bus.subjects.request("ipam", "shrink")
         try:
-            await self._bus.request(subject, ShrinkBlocks(self.node, cidr), Revised, timeout=REQUEST_TIMEOUT_SECONDS)
+            await self._bus.call(ipam.IPAM_SHRINK, ShrinkBlocks(self.node, cidr), timeout=REQUEST_TIMEOUT_SECONDS)
         except Unavailable as error:
             log.info("failed to release address block %s, will retry: %s", cidr, error)
             return
@@ -274,9 +274,7 @@ class Registration:
         known = (*blocks, self._leaving) if self._leaving else blocks
         request = GrowBlocks(self.node, incarnation, pool, known, address)
         try:
-            granted = await self._bus.request(
-                self._bus.subjects.request("ipam", "grow"), request, Granted, timeout=REQUEST_TIMEOUT_SECONDS
-            )
+            granted = await self._bus.call(ipam.IPAM_GROW, request, timeout=REQUEST_TIMEOUT_SECONDS)
         except (Refused, Unavailable) as error:
             if address:
                 raise AddressTaken(address, str(error)) from error
@@ -306,10 +304,9 @@ class Registration:
             raise PoolExhausted(self._pool.blocks, self._pool.used, reason) from error
 
     async def _request_registration(self, *, is_deleted: bool = False) -> Registered:
-        subject = self._bus.subjects.request("ipam", "register")
         request = replace(self._membership.own, has_unheld_pods=self.has_unheld_pods(is_deleted))
         try:
-            return await self._bus.request(subject, request, Registered, timeout=REQUEST_TIMEOUT_SECONDS)
+            return await self._bus.call(ipam.IPAM_REGISTER, request, timeout=REQUEST_TIMEOUT_SECONDS)
         except Refused as refused:
             if is_deleted or refused.problem.field != "has_unheld_pods":
                 raise
@@ -360,11 +357,10 @@ class Registration:
             self.disk_error = ""
 
     async def _beat(self) -> None:
-        subject = self._bus.subjects.request("ipam", "heartbeat")
         membership = self._membership
         heartbeat = replace(membership.heartbeat, summaries=await self.summarize() if self.summarize else {})
         try:
-            await self._bus.request(subject, heartbeat, Empty, timeout=membership.answer_seconds)
+            await self._bus.call(ipam.IPAM_HEARTBEAT, heartbeat, timeout=membership.answer_seconds)
         except (Refused, Unavailable) as error:
             if membership.not_beaten(error):
                 log.warning("this node was removed from the cluster; registering again")

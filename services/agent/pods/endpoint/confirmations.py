@@ -5,10 +5,10 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.contracts.agent import AwaitAddresses
+from cilia.contracts.agent import AGENT_ADDRESSES_WAIT, AwaitAddresses
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Empty
-from cilia.contracts.realisation import ConfirmingNodes, WaitKnown
+from cilia.contracts.realisation import POLICY_KNOWN, ConfirmingNodes, WaitKnown
 from cilia.errors import Refused, Unavailable
 from cilia.rpc.fanout import Fanout
 from services.agent.pods.endpoint.publication import RESPONSE_MARGIN_SECONDS
@@ -31,9 +31,7 @@ async def list_confirming_nodes(
     """
     request = WaitKnown(pod.identity, revision, 0.0, list_confirming=True, previous_labels=tuple(previous_labels))
     try:
-        return await bus.request(
-            bus.subjects.request("policy", "known"), request, ConfirmingNodes, timeout=LIST_SECONDS
-        )
+        return await bus.call(POLICY_KNOWN.decoded_as(ConfirmingNodes), request, timeout=LIST_SECONDS)
     except (Refused, Unavailable) as error:
         log.info("failed to find the nodes whose policies restrict endpoint %s: %s", pod.full_name, error)
         return None
@@ -47,5 +45,5 @@ async def request_confirmations(bus: Bus, pod: Pod, revision: Revision, nodes: C
     """
     addresses = tuple(filter(None, pod.addresses))
     request = AwaitAddresses(addresses, pod.identity, CONFIRM_SECONDS - RESPONSE_MARGIN_SECONDS, revision)
-    outcomes = await Fanout(bus, "addresses-wait", request, Empty).ask(sorted(nodes), CONFIRM_SECONDS)
+    outcomes = await Fanout(bus, AGENT_ADDRESSES_WAIT, request).ask(sorted(nodes), CONFIRM_SECONDS)
     return {node for node, outcome in outcomes.items() if isinstance(outcome, Empty)}

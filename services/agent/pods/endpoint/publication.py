@@ -12,11 +12,12 @@ from typing import Final
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Wakeup
-from cilia.contracts.agent import AwaitAddresses
+from cilia.contracts import identity_service
+from cilia.contracts.agent import AGENT_ADDRESSES_WAIT, AwaitAddresses
 from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
-from cilia.contracts.messages import Empty, ProblemCode, Revised
-from cilia.contracts.realisation import Realised, WaitKnown
+from cilia.contracts.messages import ProblemCode
+from cilia.contracts.realisation import POLICY_KNOWN, WaitKnown
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused, Unavailable
 from services.agent.pods.endpoint.store import Pod
@@ -74,12 +75,11 @@ class Publication:
             Refused, Unavailable: The identity component rejected the row or did not respond.
         """
         row = row_of(self._node, pod, with_names=self._with_names)
-        subject = self._bus.subjects.request("identity", "publish")
         request = PublishEndpoint(row, pod.labels, incarnation)
         backoff = Backoff(PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         for attempt in range(1, ATTEMPTS):
             try:
-                return await self._bus.request(subject, request, Published, timeout=ATTEMPT_SECONDS)
+                return await self._bus.call(identity_service.IDENTITY_PUBLISH, request, timeout=ATTEMPT_SECONDS)
             except (Refused, Unavailable) as error:
                 if isinstance(error, Refused) and error.problem.code is not ProblemCode.BUSY:
                     raise
@@ -90,7 +90,7 @@ class Publication:
                     error,
                 )
             await backoff.pause()
-        return await self._bus.request(subject, request, Published, timeout=ATTEMPT_SECONDS)
+        return await self._bus.call(identity_service.IDENTITY_PUBLISH, request, timeout=ATTEMPT_SECONDS)
 
     @property
     def unaware(self) -> Mapping[Identity, tuple[NodeName, ...]]:
@@ -122,7 +122,7 @@ class Publication:
 
     async def _wait_identity(self, identity: Identity, revision: Revision, seconds: float) -> tuple[NodeName, ...]:
         request = WaitKnown(identity, revision, seconds - RESPONSE_MARGIN_SECONDS)
-        answer = await self._bus.request(self._bus.subjects.request("policy", "known"), request, Realised)
+        answer = await self._bus.call(POLICY_KNOWN, request)
         if not answer.complete:
             raise NotKnown(answer.stragglers)
         return tuple(each.node for each in answer.nodes if each.node != self._node)
@@ -130,7 +130,7 @@ class Publication:
     async def _wait_addresses(self, node: NodeName, pod: Pod, seconds: float) -> None:
         request = AwaitAddresses(tuple(filter(None, pod.addresses)), pod.identity, seconds - RESPONSE_MARGIN_SECONDS)
         try:
-            await self._bus.request(self._bus.subjects.node(node, "addresses-wait"), request, Empty)
+            await self._bus.call_node(node, AGENT_ADDRESSES_WAIT, request)
         except (Refused, Unavailable) as error:
             raise NotKnown((node,)) from error
 
@@ -163,9 +163,10 @@ class Publication:
                 self._wake.set()
 
     async def _withdraw(self, endpoint: EndpointId) -> bool:
-        subject = self._bus.subjects.request("identity", "withdraw")
         try:
-            await self._bus.request(subject, WithdrawEndpoint(self._node, endpoint), Revised, timeout=ATTEMPT_SECONDS)
+            await self._bus.call(
+                identity_service.IDENTITY_WITHDRAW, WithdrawEndpoint(self._node, endpoint), timeout=ATTEMPT_SECONDS
+            )
         except Unavailable as error:
             log.info("failed to remove endpoint %d from the control plane, will retry: %s", endpoint, error)
             return False

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from cilia.concurrency.pace import Pace
-from cilia.contracts.fqdn import FqdnEviction, FqdnPage, FqdnRecord, ListFqdns
+from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnEviction, FqdnPage, FqdnRecord, ListFqdns
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.dns_cache import DnsCaches, LearntAddress
 from cilia.datapath.objects import LoadedObject
@@ -36,7 +36,7 @@ class FqdnSubsystem(Subsystem):
 
     def calls(self) -> Calls:
         """Return the call that lists records."""
-        return {"fqdn-list": (ListFqdns, self.read_page)}
+        return AGENT_FQDN_LIST.handled_by(self.read_page)
 
     def close(self) -> None:
         """Close the maps."""

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.contracts import encryption
 from cilia.contracts.encryption import NodeEncryption, Phase, Plan, PublishKeys, SyncEncryption
 from cilia.contracts.ipam import Registered
 from cilia.contracts.messages import Empty
@@ -94,7 +95,10 @@ class EncryptionSubsystem(Subsystem):
 
     def calls(self) -> Calls:
         """Return the calls by which ipam announces a step, and reads the node's plan."""
-        return {"encryption-sync": (SyncEncryption, self._sync), "encryption-plan": (Empty, self._get_plan)}
+        return {
+            **encryption.AGENT_ENCRYPTION_SYNC.handled_by(self._sync),
+            **encryption.AGENT_ENCRYPTION_PLAN.handled_by(self._get_plan),
+        }
 
     def errors(self) -> Iterable[str]:
         """Return why the node cannot encrypt, if its traffic depends on that."""
@@ -286,11 +290,7 @@ class EncryptionSubsystem(Subsystem):
             return "the node is not registered"
         request = PublishKeys(self._config.node, await registration.incarnation(), keys, self._copy)
         try:
-            self._take(
-                await bus.request(
-                    bus.subjects.request("ipam", "encryption-keys"), request, Plan, timeout=ANSWER_SECONDS
-                )
-            )
+            self._take(await bus.call(encryption.IPAM_ENCRYPTION_KEYS, request, timeout=ANSWER_SECONDS))
         except (Refused, Unavailable) as error:
             return str(error)
         return ""

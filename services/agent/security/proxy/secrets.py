@@ -22,7 +22,7 @@ from cilia.concurrency.notify import Broadcast, Wakeup
 from cilia.contracts.ids import NodeName
 from cilia.contracts.layer7 import SecretRef
 from cilia.contracts.messages import ProblemCode
-from cilia.contracts.secrets import FetchSecrets, SecretsBeacon, SecretsFetched
+from cilia.contracts.secrets import POLICY_SECRET_FETCH, FetchSecrets, SecretsBeacon, SecretsFetched
 from cilia.errors import Refused, Unavailable
 from cilia.proxy.files import Secrets
 
@@ -140,12 +140,11 @@ class SecretCache:
     async def _fetch(self) -> bool:
         """Ask for changes once. Return True if nothing is left to ask for."""
         request, self._version = FetchSecrets(self._node, dict(self._wanted)), None
-        subject = self._bus.subjects.request("policy", "secret-fetch")
         before = dict(self._values), dict(self._failures)
         doubtful = set(self._doubtful)
         self._requests += 1
         try:
-            self._take(reply := await self._bus.request(subject, request, SecretsFetched, timeout=REQUEST_SECONDS))
+            self._take(reply := await self._bus.call(POLICY_SECRET_FETCH, request, timeout=REQUEST_SECONDS))
             self._doubtful -= doubtful.difference(reply.denied, reply.postponed)
             self._confirmed |= dict.fromkeys(request.known.keys() - {*reply.denied, *reply.postponed}, self._requests)
             self._fetched.notify()

@@ -16,7 +16,7 @@ from typing import Final
 
 from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast, Wakeup
-from cilia.contracts.agent import AwaitSecrets
+from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Layer7
 from cilia.contracts.messages import Empty
@@ -166,7 +166,7 @@ class ProxySubsystem(Subsystem):
 
     def calls(self) -> Calls:
         """Return the call behind ``cilia secret --wait``."""
-        return {"secrets-wait": (AwaitSecrets, self._await_secrets)}
+        return AGENT_SECRETS_WAIT.handled_by(self._await_secrets)
 
     async def _await_secrets(self, request: AwaitSecrets) -> Empty:
         if names := set(map(str, self._table.secrets_in_use())).intersection(request.names):

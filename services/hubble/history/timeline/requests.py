@@ -10,8 +10,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from cilia.contracts import timeline
 from cilia.contracts.explanations import Explained
-from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
 from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy
 from cilia.contracts.times import format_rfc3339
@@ -42,14 +43,16 @@ class TimelineRequests:
     def calls(self) -> Calls:
         """The calls, for :func:`cilia.rpc.calls.serve`."""
         return {
-            "timeline": (Empty, lambda _: self._database.read(read_timeline)),
-            "policies-at": (ListAt, partial(self._list, POLICIES, _view_as(PastPolicy))),
-            "identities-at": (ListAt, partial(self._list, IDENTITIES, lambda key, row: PastIdentity(key, row.labels))),
-            "endpoints-at": (ListAt, partial(self._list, ENDPOINTS, _view_as(PastEndpoint))),
-            "verdict-at": (ExplainAt, self._explain),
+            **timeline.HUBBLE_TIMELINE.handled_by(lambda _: self._database.read(read_timeline)),
+            **timeline.HUBBLE_POLICIES_AT.handled_by(partial(self._list, POLICIES, _view_as(PastPolicy))),
+            **timeline.HUBBLE_IDENTITIES_AT.handled_by(
+                partial(self._list, IDENTITIES, lambda key, row: PastIdentity(key, row.labels))
+            ),
+            **timeline.HUBBLE_ENDPOINTS_AT.handled_by(partial(self._list, ENDPOINTS, _view_as(PastEndpoint))),
+            **timeline.HUBBLE_VERDICT_AT.handled_by(self._explain),
         }
 
-    async def _list(self, table: Table[Any, Any], view: Callable[[Any, Any], object], request: ListAt) -> Page[object]:
+    async def _list(self, table: Table[Any, Any], view: Callable[[Any, Any], V], request: ListAt) -> Page[V]:
         await self._reach(request.time_ns)
         page = await self._page(table, request)
         return Page(tuple(view(*item) for item in page.items), page.next)
@@ -83,5 +86,5 @@ class TimelineRequests:
         return rows
 
 
-def _view_as(item: type) -> Callable[[object, object], object]:
+def _view_as(item: type[V]) -> Callable[[object, object], V]:
     return lambda _, row: msgspec.convert(row, item, from_attributes=True)

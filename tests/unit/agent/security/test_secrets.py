@@ -34,17 +34,17 @@ async def test_the_bus_is_used_only_while_a_secret_is_wanted(rig):
     cache.want(())
     await asyncio.sleep(0)
     assert bus.mock_calls == []
-    bus.request.return_value = FETCHED
+    bus.call.return_value = FETCHED
     cache.want([NEW])
     await wait_until(cache.values)
     cache.want(())
     await wait_until(lambda: bus.unsubscribe.called)
-    assert (cache.values(), bus.request.call_count) == ({}, 1)
+    assert (cache.values(), bus.call.call_count) == ({}, 1)
 
 
 async def test_known_values_stay_and_others_settle_while_the_bus_is_down(rig):
     cache, bus, changed = rig
-    bus.connected, bus.request.side_effect = False, Unavailable("bus", "down")
+    bus.connected, bus.call.side_effect = False, Unavailable("bus", "down")
     cache.want([OLD, NEW])
     await wait_until(lambda: changed.called)
     assert cache.are_settled([OLD, NEW])
@@ -54,7 +54,7 @@ async def test_known_values_stay_and_others_settle_while_the_bus_is_down(rig):
 
 async def test_a_denial_by_a_lagging_replica_does_not_settle_the_secret(rig):
     cache, bus, changed = rig
-    bus.request.side_effect = [SecretsFetched(5, denied=("a/new",)), FETCHED]
+    bus.call.side_effect = [SecretsFetched(5, denied=("a/new",)), FETCHED]
     cache.want([NEW])
     await wait_until(lambda: cache.are_settled([NEW]))
     assert (cache.values(), changed.call_count) == ({"a/new": {"x": b"2"}}, 1)
@@ -62,11 +62,11 @@ async def test_a_denial_by_a_lagging_replica_does_not_settle_the_secret(rig):
 
 async def test_only_a_beacon_with_another_version_causes_a_request(rig):
     cache, bus, _ = rig
-    bus.request.side_effect = [FETCHED, SecretsFetched(9, missing=("a/new",))]
+    bus.call.side_effect = [FETCHED, SecretsFetched(9, missing=("a/new",))]
     cache.want([NEW])
     await wait_until(cache.values)
     for version, requests in ((5, 1), (9, 2)):
         await bus.subscribe.call_args.args[1](SimpleNamespace(data=encode(SecretsBeacon(version))))
         await asyncio.sleep(0)
-        assert bus.request.call_count == requests
-    assert (cache.values(), bus.request.call_args.args[1].known) == ({}, {"a/new": 4})
+        assert bus.call.call_count == requests
+    assert (cache.values(), bus.call.call_args.args[1].known) == ({}, {"a/new": 4})

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
+from cilia.client.session import Session
 from cilia.errors import Unavailable
 from cilia.relay.live import meanwhile
 from cilia.relay.notices import Item
@@ -36,7 +37,9 @@ class Sources:
         self.queries: list[FlowQuery] = []
         self.open = 0
 
-    async def request(self, service: str, call: str, *_: object) -> object:
+    call = Session.call
+
+    async def request(self, service: str, call: str, *_: object, timeout: float) -> object:
         answer = (self.answers.get(call) or [Unavailable(service, "nobody serves it")]).pop(0)
         if isinstance(answer, Exception):
             raise answer

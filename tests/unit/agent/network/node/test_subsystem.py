@@ -8,6 +8,7 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.enums import GatewayFamily
+from cilia.bus import Bus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import Registered, RegisterNode
 from cilia.contracts.messages import Empty
@@ -52,6 +53,8 @@ class FakeBus:
 
     def on_reconnect(self, _listener: Callable[[], None]) -> None:
         """Never call it."""
+
+    call, call_node = Bus.call, Bus.call_node
 
     def request(self, *_: Any, **__: Any) -> Any:
         if _ and isinstance(_[0], str) and len(_) == 2:

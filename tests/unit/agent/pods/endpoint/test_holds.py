@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cilia.bus import Bus
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import ConfirmingNodes, WaitKnown
 from cilia.contracts.subjects import Subjects
@@ -56,6 +57,8 @@ class Cluster:
 
     def rows(self, _shard):
         return self.nodes
+
+    call, call_node = Bus.call, Bus.call_node
 
     async def request(self, subject, message, _reply, *, timeout):
         if self.dead.intersection(subject.split(".")):
