@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from cilia.concurrency.backoff import Backoff
+from cilia.concurrency.keyed_lock import KeyedLock
 from cilia.contracts.history import HistoryQuery, RevertPolicies, RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
@@ -34,7 +35,6 @@ from services.policy.changes.errors import (
     TooManyStored,
 )
 from services.policy.changes.plan import ChangePlan, ChangeRequest, by_key, plan_sync, restore
-from services.policy.changes.queues import KeyQueues
 from services.policy.changes.reading import read_cause
 from services.policy.changes.transaction import OVERHEAD, fence_of, read_stored, write_change
 from services.policy.history.revisions import documents_at
@@ -91,7 +91,8 @@ class Store:
     known: Mapping[str, StoredPolicy]
     listed: Callable[[DesiredPolicies], Awaitable[Iterable[str]]]
     distinguish_nodes: Callable[[DesiredPolicies, Iterable[str]], Awaitable[None]] | None = None
-    queues: KeyQueues = field(default_factory=KeyQueues)
+    locks: KeyedLock = field(default_factory=KeyedLock)
+    """Serialises changes of the same policies, because all but one would conflict and retry."""
 
     async def apply(self, objects: Sequence[PolicyObject], request: ApplyPolicies = PLAINLY) -> PoliciesChanged:
         """Store the policies of a request. Unchanged policies are not rewritten.
@@ -188,7 +189,7 @@ class Store:
         limit = self.etcd.limits.operations - OVERHEAD
         if len(request.desired) > limit:
             raise TooManyPolicies(len(request.desired), limit)
-        async with self.queues.take(request.desired) as waited:
+        async with self.locks.hold(*request.desired) as waited:
             return await self._change_alone(request, is_old=waited)
 
     async def _change_alone(self, request: ChangeRequest, *, is_old: bool) -> PoliciesChanged:

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from cilia.dns.files import NAMES_FILE, PROXY_FILE
+from cilia.dns.files import NAMES_FILE, PROXY_FILE, STATUS_SOCKET
 from laboratory.wait import wait_until
-from services.agent.security.dns.process import read_problems
+from services.agent.base.helper_process import read_socket
 from tools.tree import ROOT
 
 PROGRAM = f"""#!{sys.executable}
@@ -114,6 +114,10 @@ async def test_the_process_runs_only_while_a_file_exists(first):
     await wait_until(lambda: all(map(has_ended, first)))
     write("")
     assert await wait_until(lambda: pids_other_than(first))
+
+
+async def read_problems(directory):
+    return (await read_socket(directory / STATUS_SOCKET, 3)).decode().splitlines()
 
 
 async def test_a_bad_file_is_reported_and_keeps_the_worker(first, tmp_path):

@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager
 import msgspec
 from msgspec import Struct
 
+from cilia.concurrency.keyed_lock import KeyedLock
 from cilia.contracts.agent import EndpointReference
 from services.agent.api.validation import check_endpoint
 from services.agent.config import NamesConfig
@@ -24,7 +25,6 @@ from services.agent.pods.cni.request import HOOK, VERSIONS, Command, Request, re
 from services.agent.pods.endpoint.lifecycle import EndpointLifecycle
 from services.agent.pods.endpoint.removals import Removals
 from services.agent.pods.endpoint.store import Endpoints, Pod
-from services.agent.pods.endpoint.turns import Turns
 from services.agent.pods.workloads.pods import KubernetesPods
 
 log = logging.getLogger(__name__)
@@ -71,7 +71,7 @@ class Plugin:
         self._deletions = deletions
         self._check_link = check_link
         self._has_process = has_process
-        self._turns = Turns()
+        self._locks = KeyedLock()
         self._hook = Hook(endpoints, lifecycle, names)
 
     async def answer(self, environment: Mapping[str, str], configuration: bytes) -> tuple[int, bytes]:
@@ -107,8 +107,8 @@ class Plugin:
                     return result_of(pod, request, resolver_of(pod, self._names) if self._names else None)
         return b""
 
-    def _turn(self, request: Request) -> AbstractAsyncContextManager[None]:
-        return self._turns.of(f"{request.container}/{request.interface}")
+    def _turn(self, request: Request) -> AbstractAsyncContextManager[bool]:
+        return self._locks.hold(f"{request.container}/{request.interface}")
 
     async def _add(self, request: Request) -> Pod:
         with told_to_runtimes():

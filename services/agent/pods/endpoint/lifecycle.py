@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.concurrency.keyed_lock import KeyedLock
 from cilia.concurrency.notify import Broadcast
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, RelabelEndpoint
 from cilia.contracts.identity_service import Published
@@ -33,7 +34,6 @@ from services.agent.pods.endpoint.stages import (
     security_labels,
 )
 from services.agent.pods.endpoint.store import Pod
-from services.agent.pods.endpoint.turns import Turns
 from services.agent.pods.endpoint.veth import random_mac
 
 log = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class EndpointLifecycle:
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
-        self._turns = Turns()
+        self._locks = KeyedLock()
         self._forgotten = Broadcast()
         """Notified when a pod's addresses have been released."""
         self.before_deletion: list[Callable[[Pod], Awaitable[None]]] = []
@@ -70,7 +70,7 @@ class EndpointLifecycle:
             TooSlow: ``request.timeout_seconds`` passed.
         """
         labels = security_labels(request.namespace, request.labels, request.namespace_labels, request.service_account)
-        async with self._turns.of(key_of(request)):
+        async with self._locks.hold(key_of(request)):
             deadline = asyncio.get_running_loop().time() + request.timeout_seconds
             known = self._parts.endpoints.keyed(key_of(request))
             cookie = 0 if request.staging_netns else netns_cookie(request.netns)  # fails early if it is missing
@@ -96,7 +96,7 @@ class EndpointLifecycle:
         except UnknownEndpoint:
             return
         await self._announce_deletion(pod)
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             current = self._parts.endpoints.get(pod.id)
             if current is not None:
                 await self._undo(current)
@@ -112,7 +112,7 @@ class EndpointLifecycle:
         except UnknownEndpoint:
             return None
         await self._announce_deletion(pod)
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             current = self._parts.endpoints.get(pod.id)
             if current is not None and not current.disconnecting:
                 self._cut(current)
@@ -133,7 +133,7 @@ class EndpointLifecycle:
         pod = self._parts.endpoints.get(endpoint)
         if pod is None:
             return
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             pod = self._parts.endpoints.get(endpoint)
             if pod is not None and pod.disconnecting:
                 await self.disconnect(pod)
@@ -172,14 +172,14 @@ class EndpointLifecycle:
     async def block(self, endpoint: EndpointId) -> None:
         """Drop all packets of a pod until :meth:`describe` succeeds for it."""
         reference = EndpointReference(endpoint)
-        async with self._turns.of(self._parts.endpoints.find(reference).key):
+        async with self._locks.hold(self._parts.endpoints.find(reference).key):
             self.keep(pod := replace(self._parts.endpoints.find(reference), is_blocked=True))
             if pod.identity and not pod.disconnecting:
                 self.enter(pod)
 
     async def _change(self, reference: EndpointReference, change: Callable[[Pod], Pod], uid: str = "") -> Pod:
         pod = self._parts.endpoints.find(reference)
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             known = self._parts.endpoints.find(EndpointReference(pod.id))
             if known.disconnecting:
                 raise UnknownEndpoint("name", known.full_name)
@@ -199,7 +199,7 @@ class EndpointLifecycle:
             UnknownEndpoint: The pod does not exist.
         """
         pod = self._parts.endpoints.find(request.endpoint)
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             pod = replace(self._parts.endpoints.find(EndpointReference(pod.id)), audit=request.audit)
             self.keep(pod)
             if pod.identity and not pod.disconnecting:
@@ -217,7 +217,7 @@ class EndpointLifecycle:
         pod = self._parts.endpoints.get(endpoint)
         if pod is None:
             return True
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             pod = self._parts.endpoints.get(endpoint)
             if pod is None or pod.disconnecting:
                 return True
@@ -250,7 +250,7 @@ class EndpointLifecycle:
     async def confirm(self, endpoint: EndpointId, revision: Revision) -> None:
         """Have a connected pod confirmed again, by the nodes whose policies restrict it."""
         if pod := self._parts.endpoints.get(endpoint):
-            async with self._turns.of(pod.key):
+            async with self._locks.hold(pod.key):
                 now = self._parts.endpoints.get(endpoint)
                 if now and now.identity == pod.identity != 0 and not now.disconnecting:
                     await self._parts.holds.confirm(now, revision)
@@ -263,7 +263,7 @@ class EndpointLifecycle:
         pod = self._parts.endpoints.get(endpoint)
         if pod is None or pod.disconnecting or not self._parts.pool.is_lost(pod.addresses):
             return
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             addresses = ", ".join(filter(None, pod.addresses))
             reason = "now belongs to another node, or has become this node's gateway"
             log.error("disconnecting endpoint %s: its address %s %s", pod.full_name, addresses, reason)
@@ -362,7 +362,7 @@ class EndpointLifecycle:
         pod = self._parts.endpoints.get(endpoint)
         if pod is None:
             return False
-        async with self._turns.of(pod.key):
+        async with self._locks.hold(pod.key):
             pod = self._parts.endpoints.get(endpoint)
             if pod is None or pod.disconnecting or not pod.ifindex or await self._has_link(pod):
                 return False

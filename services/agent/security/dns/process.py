@@ -6,7 +6,6 @@ while the agent is down.
 """
 
 import os
-import subprocess
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -24,7 +23,7 @@ from cilia.dns.files import NAMES_FILE, PROXY_FILE, STATUS_SOCKET, ProxySettings
 from cilia.dns.message import Rcode
 from cilia.files.disk import replace_file
 from cilia.process.lifecycle import Loop
-from services.agent.base.helper_process import read_socket, start_detached
+from services.agent.base.helper_process import HelperDown, HelperProcess
 from services.agent.config import Config
 from services.agent.subsystem import Subsystem
 
@@ -54,7 +53,14 @@ class DnsProcessSubsystem(Subsystem):
         self._changed = Wakeup()
         self._last_needed: dict[int, float] = {}
         """Port -> last time at which a rule had it."""
-        self._child: subprocess.Popen[bytes] | None = None
+        self._process = HelperProcess(
+            "services.dns",
+            self._directory,
+            config,
+            maps.DNS_PROXY.name,
+            config.dns.start_process,
+            self._unregister_proxy,
+        )
         self._write_problem = ""
         self._problem = ""
         self._problem_since = 0.0
@@ -89,14 +95,12 @@ class DnsProcessSubsystem(Subsystem):
             self._write_problem = ""
         except OSError as error:
             self._write_problem = f"failed to configure the proxy for DNS over TCP, will retry: {error}"
-        if self._child and self._child.poll() is not None:
-            self._child = None
         if not self._problem:
             self._problem_since = now
         effects = " and ".join(effect for name, effect in _EFFECTS.items() if (self._directory / name).exists())
         problem = await self._check_process() if effects else ""
         self._problem = problem and f"this node needs cilia-dns for {effects}, but {problem}"
-        return bool(effects or self._write_problem or self._child or self._config.names.enabled)
+        return bool(self._process.has_child or effects or self._write_problem or self._config.names.enabled)
 
     def _configure_proxy(self) -> None:
         config, path = self._config, self._directory / PROXY_FILE
@@ -118,36 +122,12 @@ class DnsProcessSubsystem(Subsystem):
 
     async def _check_process(self) -> str:
         try:
-            problems = await read_problems(self._directory)
-        except (FileNotFoundError, ConnectionRefusedError):
-            self._unregister_proxy()
-            if self._config.dns.start_process:
-                return self._start()
-            return f"it is not running on {self._directory}; check its systemd unit, DaemonSet or container"
-        except OSError:
-            return "it does not respond; restart it"
-        return f"it reports: {'; '.join(problems)}" if problems else ""
+            report = await self._process.query(STATUS_SOCKET, STATUS_SECONDS, lambda raw: raw.decode(errors="replace"))
+        except HelperDown as error:
+            return f"it {error}"
+        return f"it reports: {'; '.join(report.splitlines())}" if report else ""
 
     def _unregister_proxy(self) -> None:
         """Tell the BPF programs that there is no proxy, which a killed process could not do."""
         with suppress(DatapathError), Map.open_pinned(Path(self._config.pin_directory), maps.DNS_PROXY) as table:
             table.update(0, DnsProxy(0, bytes(6)))
-
-    def _start(self) -> str:
-        """Start the process in its own session, so that it outlives the agent."""
-        has_datapath = Path(self._config.pin_directory, maps.DNS_PROXY.name).exists()
-        if has_datapath and not self._child:
-            try:
-                self._child = start_detached("services.dns", self._directory, self._config)
-            except OSError as error:
-                return f"it failed to start: {error}"
-        return "it has not started; see the agent's log"
-
-
-async def read_problems(directory: Path) -> list[str]:
-    """Ask the process for its problems.
-
-    Raises:
-        OSError: It is not running, or does not respond in time.
-    """
-    return (await read_socket(directory / STATUS_SOCKET, STATUS_SECONDS)).decode(errors="replace").splitlines()

@@ -4,7 +4,6 @@ It also starts that process if ``proxy.start_process`` is set.
 """
 
 import logging
-import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -27,12 +26,12 @@ from cilia.proxy.files import (
     ProxyUsage,
     proxy_directory,
 )
-from services.agent.base.helper_process import read_socket, start_detached
+from services.agent.base.helper_process import HelperDown, HelperProcess
 from services.agent.config import Config
 
 log = logging.getLogger(__name__)
 
-RESTART_SECONDS: Final = 1.0
+_STATUS: Final = msgspec.json.Decoder(ProxyStatus)
 
 
 class ProxyProcess:
@@ -49,8 +48,14 @@ class ProxyProcess:
         self._config = config
         self._directory = proxy_directory(config.state_directory).absolute()
         self._path = self._directory / STATE_FILE
-        self._child: subprocess.Popen[bytes] | None = None
-        self._next_start = 0.0
+        self.helper = HelperProcess(
+            "services.proxy",
+            self._directory,
+            config,
+            maps.HTTP_PROXY.name,
+            config.proxy.start_process,
+            self._forget_lost_link,
+        )
         self._is_in_doubt = False
         self.written = self._read()
         self.closed = self.idle = frozenset[int]()
@@ -60,7 +65,7 @@ class ProxyProcess:
     @property
     def has_child(self) -> bool:
         """Whether a process that this agent started is running."""
-        return self._child is not None and self._child.poll() is None
+        return self.helper.has_child
 
     async def sync(self, state: ProxyState) -> bool:
         """Write a state if it has changed. Return True if Envoy enforces it, or it is empty."""
@@ -74,14 +79,9 @@ class ProxyProcess:
             self.closed, self.problem, self.usage = frozenset(), "", ProxyUsage()
             return True
         try:
-            answer = await read_socket(self._directory / CONTROL_SOCKET, SYNC_SECONDS + 1)
-            status = msgspec.json.decode(answer, type=ProxyStatus)
-        except (FileNotFoundError, ConnectionRefusedError):
-            self._forget_lost_link()
-            self.problem = self._start()
-            return False
-        except (OSError, msgspec.DecodeError):
-            self.problem = "cilia-proxy does not respond; restart it"
+            status = await self.helper.query(CONTROL_SOCKET, SYNC_SECONDS + 1, _STATUS.decode)
+        except HelperDown as error:
+            self.problem = f"cilia-proxy {error}"
             return False
         self.closed, self.idle, self.usage = status.closed, status.idle, status.usage
         is_enforced = status.generation == self.written.generation
@@ -125,15 +125,3 @@ class ProxyProcess:
                     if_indextoname(link.ifindex)
                 except OSError:
                     table.update(0, HttpProxy(0, 0, bytes(6)))
-
-    def _start(self) -> str:
-        if not self._config.proxy.start_process:
-            return f"cilia-proxy is not running on {self._directory}; check its systemd unit, DaemonSet or container"
-        has_datapath = Path(self._config.pin_directory, maps.HTTP_PROXY.name).exists()
-        if has_datapath and not self.has_child and time.monotonic() >= self._next_start:
-            self._next_start = time.monotonic() + RESTART_SECONDS
-            try:
-                self._child = start_detached("services.proxy", self._directory, self._config)
-            except OSError as error:
-                return f"cilia-proxy failed to start: {error}"
-        return "cilia-proxy has not started; see the agent's log"

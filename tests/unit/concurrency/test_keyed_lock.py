@@ -7,16 +7,16 @@ import gc
 
 import pytest
 
-from services.agent.pods.endpoint.turns import Turns
+from cilia.concurrency.keyed_lock import KeyedLock
 from tests.fakes.clock import in_fake_time, now
 
 
 @in_fake_time
 async def test_calls_for_one_pod_follow_each_other_in_order() -> None:
-    turns, order = Turns(), list[int]()
+    locks, order = KeyedLock(), list[int]()
 
     async def call(number: int) -> None:
-        async with turns.of("shop/web"):
+        async with locks.hold("shop/web"):
             await asyncio.sleep(1)
             order.append(number)
 
@@ -26,10 +26,10 @@ async def test_calls_for_one_pod_follow_each_other_in_order() -> None:
 
 @in_fake_time
 async def test_calls_for_different_pods_go_side_by_side() -> None:
-    turns = Turns()
+    locks = KeyedLock()
 
     async def call(key: str) -> None:
-        async with turns.of(key):
+        async with locks.hold(key):
             await asyncio.sleep(1)
 
     await asyncio.gather(call("shop/web"), call("shop/db"), call("edge/web"))
@@ -38,27 +38,40 @@ async def test_calls_for_different_pods_go_side_by_side() -> None:
 
 @in_fake_time
 async def test_a_turn_ends_also_by_an_error_or_a_cancellation() -> None:
-    turns = Turns()
+    locks = KeyedLock()
     with pytest.raises(ZeroDivisionError):
-        async with turns.of("shop/web"):
+        async with locks.hold("shop/web"):
             raise ZeroDivisionError
 
     async def hold() -> None:
-        async with turns.of("shop/web"):
+        async with locks.hold("shop/web"):
             await asyncio.sleep(1000)
 
     holding = asyncio.create_task(hold())
     await asyncio.sleep(1)
     holding.cancel()
-    async with turns.of("shop/web"):
+    async with locks.hold("shop/web"):
         assert now() == 1
 
 
 @in_fake_time
 async def test_of_pods_that_are_gone_no_lock_is_kept() -> None:
-    turns = Turns()
+    locks = KeyedLock()
     for number in range(100):
-        async with turns.of(f"shop/web{number}"):
+        async with locks.hold(f"shop/web{number}"):
             pass
     gc.collect()
-    assert len(turns._locks) == 0
+    assert len(locks._locks) == 0
+
+
+@in_fake_time
+async def test_keys_in_opposite_order_do_not_deadlock_and_waiting_is_reported() -> None:
+    locks = KeyedLock()
+
+    async def hold(*keys: str) -> bool:
+        async with locks.hold(*keys) as waited:
+            await asyncio.sleep(1)
+            return waited
+
+    async with asyncio.timeout(10):
+        assert list(await asyncio.gather(hold("a"), hold("a", "b"), hold("b", "a", "b"))) == [False, True, True]
