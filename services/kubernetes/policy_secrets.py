@@ -1,8 +1,7 @@
 """Copies the Secrets that policies name to the policy component, which gives them to the nodes.
 
-Each Secret has its own watch, restricted to its name. This component therefore never receives
-another Secret, and RBAC can grant single names. It does nothing until the policy component
-announces that secrets are in use.
+Each Secret has its own watch. Nothing is read until the policy component announces that secrets are
+in use.
 """
 
 import asyncio
@@ -23,9 +22,8 @@ from cilia.contracts.principals import Role
 from cilia.contracts.secrets import ApplySecret, DeleteSecret, ListSecrets, Secret, SecretsBeacon, SecretSummary
 from cilia.errors import Refused, Unavailable
 from services.kubernetes.api.client import Client
-from services.kubernetes.api.objects import Object
 from services.kubernetes.api.reflector import Reflector
-from services.kubernetes.api.resources import SECRETS
+from services.kubernetes.api.secrets import ApiSecret, SecretReader
 from services.kubernetes.term import Term
 
 log = logging.getLogger(__name__)
@@ -36,16 +34,6 @@ MAX_WARNINGS: Final = 10
 RETRY_SECONDS: Final = 1.0
 
 
-class _Secret(Object, frozen=True):
-    data: dict[str, bytes] | None = None
-
-
-def _read_secret(text: msgspec.Raw) -> ApplySecret:
-    found = msgspec.json.decode(text, type=_Secret)
-    version = f"{found.metadata.uid}/{found.metadata.resource_version}"
-    return ApplySecret(Secret(found.metadata.key, found.data or {}), Role.KUBERNETES, source_version=version)
-
-
 class PolicySecrets:
     """The leader's importer of Secrets.
 
@@ -54,13 +42,13 @@ class PolicySecrets:
     """
 
     def __init__(self, bus: Bus, client: Client, readable: Collection[str]) -> None:
-        self._bus, self._client, self._readable = bus, client, readable
+        self._bus, self._secrets = bus, SecretReader(client, readable)
         self._wakeup = Wakeup()
         self._beacon: SecretsBeacon | None = None
         self._policies = 0
         self._copied = 0
         """Revision of the latest policies whose Secrets are all copied, absent or refused."""
-        self._watches: dict[str, tuple[Reflector[ApplySecret], asyncio.Task[None]]] = {}
+        self._watches: dict[str, tuple[Reflector[ApiSecret], asyncio.Task[None]]] = {}
         self._problems: dict[str, str] = {}
         self._invalid: dict[str, str] = {}  # name -> source version that was refused
 
@@ -111,7 +99,7 @@ class PolicySecrets:
             return False
         managed = [each for each in listed.secrets if each.is_missing or is_imported(each.author)]
         managed.sort(key=lambda each: each.is_missing)  # a new name must not displace an imported one
-        wanted = [each.name for each in managed if each.users and self._may_read(each.name)]
+        wanted = [each.name for each in managed if each.users and self._secrets.may_read(each.name)]
         self._watch_only(set(wanted[:MAX_WATCHED]), group)
         problems = {}
         is_complete = all(each.complete.is_set() for each, _ in self._watches.values())
@@ -125,18 +113,15 @@ class PolicySecrets:
         self._problems = {name: text for name, text in problems.items() if text}
         return not self._problems
 
-    def _may_read(self, name: str) -> bool:
-        return name in self._readable or f"{name.partition('/')[0]}/*" in self._readable
-
     def _watch_only(self, names: Set[str], group: asyncio.TaskGroup) -> None:
         for name in self._watches.keys() - names:
             self._watches.pop(name)[1].cancel()
             self._invalid.pop(name, None)
         for name in names - self._watches.keys():
-            reflector = Reflector(self._client, SECRETS, _read_secret, only=name)
+            reflector = self._secrets.reflector(name)
             self._watches[name] = reflector, group.create_task(self._follow(reflector))
 
-    async def _follow(self, reflector: Reflector[ApplySecret]) -> None:
+    async def _follow(self, reflector: Reflector[ApiSecret]) -> None:
         with reflector.subscribe(lambda _: self._wakeup.set()):
             await reflector.run()
 
@@ -148,11 +133,13 @@ class PolicySecrets:
                 await self._bus.call(secrets.POLICY_SECRET_DELETE, DeleteSecret(name, Role.KUBERNETES))
             if not stored.users:
                 return ""
-            is_readable = self._may_read(name)
+            is_readable = self._secrets.may_read(name)
             return f"the limit is {MAX_WATCHED} Secrets" if is_readable else "add it to the Helm value policySecrets"
         reflector, _ = self._watches[name]
         if (found := reflector.objects.get(name)) is not None:
-            return "" if found.source_version == stored.source_version else await self._apply(found)
+            version = f"{found.metadata.uid}/{found.metadata.resource_version}"
+            request = ApplySecret(Secret(name, found.data or {}), Role.KUBERNETES, source_version=version)
+            return "" if version == stored.source_version else await self._apply(request)
         if not reflector.complete.is_set():
             return reflector.problem
         if not stored.is_missing and await reflector.is_gone(name):

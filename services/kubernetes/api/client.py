@@ -14,7 +14,7 @@ from cilia.errors import BadConfig
 from cilia.net.http_response import AbortingResponse
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.credentials import Credentials, read_credentials
-from services.kubernetes.api.errors import Away, Cut, Deposed, error_of
+from services.kubernetes.api.errors import Away, Cut, Deposed, NotFound, error_of
 from services.kubernetes.api.objects import Status
 
 T = TypeVar("T")
@@ -78,6 +78,15 @@ class Client:
             return msgspec.json.decode(data, type=answer)
         except msgspec.DecodeError as error:
             raise Away(f"{request}: failed to decode the response: {error}") from error
+
+    async def find(self, request: Request, key: str, answer: type[T]) -> T | None:
+        """Like :meth:`call`, but return None if the API server confirms that ``key`` is absent."""
+        try:
+            return await self.call(request, answer)
+        except NotFound as error:
+            if error.status.details.name != key.rpartition("/")[2]:  # a proxy's 404, or no such kind
+                raise
+            return None
 
     @asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[aiohttp.StreamReader]:

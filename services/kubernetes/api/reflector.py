@@ -25,7 +25,7 @@ from cilia.concurrency.pace import Pace
 from cilia.concurrency.split_dict import SplitDict
 from cilia.errors import Unavailable
 from services.kubernetes.api.client import JSON, Client, Request
-from services.kubernetes.api.errors import Away, Cut, Expired, NotFound, error_of
+from services.kubernetes.api.errors import Away, Cut, Expired, error_of
 from services.kubernetes.api.objects import Metadata, Object, Page, Part, Status, WatchEvent
 from services.kubernetes.api.resources import Resource
 from services.kubernetes.api.store import Store
@@ -97,11 +97,7 @@ class Reflector(Store[T]):
         Raises:
             Unavailable: The server gave no response about this object.
         """
-        try:
-            await self._client.call(Request("GET", self.resource.path(key), accept=self._accept("")), Part)
-        except NotFound as error:
-            if error.status.details.name != key.rpartition("/")[2]:  # a proxy's 404, or no such kind
-                raise
+        if await self._client.find(Request("GET", self.resource.path(key), accept=self._accept("")), key, Part) is None:
             return key not in self.objects
         self._missed_object |= key not in self.objects
         return False

@@ -17,7 +17,7 @@ async def test_a_node_gets_only_the_passwords_of_its_own_sessions(rig, monkeypat
         answer = await bus.request(bus.subjects.request("kubernetes", "bgp-passwords"), GetPasswords(node), Passwords)
         return getattr(answer, field)
 
-    monkeypatch.setattr("services.kubernetes.bgp_passwords.CACHE_SECONDS", 0)
+    monkeypatch.setattr("services.kubernetes.api.secrets.CACHE_SECONDS", 0)
     for name, address in (("edge", "192.0.2.1"), ("inner", "192.0.2.2")):
         await rig.stage.kvstore.put(rig.keys.node(name), encode(Node(name, address)))
     async with rig.watcher():

@@ -22,7 +22,8 @@ async def test_only_named_and_permitted_secrets_are_copied_and_followed(rig, mon
     monkeypatch.setattr("services.policy.secrets.requests.BEACON_SECONDS", 0.05)
     store, api, bus = SecretStore(rig.stage.kvstore, rig.keys), rig.api, rig.stage.bus
     api.apply(naming("a", "b"), *(secret_manifest(f"shop/{name}", {"x": b"1"}) for name in "abc"))
-    async with rig.stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig), policy_secrets="shop/a,shop/c"):
+    readable = {"policy_secrets": "shop/a,shop/c", "bgp_secrets_namespace": "shop"}  # only BGP may read shop/b
+    async with rig.stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig), **readable):
         await wait_copy(b"1")
         await wait_warning(bus, "kubernetes", "shop/b is not imported: add it to the Helm value policySecrets")
         with pytest.raises(Refused, match="managed with kubectl"):
