@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 from nats.aio.msg import Msg
@@ -26,9 +27,9 @@ from cilia.kvstore.election import fit
 from cilia.net.tls import own_certificate
 from cilia.owner.barrier import Recovering
 from cilia.owner.config import OWN_SETTINGS
-from cilia.owner.leadership import publish_while_elected
+from cilia.owner.leadership import publish_while_elected, run_while_elected
 from cilia.owner.resources import Resources
-from cilia.owner.unreadable import Unreadable
+from cilia.owner.unreadable import Unreadable, measure_unreadable
 from cilia.process.hosting import report_started
 from cilia.process.lifecycle import Loop, supervise
 from cilia.rpc.calls import Calls, serve, serve_alone
@@ -47,8 +48,9 @@ class Owner:
         publishers: The publishers of the component's tables.
         calls: Request handlers. They are served once ``ready`` is set, when the cache is loaded.
         loops: The component's own loops, including its informer.
+        leader_loops: The loops that run only while this replica leads, and so has its cache loaded.
         ailment: Returns why the replica is degraded, apart from etcd and the bus; empty if healthy.
-        unreadable: Keys in etcd whose values cannot be decoded.
+        unreadable: Keys in etcd whose values cannot be decoded; None without an informer.
         agent_builds: Returns the builds that the agents run; only ipam knows them.
         warnings: Returns the warnings for ``cilia status``.
         withheld: The calls that agents must not use during a recovery.
@@ -62,11 +64,12 @@ class Owner:
     ready: asyncio.Event
     metrics: Metrics
     ailment: Callable[[], str] = fit
-    unreadable: Unreadable = field(default_factory=Unreadable)
+    unreadable: Unreadable | None = None
     agent_builds: Callable[[], tuple[BuildGroup, ...]] = tuple
     warnings: Callable[[], tuple[str, ...]] = tuple
     withheld: tuple[Call[Any, Any], ...] = ()
     awaited: Callable[[], dict[str, str]] = dict
+    leader_loops: Mapping[str, Loop] = field(default_factory=dict)
 
     async def run(self) -> None:
         """Run all loops until the stop event is set."""
@@ -77,12 +80,15 @@ class Owner:
             self.metrics.count("publisher", publisher.counters, table=publisher.name)
         self.metrics.gauge("leading", "1 while this replica is the leader of its component", lambda: election.leading)
         measure_process(self.metrics)
+        if self.unreadable is not None:
+            measure_unreadable(self.metrics, self.unreadable)
         tables = {name: loop for publisher in self.publishers for name, loop in publisher.loops().items()}
         report_started(self.metrics, self._ailment)
         with open_telemetry(telemetry, service, self.metrics, self.resources.config.replica):
             await supervise(
                 {
                     **self.loops,
+                    **{name: partial(run_while_elected, election, loop) for name, loop in self.leader_loops.items()},
                     "requests": self._answer,
                     "own calls": self._answer_for_itself,
                     **tables,
@@ -127,7 +133,7 @@ class Owner:
             self._ailment(),
             config.expected_replicas,
             members,
-            self.unreadable.sample(),
+            self.unreadable.sample() if self.unreadable else (),
             BUILD,
             self.agent_builds() if election.leading else (),
             self.warnings(),

@@ -16,11 +16,9 @@ from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
 from cilia.diagnostics.metrics import Metrics
 from cilia.label_filter import read_label_filter
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import run_while_elected
 from cilia.owner.optional_tables import OptionalTables
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
-from cilia.owner.unreadable import measure_unreadable
 from cilia.process.lifecycle import run_service
 from cilia.table.churn import SparseBeaconPublisher
 from cilia.table.publisher import TablePublisher
@@ -77,7 +75,6 @@ async def run(config: Config) -> None:
             counters=collected,
         )
         renumbering = Renumbering(bus, pods, gc, lambda: election.leading, config.renumber_seconds)
-        measure_unreadable(metrics, informer.unreadable)
         settle = partial(settle_identities, barrier, addresses.is_settled)
         owner = Owner(
             resources=resources,
@@ -87,13 +84,12 @@ async def run(config: Config) -> None:
             loops={
                 "informer": informer.run,
                 "pod changes": lambda: announce_changes(bus, cache.history, informer.ready),
-                "recovery": lambda: run_while_elected(election, settle),
                 "gc": gc.run,
                 "backfill": backfill.run,
                 "renumbering": renumbering.run,
-                "addresses": lambda: run_while_elected(election, addresses.run),
                 "names": lambda: OptionalTables(bus, names).run(election, lambda: any(names.changelog.rows.values())),
             },
+            leader_loops={"recovery": settle, "addresses": addresses.run},
             ready=informer.ready,
             metrics=metrics,
             withheld=(IDENTITY_OWNERS,),

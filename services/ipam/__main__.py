@@ -14,10 +14,9 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES
 from cilia.diagnostics.metrics import Metrics
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import leader_fence, run_while_elected
+from cilia.owner.leadership import leader_fence
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
-from cilia.owner.unreadable import measure_unreadable
 from cilia.process.lifecycle import run_service
 from cilia.table.publisher import TablePublisher
 from services.ipam.cache import IpamCache
@@ -74,7 +73,6 @@ async def run(config: Config) -> None:
         collection = Collection(etcd, keys, cache)
         orphans = Orphans(etcd, keys, cache, removal, config.dead_seconds)
         metrics.count("liveness", heartbeats.counters)
-        measure_unreadable(metrics, informer.unreadable)
         coordinator = Coordinator(bus, resources.mirror.barrier, removal, config.dead_seconds)
         of_encryption = EncryptionRequests(plans, requests.grants, settings, recovery)
         owner = Owner(
@@ -82,15 +80,15 @@ async def run(config: Config) -> None:
             unreadable=informer.unreadable,
             publishers=tables,
             calls={**coordinator.guard(requests.calls), **of_encryption.calls},
-            loops={
-                "informer": informer.run,
-                "heartbeats": lambda: run_while_elected(resources.election, heartbeats.run),
-                "collection": lambda: run_while_elected(resources.election, collection.run),
-                "pools": lambda: run_while_elected(resources.election, lambda: keep_pools(etcd, keys, cache)),
-                "pool objects": lambda: run_while_elected(resources.election, PoolObjects(etcd, keys, cache).run),
-                "recovery": partial(run_while_elected, resources.election, partial(coordinator.run, pauses)),
-                "orphans": lambda: run_while_elected(resources.election, orphans.run),
-                "encryption": lambda: run_while_elected(resources.election, encryption.run),
+            loops={"informer": informer.run},
+            leader_loops={
+                "heartbeats": heartbeats.run,
+                "collection": collection.run,
+                "pools": lambda: keep_pools(etcd, keys, cache),
+                "pool objects": PoolObjects(etcd, keys, cache).run,
+                "recovery": partial(coordinator.run, pauses),
+                "orphans": orphans.run,
+                "encryption": encryption.run,
             },
             ready=informer.ready,
             metrics=metrics,

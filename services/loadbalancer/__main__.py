@@ -14,10 +14,8 @@ from cilia.contracts.names import display_key
 from cilia.contracts.realisation import LOADBALANCER_WAIT
 from cilia.diagnostics.metrics import Metrics
 from cilia.owner.history import History
-from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
-from cilia.owner.unreadable import measure_unreadable
 from cilia.process.lifecycle import run_service
 from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
@@ -54,9 +52,9 @@ async def run(config: Config) -> None:
                     resources.election, lambda: bool(informer.cache.advertising.specs)
                 ),
                 "waiter": waiter.run,
-                "upkeep": lambda: run_while_elected(resources.election, Upkeep(config, informer, store).run),
                 "history": lambda: history.prune_while(lambda: resources.election.leading),
             },
+            leader_loops={"upkeep": Upkeep(config, informer, store).run},
             ready=informer.ready,
             metrics=_measure(informer.cache),
             warnings=lambda: tuple(islice(_warnings(informer), MAX_WARNINGS)),
@@ -89,7 +87,6 @@ def _measure(cache: Cache) -> Metrics:
             for each, own, remote in zip(MAPS, cache.tables.demand, cache.tables.quota.demand, strict=True)
         ),
     )
-    measure_unreadable(metrics, cache.unreadable)
     return metrics
 
 

@@ -10,13 +10,12 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.diagnostics.metrics import Metrics
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import leader_fence, run_while_elected
+from cilia.owner.leadership import leader_fence
 from cilia.owner.marks import Step
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
-from cilia.owner.unreadable import measure_unreadable
 from cilia.owner.vault import Vault
-from cilia.process.lifecycle import Loop, run_service
+from cilia.process.lifecycle import run_service
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
@@ -57,11 +56,6 @@ async def run(config: Config) -> None:
         imports.measure(metrics)
         exporter.measure(metrics)
         reporter.measure(metrics)
-        measure_unreadable(metrics, informer.unreadable)
-
-        def while_elected(loop: Loop) -> Loop:  # a replica only leads once its cache is loaded
-            return lambda: run_while_elected(resources.election, loop)
-
         owner = Owner(
             resources=resources,
             unreadable=informer.unreadable,
@@ -71,11 +65,13 @@ async def run(config: Config) -> None:
                 "informer": informer.run,
                 "gateway": lambda: run_gateway(config, lambda name: name in cache.remotes, informer.ready),
                 **ServiceTables(bus, shares).loops(),
-                "exports": while_elected(exporter.run),
-                "imports": while_elected(imports.run),
-                "recovery": while_elected(lambda: report_clusters(barrier, cache, imports.is_read)),
-                "reports": while_elected(reporter.run),
-                "vault": while_elected(vault.run),
+            },
+            leader_loops={
+                "exports": exporter.run,
+                "imports": imports.run,
+                "recovery": lambda: report_clusters(barrier, cache, imports.is_read),
+                "reports": reporter.run,
+                "vault": vault.run,
             },
             ready=informer.ready,
             metrics=metrics,

@@ -12,10 +12,9 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS
 from cilia.diagnostics.metrics import Metrics
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import leader_fence, run_while_elected
+from cilia.owner.leadership import leader_fence
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
-from cilia.owner.unreadable import measure_unreadable
 from cilia.process.lifecycle import run_service
 from cilia.table.publisher import TablePublisher
 from services.operator.cache import OperatorCache
@@ -52,13 +51,13 @@ async def run(config: Config) -> None:
             "seconds until the earliest certificate expiry known to the leading operator; +Inf if none is known",
             lambda: certificates.seconds_left,
         )
-        measure_unreadable(metrics, informer.unreadable)
         owner = Owner(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=(publisher,),
             calls={},
-            loops={"informer": informer.run, "rounds": lambda: run_while_elected(resources.election, rounds.run)},
+            loops={"informer": informer.run},
+            leader_loops={"rounds": rounds.run},
             ready=informer.ready,
             metrics=metrics,
         )

@@ -20,13 +20,9 @@ from cilia.contracts.service_parts import POLICY_SERVICES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.diagnostics.metrics import Metrics
-from cilia.kvstore import Election
 from cilia.owner.history import History
-from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
-from cilia.owner.unreadable import measure_unreadable
-from cilia.process.lifecycle import Loop
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.applied import report_applied
 from services.policy.changes.broken_files import BrokenFiles
@@ -103,8 +99,13 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
                 "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),
                 "inspection": inspector.read_ahead,
                 "newest revision": newest.follow,
-                **_leader_loops(resources.election, informer, secrets),
                 "history": lambda: history.prune_while(lambda: resources.election.leading),
+            },
+            leader_loops={
+                "secrets": secrets.announce,
+                "vault": secrets.vault.run,
+                "applied": partial(report_applied, informer),
+                "restores": RestoreLog(etcd, keys).run,
             },
             ready=informer.ready,
             metrics=metrics,
@@ -113,16 +114,6 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         )
         await record_layout(etcd, keys, config, time.time())
         await owner.run()
-
-
-def _leader_loops(election: Election, informer: PolicyInformer, secrets: SecretRequests) -> dict[str, Loop]:
-    loops: dict[str, Loop] = {
-        "secrets": secrets.announce,
-        "vault": secrets.vault.run,
-        "applied": partial(report_applied, informer),
-        "restores": RestoreLog(informer.etcd, informer.keys).run,
-    }
-    return {name: partial(run_while_elected, election, loop) for name, loop in loops.items()}
 
 
 def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, services: ResolvedServices) -> Store:
@@ -159,5 +150,4 @@ def _measure(metrics: Metrics, informer: PolicyInformer) -> None:
         "latest etcd revision for which policy map entries are computed",
         lambda: resolved.changelog.sequence,
     )
-    measure_unreadable(metrics, informer.unreadable)
     metrics.count("policy", informer.resolver.counters)

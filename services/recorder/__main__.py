@@ -12,7 +12,6 @@ from typing import NoReturn
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import IDENTITIES, ONE_SHARD, POLICIES
 from cilia.diagnostics.metrics import Metrics
-from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.process.lifecycle import run_service
@@ -62,8 +61,8 @@ async def run(config: Config) -> None:
                 "shadows": shadows.watch,
                 "readiness": become_ready,
                 "mirror": follow_etcd,
-                "recorder": lambda: run_while_elected(resources.election, record),
             },
+            leader_loops={"recorder": record},
             ready=ready,
             metrics=metrics,
         )
