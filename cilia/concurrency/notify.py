@@ -5,8 +5,7 @@ Notifications carry no data. They only prompt readers to check the shared state 
 
 import asyncio
 import socket
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
 
 
 class Wakeup:
@@ -26,13 +25,9 @@ class Wakeup:
 
     async def wait(self, timeout_seconds: float | None = None) -> bool:
         """Wait for a wake-up and consume it. Return False if the timeout expires first."""
-        try:
-            if timeout_seconds is None:  # entering a timeout costs more than the wait
-                await self._event.wait()
-            else:
-                async with asyncio.timeout(timeout_seconds):
-                    await self._event.wait()
-        except TimeoutError:
+        if timeout_seconds is None:  # entering a timeout costs more than the wait
+            await self._event.wait()
+        elif not await finishes_within(timeout_seconds, self._event.wait()):
             return False
         self._event.clear()
         return True
@@ -58,12 +53,15 @@ class Broadcast:
         while not holds():
             await self._event.wait()
 
-    async def wait_at_most(self, seconds: float, holds: Callable[[], bool]) -> bool:
-        """Wait until ``holds()`` is true or the time is up, and return its last value."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.wait_until(holds)
-        return holds()
+
+async def finishes_within(seconds: float, waiting: Awaitable[object]) -> bool:
+    """Return True if ``waiting`` finishes in time. Otherwise, cancel it and return False."""
+    try:
+        async with asyncio.timeout(seconds):
+            await waiting
+    except TimeoutError:
+        return False
+    return True
 
 
 async def wait_readable(opened: socket.socket) -> None:

@@ -6,10 +6,10 @@ because the agent deletes an endpoint when its network namespace disappears.
 
 import asyncio
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from typing import Final
 
 from cilia.client.session import Session
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts.agent import AGENT_ENDPOINT_CREATE, CreateEndpoint
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_owner
@@ -47,9 +47,7 @@ async def join_containers(session: Session, *, only_named: bool) -> None:
             for text in (text for container_id, text in states.items() if text and reported.get(container_id) != text):
                 session.reporter.note(text)
             reported = states
-            with suppress(TimeoutError):
-                async with asyncio.timeout(REPEAT_SECONDS):
-                    await starts.read(READ_BYTES)
+            await finishes_within(REPEAT_SECONDS, starts.read(READ_BYTES))
     raise Unavailable("the container engine", "it closed the connection")
 
 

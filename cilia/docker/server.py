@@ -10,6 +10,7 @@ from pathlib import Path
 from aiohttp import web
 
 from cilia.client.session import Session
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts.docker import REPORT_SECONDS
 from cilia.contracts.ids import NodeName
 from cilia.docker.engine import call_engine
@@ -18,6 +19,7 @@ from cilia.docker.plugin import Plugin
 from cilia.docker.reconciler import Reconciler
 from cilia.docker.restarts import restart_stranded
 from cilia.errors import BadInput, Unavailable
+from cilia.relay.live import meanwhile
 
 
 async def serve(session: Session, nodes: Sequence[NodeName], path: Path, *, unfiltered_ports: bool) -> None:
@@ -59,11 +61,8 @@ async def _follow_events(session: Session, reconciler: Reconciler, driver: str) 
     while True:
         with suppress(Unavailable):  # the reconciler reports it
             async with call_engine("/events", event=["start", "die", "connect", "disconnect"]) as (_, events):
-                restarting = asyncio.create_task(restart_stranded(driver, session.reporter))
-                try:
+                async with meanwhile(restart_stranded(driver, session.reporter)):
                     await _reconcile_on(events, reconciler)
-                finally:
-                    restarting.cancel()
         await reconciler.reconcile()
         await asyncio.sleep(1)
 
@@ -71,6 +70,4 @@ async def _follow_events(session: Session, reconciler: Reconciler, driver: str) 
 async def _reconcile_on(events: asyncio.StreamReader, reconciler: Reconciler) -> None:
     while not events.at_eof():
         await reconciler.reconcile()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(REPORT_SECONDS):
-                await events.read(1 << 20)
+        await finishes_within(REPORT_SECONDS, events.read(1 << 20))

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, ClassVar, Final
 
-from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.notify import Broadcast, finishes_within
 from cilia.concurrency.pace import Steps, at_once, drain, in_steps
 from cilia.contracts.ids import Revision
 from cilia.errors import Unavailable
@@ -66,7 +66,7 @@ class BaseInformer(ABC):
 
     async def reach_in_time(self, revision: int) -> None:
         """Wait until ``revision`` is applied, and raise Unavailable after ``reach_seconds``."""
-        if not await self.progressed.wait_at_most(self.reach_seconds, lambda: self.revision >= revision):
+        if not await finishes_within(self.reach_seconds, self.reach(revision)) and self.revision < revision:
             raise Unavailable(self.subject, f"this replica has not processed etcd revision {revision} yet")
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic
 
@@ -13,6 +12,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.bus.payload import read_reply, with_patience
 from cilia.concurrency.deadline import seconds_left
+from cilia.concurrency.notify import finishes_within
 from cilia.concurrency.pace import Pace
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.ids import NodeName
@@ -93,9 +93,7 @@ class Fanout(Generic[Q, R]):
                     if node == nodes[0]:  # a call that is not permitted fails here, only once
                         await bus.flush(timeout)
                     await pace.keep()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(timeout):
-                        await done.wait()
+                await finishes_within(timeout, done.wait())
         finally:
             await bus.unsubscribe(subscription)
 

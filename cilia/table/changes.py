@@ -9,11 +9,10 @@ buffer therefore holds them until the publisher's next heartbeat confirms that a
 until a timeout expires.
 """
 
-import asyncio
 from collections.abc import Iterable
 from typing import Generic, TypeVar
 
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.table.counters import SubscriberCounters
 from cilia.table.shard import Change
 
@@ -76,9 +75,8 @@ class PendingChanges(Generic[K, V]):
     async def _assemble(self) -> None:
         if not (self._assembly_seconds and self._assembling_to):
             return
-        try:
-            async with asyncio.timeout(self._assembly_seconds):
-                await self._assembled.wait_until(lambda: not self._assembling_to)
-        except TimeoutError:
+        if not await finishes_within(
+            self._assembly_seconds, self._assembled.wait_until(lambda: not self._assembling_to)
+        ):
             self._counters.assembly_timeouts += 1
             self._assembling_to = 0

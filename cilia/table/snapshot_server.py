@@ -15,7 +15,7 @@ from nats.aio.msg import Msg
 
 from cilia.bus import Bus
 from cilia.concurrency.mailbox import Inbox
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.concurrency.pace import collect, in_steps
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.permissions import is_inbox
@@ -149,10 +149,9 @@ class SnapshotServer(Generic[K, V]):
 
     async def _wait_for(self, sequence: int) -> None:
         changelog = self._changelog
-        try:
-            async with asyncio.timeout(AT_LEAST_SECONDS):
-                await self._advanced.wait_until(lambda: changelog.sequence >= sequence)
-        except TimeoutError:
+        if not await finishes_within(
+            AT_LEAST_SECONDS, self._advanced.wait_until(lambda: changelog.sequence >= sequence)
+        ):
             changelog.expected = max(changelog.expected, sequence)
             self.on_behind()
             log.debug(

@@ -8,10 +8,10 @@ of a Service that a policy names. It runs only on the leader.
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts.identities import Reserved
 from cilia.errors import Refused, Unavailable
 from services.identity.address_labels import has_reserved, is_of_node
@@ -38,9 +38,7 @@ class Backfill:
         is_due = asyncio.Event()
         self.cache.on_listed = is_due.set
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ROUND_SECONDS):
-                    await is_due.wait()
+            await finishes_within(ROUND_SECONDS, is_due.wait())
             is_due.clear()
             if self.elected():
                 await self._backfill()

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 from cilia.owner.barrier import Barrier, Recovering
@@ -32,8 +33,5 @@ async def admit_new_labels(barrier: Barrier) -> None:
     Raises:
         Refused: The recovery goes on.
     """
-    try:
-        async with asyncio.timeout(NEW_POD_SECONDS):
-            await barrier.wait_for()
-    except TimeoutError:
-        raise Refused(Problem(ProblemCode.BUSY, str(Recovering()))) from None
+    if not await finishes_within(NEW_POD_SECONDS, barrier.wait_for()):
+        raise Refused(Problem(ProblemCode.BUSY, str(Recovering())))

@@ -10,6 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts import recovery
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import IPAM_REGISTER, Registered, RegisterNode
@@ -105,9 +106,10 @@ class Coordinator:
                     await barrier.mark(history, Step.REGISTERED)
             except (Refused, Unavailable) as error:
                 log.warning("failed to advance the recovery of etcd's data, will retry: %s", error)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_SECONDS * (1 + len(self._nodes) / 250)):
-                    await barrier.changed.wait_until(lambda: barrier.marks is not marks)
+            await finishes_within(
+                POLL_SECONDS * (1 + len(self._nodes) / 250),
+                barrier.changed.wait_until(lambda: barrier.marks is not marks),
+            )
         self._callers.clear()
 
     async def _has_all_nodes(self, marks: Marks, roll_call: RollCall) -> bool:

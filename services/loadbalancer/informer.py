@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import finishes_within
 from cilia.concurrency.pace import in_steps
 from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
@@ -62,8 +63,9 @@ class Informer(BaseInformer):
             Unavailable: etcd does not respond, or was restored and has not been reloaded yet.
         """
         now = await self._mirror.confirm()
-        is_watched = now > self.publishers[0].changelog.heads.start
-        if not (is_watched and await self.progressed.wait_at_most(WATCH_SECONDS, lambda: self.revision >= now)):
+        if is_watched := now > self.publishers[0].changelog.heads.start:
+            await finishes_within(WATCH_SECONDS, self.reach(now))
+        if not is_watched or self.revision < now:
             await self.reach_in_time(await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b""))
         return self.revision
 

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.concurrency.pace import Pace, in_steps
 from cilia.contracts.flows import (
     RECORDER_FLOWS,
@@ -132,11 +132,8 @@ class Recorder:
         """
         self._counters.reports += 1
         await self._take(report)
-        try:
-            async with asyncio.timeout(STORED_SECONDS):
-                await self._stored()
-        except TimeoutError:
-            raise Unavailable("recorder", "timed out waiting for the flow report to be stored") from None
+        if not await finishes_within(STORED_SECONDS, self._stored()):
+            raise Unavailable("recorder", "timed out waiting for the flow report to be stored")
         return Empty()
 
     async def _take(self, report: RecordFlows) -> None:

@@ -16,7 +16,7 @@ from cilia.commands.connectivity.steps import STEPS, Step
 from cilia.commands.connectivity.ways import Exposure, Party, Role, Way, find_service_ways, find_ways
 from cilia.commands.output import note
 from cilia.commands.policy.changes import await_realised
-from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.notify import Broadcast, finishes_within
 from cilia.contracts import probes
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow, PeerSelector
 from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter
@@ -25,6 +25,7 @@ from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies,
 from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe
 from cilia.contracts.tables import POLICIES, Node
 from cilia.errors import Failure, Refused, Unavailable
+from cilia.relay.live import meanwhile
 
 T = TypeVar("T")
 
@@ -164,10 +165,9 @@ class Drops:
 
     async def find(self, way: Way, outcome: Attempted) -> Flow | None:
         """Return the drop event of an attempt, or None if none arrives in time."""
-        try:
-            async with asyncio.timeout(REPORT_SECONDS):
-                await self._news.wait_until(lambda: find_drop(way, outcome, self._flows) is not None)
-        except TimeoutError:
+        if not await finishes_within(
+            REPORT_SECONDS, self._news.wait_until(lambda: find_drop(way, outcome, self._flows) is not None)
+        ):
             return None
         return find_drop(way, outcome, self._flows)
 
@@ -233,13 +233,9 @@ async def _finish(work: Awaitable[T]) -> T:
 @asynccontextmanager
 async def _collecting(drops: Drops, session: Session, namespace: str) -> AsyncIterator[None]:
     listening = asyncio.Event()
-    collecting = asyncio.create_task(drops.collect(session, namespace, listening), name="collect drops")
-    try:
+    async with meanwhile(drops.collect(session, namespace, listening)):
         await listening.wait()
         yield
-    finally:
-        collecting.cancel()
-        await asyncio.gather(collecting, return_exceptions=True)
 
 
 async def _open(session: Session, namespace: str, node: Node, role: Role) -> tuple[Party, Probe]:

@@ -6,6 +6,7 @@ from collections import ChainMap
 from collections.abc import Callable
 from typing import Final
 
+from cilia.concurrency.notify import finishes_within
 from cilia.concurrency.pace import Pace
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
@@ -89,10 +90,7 @@ class Imports:
         """
 
         async def later(term: Term) -> None:
-            try:
-                async with asyncio.timeout(START_SECONDS):
-                    await self._caught_up.wait()
-            except TimeoutError:
+            if not await finishes_within(START_SECONDS, self._caught_up.wait()):
                 log.warning(
                     "some policies are still not imported after %g s; allowing pods to start anyway", START_SECONDS
                 )

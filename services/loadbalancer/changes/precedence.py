@@ -4,10 +4,10 @@ After a transaction conflict, a replica writes an etcd key that asks the other r
 key is advisory: addresses and ports are allocated correctly even if a replica ignores it.
 """
 
-import asyncio
 from contextlib import suppress
 from typing import Final
 
+from cilia.concurrency.notify import finishes_within
 from cilia.errors import Unavailable
 from cilia.kvstore import Txn, absent, delete, put, unchanged
 from services.loadbalancer.informer import Informer
@@ -33,10 +33,9 @@ class Precedence:
         """Wait while another change holds the key. Delete the key if the wait times out."""
         cache = self._informer.cache
         if (theirs := cache.precedence) not in (0, self._own):
-            try:
-                async with asyncio.timeout(PRECEDENCE_SECONDS):
-                    await self._informer.progressed.wait_until(lambda: cache.precedence != theirs)
-            except TimeoutError:
+            if not await finishes_within(
+                PRECEDENCE_SECONDS, self._informer.progressed.wait_until(lambda: cache.precedence != theirs)
+            ):
                 await self._end(theirs)
 
     async def aclose(self) -> None:

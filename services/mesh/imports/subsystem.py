@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from cilia.concurrency.cancellation import end
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh_service import RemoteReport
@@ -105,9 +106,7 @@ class Imports:
                 for each in self._imports.values():
                     if each.task is not None and each.task.done():
                         await each.task
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_SECONDS):
-                        await cache.changed.wait()
+                await finishes_within(LOOK_SECONDS, cache.changed.wait())
         finally:
             ended, self._imports = self._imports, {}
             self._counters.clear()

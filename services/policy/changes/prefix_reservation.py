@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts.agent import AGENT_PREFIXES_WAIT, AwaitPrefixes
 from cilia.contracts.calls import Call, Q
 from cilia.contracts.identity_service import IDENTITY_PREFIXES, AllocatePrefixes
@@ -84,10 +85,7 @@ class PrefixReservation:
             self._nodes_confirmed = made.revision
 
     async def _spread(self, prefixes: tuple[str, ...], revision: Revision) -> None:
-        try:
-            async with asyncio.timeout(WAIT_SECONDS):
-                await self.reach(revision)
-        except TimeoutError:
+        if not await finishes_within(WAIT_SECONDS, self.reach(revision)):
             log.warning(
                 "existing policies have not been updated with the new CIDR identities (revision %d) after %g s; "
                 "continuing with the policy change anyway",

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.concurrency.tempo import wait_for_beat
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
 from cilia.errors import Unavailable
@@ -68,9 +68,7 @@ class TimelineRecorder:
         """Wait a few seconds at most until the timeline is written up to a recent time."""
         self._quiet_ticks = 0
         if time_ns < time.time_ns() + SILENCE_NS:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(SILENCE_NS / 1e9):
-                    await self._written.wait_until(lambda: self.written_ns >= time_ns)
+            await finishes_within(SILENCE_NS / 1e9, self._written.wait_until(lambda: self.written_ns >= time_ns))
 
     def _copy_state(self) -> State:
         state: dict[str, dict[Any, Any]] = {name: {} for name in self._tables}
