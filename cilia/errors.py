@@ -10,12 +10,15 @@
     |   +-- NoResponders   no process serves the call
     +-- Refused            a component rejected the request, with a Problem
     |   +-- TooLarge       a message exceeds the size limit of the bus
+    |   +-- NotRegistered  the node was removed and must register again
+    |   +-- TooContended   the transaction repeatedly conflicted with other writers
     +-- LoopFailed         one of the supervised loops ended (cilia.process.lifecycle)
 """
 
 from collections.abc import Iterable
 from typing import ClassVar
 
+from cilia.contracts.ids import Incarnation, NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.names import suggest
 
@@ -96,3 +99,22 @@ class TooLarge(Refused):
     def __init__(self, what: str, size_bytes: int, most_bytes: int) -> None:
         text = f"{what} has {size_bytes:,} bytes; the bus allows at most {most_bytes:,} (max_payload of nats-server)"
         super().__init__(Problem(ProblemCode.INVALID, text))
+
+
+class NotRegistered(Refused):
+    """The node has been removed since it registered."""
+
+    def __init__(self, node: NodeName, incarnation: Incarnation) -> None:
+        text = (
+            f"node {node!r} used registration {incarnation}, which is no longer valid: "
+            "the node was removed or has re-registered; register again"
+        )
+        super().__init__(Problem(ProblemCode.NOT_FOUND, text, field="incarnation", value=str(incarnation)))
+
+
+class TooContended(Refused):
+    """Every attempt of a transaction conflicted with another writer."""
+
+    def __init__(self, what: str, attempts: int) -> None:
+        text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"
+        super().__init__(Problem(ProblemCode.BUSY, text))

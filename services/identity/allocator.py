@@ -16,10 +16,10 @@ from cilia.concurrency.deadline import TooLate
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
-from cilia.errors import Unavailable
+from cilia.errors import TooContended, Unavailable
 from cilia.kvstore import Etcd, Op, Txn, absent, delete, get, put, unchanged, value_is
 from services.identity.cache import IdentityCache
-from services.identity.errors import IdentitiesExhausted, TooContended
+from services.identity.errors import IdentitiesExhausted
 from services.identity.member import Member
 from services.identity.numbers import pick_number
 
@@ -92,7 +92,7 @@ class Allocator:
 
         Raises:
             IdentitiesExhausted: The labels are new, and every ID is in use.
-            NotMember: The node has been removed.
+            NotRegistered: The node has been removed.
             ForeignAddress: An address is outside the node's blocks.
             TooContended: Every attempt conflicted with another writer.
             Unavailable: etcd does not respond.

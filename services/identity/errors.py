@@ -4,15 +4,13 @@
 
     Refused                     (cilia.errors)
     +-- IdentitiesExhausted     every identity in the cluster's range is in use
-    +-- NotMember               the node was removed and must register again
     +-- ForeignAddress          an endpoint's address is outside its node's blocks
     +-- BadField                a field of the request is invalid
-    +-- TooContended            the transaction repeatedly conflicted with other writers
 """
 
 from collections.abc import Sequence
 
-from cilia.contracts.ids import Incarnation, NodeName
+from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 
@@ -28,17 +26,6 @@ class IdentitiesExhausted(Refused):
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="labels"))
 
 
-class NotMember(Refused):
-    """The node was removed or has re-registered, so it no longer owns its previous addresses."""
-
-    def __init__(self, node: NodeName, incarnation: Incarnation) -> None:
-        text = (
-            f"node {node!r} used registration {incarnation}, which is no longer valid: "
-            "the node was removed or has re-registered; register again"
-        )
-        super().__init__(Problem(ProblemCode.NOT_FOUND, text, field="incarnation", value=str(incarnation)))
-
-
 class ForeignAddress(Refused):
     """A node tried to publish an endpoint with an address outside its blocks."""
 
@@ -52,11 +39,3 @@ class BadField(Refused):
 
     def __init__(self, field: str, value: str, reason: str) -> None:
         super().__init__(Problem(ProblemCode.INVALID, reason, field=field, value=value))
-
-
-class TooContended(Refused):
-    """Every attempt of a transaction conflicted with another writer."""
-
-    def __init__(self, what: str, attempts: int) -> None:
-        text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"
-        super().__init__(Problem(ProblemCode.BUSY, text))

@@ -14,8 +14,9 @@ import msgspec
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
+from cilia.errors import NotRegistered
 from cilia.kvstore import Compare, Op, TxnResult, created_at, get, unchanged
-from services.identity.errors import ForeignAddress, NotMember
+from services.identity.errors import ForeignAddress
 
 _NODE: Final = msgspec.json.Decoder(Node)
 _parse_block: Final = lru_cache(maxsize=65_536)(ip_network)
@@ -41,7 +42,7 @@ class Member:
     The cached blocks may be stale. The transaction then fails, and reads them for the next attempt.
 
     Raises:
-        NotMember: The incarnation is not positive.
+        NotRegistered: The incarnation is not positive.
     """
 
     keys: Keys
@@ -52,7 +53,7 @@ class Member:
 
     def __post_init__(self) -> None:
         if self.incarnation <= 0:  # in etcd, revision 0 would match a missing node
-            raise NotMember(self.node, self.incarnation)
+            raise NotRegistered(self.node, self.incarnation)
         if self.known.foreign(self.addresses):
             self.known = Blocks()
 
@@ -71,12 +72,12 @@ class Member:
         """Update the blocks from a failed transaction; return True if the node's row has changed.
 
         Raises:
-            NotMember: The node was removed or has re-registered, so a retry cannot succeed.
+            NotRegistered: The node was removed or has re-registered, so a retry cannot succeed.
             ForeignAddress: An address is outside the node's blocks, so a retry cannot succeed.
         """
         row = next((record for record in refused.records if record.key == self.keys.node(self.node)), None)
         if row is None or row.create_revision != self.incarnation:
-            raise NotMember(self.node, self.incarnation)
+            raise NotRegistered(self.node, self.incarnation)
         before = self.known.revision
         self.known = Blocks(Revision(row.mod_revision), _NODE.decode(row.value).pod_cidrs)
         foreign = self.known.foreign(self.addresses)

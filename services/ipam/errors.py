@@ -8,7 +8,6 @@
     +-- NoSuchPool
     +-- WrongFamily         the pool has the wrong address family
     +-- NodeConflict        the name belongs to another machine
-    +-- NotRegistered       the node was removed and must register again
     +-- NoSuchNode
     +-- NodeLives           the node to be removed still sends heartbeats
     +-- BlockNotHeld        the node returns a block that it does not own
@@ -16,12 +15,11 @@
     +-- BlockTaken          the block that Kubernetes assigned still belongs to another node
     +-- AddressNotFree      the address is not allocatable, or is in another node's block
     +-- BadField            a field of the request is invalid
-    +-- TooContended        the transaction repeatedly conflicted with other writers
 """
 
 from collections.abc import Iterable
 
-from cilia.contracts.ids import Incarnation, NodeName
+from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused
@@ -73,17 +71,6 @@ class NodeConflict(Refused):
             f"rename one of them, or remove the old one: cilia node delete {name}"
         )
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="ipv4", value=claimed_by))
-
-
-class NotRegistered(Refused):
-    """The node has been removed since it registered."""
-
-    def __init__(self, node: NodeName, incarnation: Incarnation) -> None:
-        text = (
-            f"node {node!r} used registration {incarnation}, which is no longer valid: "
-            "the node was removed or has re-registered; register again"
-        )
-        super().__init__(Problem(ProblemCode.NOT_FOUND, text, field="incarnation", value=str(incarnation)))
 
 
 class PodsNotHeld(Refused):
@@ -147,11 +134,3 @@ class BadField(Refused):
 
     def __init__(self, field: str, value: str, reason: str) -> None:
         super().__init__(Problem(ProblemCode.INVALID, f"{field} {value!r}: {reason}", field=field, value=value))
-
-
-class TooContended(Refused):
-    """Every attempt of a transaction conflicted with another writer."""
-
-    def __init__(self, what: str, attempts: int) -> None:
-        text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"
-        super().__init__(Problem(ProblemCode.BUSY, text))

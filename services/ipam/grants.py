@@ -10,11 +10,11 @@ Requests with the ID of an earlier registration are rejected.
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from random import Random
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -23,6 +23,7 @@ from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.ipam import Granted, GrowBlocks, RegisterNode
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.tables import Endpoint, Node
+from cilia.errors import NotRegistered, TooContended
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, get, put, unchanged, unchanged_prefix, value_is
 from services.ipam.cache import IpamCache
 from services.ipam.errors import (
@@ -34,15 +35,14 @@ from services.ipam.errors import (
     NodeConflict,
     NoSuchNode,
     NoSuchPool,
-    NotRegistered,
     PodsNotHeld,
     PoolExhausted,
     ShareExhausted,
-    TooContended,
     WrongFamily,
 )
 from services.ipam.pools import AddressPool, check_assigned, choose_block
 
+T = TypeVar("T")
 ATTEMPTS: Final = 20
 FIRST_PAUSE_SECONDS: Final = 0.002
 MAX_PAUSE_SECONDS: Final = 0.1
@@ -87,19 +87,15 @@ class Grants:
         if request.assigned:
             check_assigned(request.assigned, self._pools_of(request))
         lost: set[str] = set()
-        backoff = self._backoff()
-        for _ in range(ATTEMPTS):
-            found = await self.find(request.name)
+
+        async def attempt(found: Registration | None) -> Registration | None:
             if found is None:
-                entered = await self._enter(request, lost)
-            elif found.row.ipv4 != request.ipv4 and found.incarnation != request.incarnation:
+                return await self._enter(request, lost)
+            if found.row.ipv4 != request.ipv4 and found.incarnation != request.incarnation:
                 raise NodeConflict(request.name, held_by=found.row.ipv4, claimed_by=request.ipv4)
-            else:
-                entered = await self._return(found, request, lost)
-            if entered is not None:
-                return entered
-            await backoff.pause()
-        raise TooContended(f"register node {request.name}", ATTEMPTS)
+            return await self._return(found, request, lost)
+
+        return await self._retry(request.name, attempt, f"register node {request.name}")
 
     async def find(self, name: NodeName) -> Registration | None:
         """Read a node's row from etcd."""
@@ -119,9 +115,8 @@ class Grants:
         """
         node, incarnation = request.node, request.incarnation
         lost: set[str] = set()
-        backoff = self._backoff()
-        for _ in range(ATTEMPTS):
-            found = await self.find(node)
+
+        async def attempt(found: Registration | None) -> Granted | None:
             if found is None or found.incarnation != incarnation:
                 raise NotRegistered(node, incarnation)
             unreported = self._unreported(found.row, request)
@@ -133,10 +128,9 @@ class Grants:
                 raise ShareExhausted(node=node, pool=pool.name, share=pool.share)
             row = msgspec.structs.replace(found.row, pod_cidrs=(*found.row.pod_cidrs, cidr))
             revision = await self._write(row, modified=found.revision, granted=(cidr,), lost=lost)
-            if revision is not None:
-                return Granted(cidr, revision)
-            await backoff.pause()
-        raise TooContended(f"allocate another block to node {node}", ATTEMPTS)
+            return None if revision is None else Granted(cidr, revision)
+
+        return await self._retry(node, attempt, f"allocate another block to node {node}")
 
     async def tell_addresses(self, node: NodeName, incarnation: Incarnation, addresses: tuple[str, ...]) -> Revision:
         """Store the addresses of a node's devices. An unchanged row is not written.
@@ -157,17 +151,14 @@ class Grants:
             NotRegistered: ``incarnation`` is not the node's.
             TooContended, Unavailable: The caller should retry.
         """
-        backoff = self._backoff()
-        for _ in range(ATTEMPTS):
-            found = await self.find(node)
+
+        async def attempt(found: Registration | None) -> Revision | None:
             if found is None or found.incarnation != incarnation:
                 raise NotRegistered(node, incarnation)
             row = change(found.row)
-            revision = found.revision if row == found.row else await self._write(row, modified=found.revision)
-            if revision is not None:
-                return revision
-            await backoff.pause()
-        raise TooContended(f"update node {node}", ATTEMPTS)
+            return found.revision if row == found.row else await self._write(row, modified=found.revision)
+
+        return await self._retry(node, attempt, f"update node {node}")
 
     async def drain(self, node: NodeName, *, draining: bool) -> Revision:
         """Set or clear a node's drain flag. A draining node accepts no new pods.
@@ -176,17 +167,14 @@ class Grants:
             NoSuchNode: The node is not registered.
             TooContended, Unavailable: The caller should retry.
         """
-        backoff = self._backoff()
-        for _ in range(ATTEMPTS):
-            found = await self.find(node)
+
+        async def attempt(found: Registration | None) -> Revision | None:
             if found is None:
                 raise NoSuchNode(node)
             row = msgspec.structs.replace(found.row, draining=draining)
-            revision = found.revision if row == found.row else await self._write(row, modified=found.revision)
-            if revision is not None:
-                return revision
-            await backoff.pause()
-        raise TooContended(f"update the drain state of node {node}", ATTEMPTS)
+            return found.revision if row == found.row else await self._write(row, modified=found.revision)
+
+        return await self._retry(node, attempt, f"update the drain state of node {node}")
 
     async def shrink(self, node: NodeName, cidr: str) -> Revision:
         """Release one of a node's blocks, provided that no endpoint has an address in it.
@@ -196,20 +184,18 @@ class Grants:
             BlockInUse: A pod has an address in the block.
             TooContended, Unavailable: The caller should retry.
         """
-        backoff, endpoints = self._backoff(), self.keys.endpoints_of(node)
-        for _ in range(ATTEMPTS):
-            found = await self.find(node)
+        endpoints = self.keys.endpoints_of(node)
+
+        async def attempt(found: Registration | None) -> Revision | None:
             if found is None or cidr not in found.row.pod_cidrs:
                 raise BlockNotHeld(node, cidr)
             records, at = await self.etcd.range(endpoints)
             _check_unused(cidr, (_ENDPOINT.decode(record.value) for record in records))
             row = msgspec.structs.replace(found.row, pod_cidrs=tuple(c for c in found.row.pod_cidrs if c != cidr))
             no_new_pod = unchanged_prefix(endpoints, at)
-            revision = await self._write(row, modified=found.revision, returned=(cidr,), conditions=(no_new_pod,))
-            if revision is not None:
-                return revision
-            await backoff.pause()
-        raise TooContended(f"release block {cidr} of node {node}", ATTEMPTS)
+            return await self._write(row, modified=found.revision, returned=(cidr,), conditions=(no_new_pod,))
+
+        return await self._retry(node, attempt, f"release block {cidr} of node {node}")
 
     async def _enter(self, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Register a node that has no row; None if another registration or grant came first."""
@@ -387,8 +373,16 @@ class Grants:
             raise NoSuchPool(cidr, tuple(self.cache.pools))
         return pool
 
-    def _backoff(self) -> Backoff:
-        return Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
+    async def _retry(
+        self, node: NodeName, attempt: Callable[[Registration | None], Awaitable[T | None]], what: str
+    ) -> T:
+        """Call ``attempt`` with the node's current row. It returns None after a write conflict."""
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
+        for _ in range(ATTEMPTS):
+            if (result := await attempt(await self.find(node))) is not None:
+                return result
+            await backoff.pause()
+        raise TooContended(what, ATTEMPTS)
 
 
 def _check_unused(cidr: str, endpoints: Iterable[Endpoint]) -> None:

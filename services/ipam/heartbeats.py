@@ -21,11 +21,10 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.summaries import IPAM_SUMMARIES, ListSummaries, SummaryPage
 from cilia.contracts.tables import Staleness
 from cilia.diagnostics.metrics import counter
-from cilia.errors import Refused, Unavailable
+from cilia.errors import NotRegistered, Refused, Unavailable
 from cilia.kvstore import Compare, Etcd, Txn, absent, delete, present, put, unchanged
 from cilia.rpc.calls import Calls, serve_alone
 from services.ipam.cache import IpamCache
-from services.ipam.errors import NotRegistered
 from services.ipam.liveness import Dead, Fresh, Liveness, Stale
 from services.ipam.removal import Removal
 from services.ipam.summaries import Summaries

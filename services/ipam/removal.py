@@ -14,9 +14,10 @@ from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
+from cilia.errors import TooContended
 from cilia.kvstore import Compare, Etcd, Record, Txn, absent, delete, delete_prefix, get, put, unchanged, value_is
 from services.ipam.cache import IpamCache
-from services.ipam.errors import NodeLives, NoSuchPool, TooContended
+from services.ipam.errors import NodeLives, NoSuchPool
 
 ATTEMPTS: Final = 20
 FIRST_PAUSE_SECONDS: Final = 0.002

@@ -24,7 +24,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Endpoint, Node, Pool
-from cilia.errors import Refused, Unavailable
+from cilia.errors import NotRegistered, Refused, Unavailable
 from cilia.kvstore import Reset, Txn, put
 from cilia.owner.informer import fold
 from cilia.owner.unreadable import Unreadable
@@ -33,7 +33,6 @@ from services.agent.network.node.pool import SPARE_SECONDS, Addresses, AddressPo
 from services.agent.network.node.registration import Registration
 from services.identity.member import Member
 from services.ipam.cache import IpamCache
-from services.ipam.errors import NotRegistered
 from services.ipam.grants import Grants
 from services.ipam.removal import Removal
 from services.ipam.requests import Requests

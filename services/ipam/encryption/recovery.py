@@ -20,12 +20,12 @@ from cilia.contracts.encryption import AGENT_ENCRYPTION_PLAN, TARGETS, Phase, Pl
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.messages import Empty
-from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.errors import NoResponders, Refused, TooContended, Unavailable
 from services.ipam.cache import IpamCache
 from services.ipam.encryption import steps
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore
-from services.ipam.errors import BadField, TooContended
+from services.ipam.errors import BadField
 from services.ipam.grants import ATTEMPTS
 
 log = logging.getLogger(__name__)

@@ -13,13 +13,13 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node, WireguardKey
-from cilia.errors import Refused
+from cilia.errors import Refused, TooContended
 from cilia.rpc.calls import Calls
 from services.ipam.encryption import steps
 from services.ipam.encryption.recovery import Recovery
 from services.ipam.encryption.settings import Settings
 from services.ipam.encryption.store import PlanStore, UnreadablePlan
-from services.ipam.errors import BadField, TooContended
+from services.ipam.errors import BadField
 from services.ipam.grants import ATTEMPTS, Grants
 
 

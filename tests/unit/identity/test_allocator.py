@@ -10,13 +10,13 @@ import pytest
 from cilia.contracts.ids import Identity, Incarnation, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node
-from cilia.errors import Unavailable
+from cilia.errors import NotRegistered, TooContended, Unavailable
 from cilia.kvstore import Changes, Event, Op, Record, Reset, Txn, TxnResult, put
 from cilia.owner.informer import fold
 from cilia.owner.unreadable import Unreadable
 from services.identity.allocator import ATTEMPTS, Allocator
 from services.identity.cache import IdentityCache
-from services.identity.errors import IdentitiesExhausted, NotMember, TooContended
+from services.identity.errors import IdentitiesExhausted
 from services.identity.member import Member
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
@@ -161,7 +161,7 @@ async def test_a_use_is_begun_only_by_a_node_that_is_the_member_that_it_was() ->
     for removed in (True, False):
         for labels in (WEB, "k8s:app=new;"):
             with pytest.raises(
-                NotMember, match=f"used registration {made}, which is no longer valid.*; register again"
+                NotRegistered, match=f"used registration {made}, which is no longer valid.*; register again"
             ):
                 await Replica(etcd).allocate(labels, "n1", member)
         assert etcd.keys() == before
@@ -171,7 +171,7 @@ async def test_a_use_is_begun_only_by_a_node_that_is_the_member_that_it_was() ->
 
 
 def test_no_incarnation_is_not_mistaken_for_the_absence_of_the_node() -> None:
-    with pytest.raises(NotMember):
+    with pytest.raises(NotRegistered):
         Member(KEYS, NodeName("n1"), Incarnation(0))
 
 
@@ -223,7 +223,7 @@ async def test_a_maker_that_is_no_member_leaves_it_to_the_next_and_one_without_e
     failed, *numbers = await asyncio.gather(
         replica.allocate(WEB, "a", stranger), *(replica.allocate(WEB, f"{n}") for n in range(3)), return_exceptions=True
     )
-    assert isinstance(failed, NotMember)
+    assert isinstance(failed, NotRegistered)
     assert {*numbers} == {allocated(etcd)[WEB]}
     etcd.failures = [Unavailable("etcd", "gone")]
     outcomes = await asyncio.gather(*(replica.allocate(DB, f"{n}") for n in range(3)), return_exceptions=True)

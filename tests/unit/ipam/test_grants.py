@@ -14,7 +14,7 @@ from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName
 from cilia.contracts.ipam import GrowBlocks, RegisterNode
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.tables import Endpoint, Node, Pool
-from cilia.errors import Refused, Unavailable
+from cilia.errors import NotRegistered, Refused, TooContended, Unavailable
 from cilia.kvstore import Reset, Txn, delete
 from cilia.owner.informer import fold
 from cilia.owner.survivors import plan
@@ -28,10 +28,8 @@ from services.ipam.errors import (
     NodeConflict,
     NoSuchNode,
     NoSuchPool,
-    NotRegistered,
     PoolExhausted,
     ShareExhausted,
-    TooContended,
     WrongFamily,
 )
 from services.ipam.grants import ATTEMPTS, Grants, Registration

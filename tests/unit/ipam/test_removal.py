@@ -9,12 +9,11 @@ from cilia.contracts.ids import EndpointId, Incarnation, NodeName
 from cilia.contracts.ipam import GrowBlocks, RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node, Pool, Staleness
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Refused, TooContended, Unavailable
 from cilia.kvstore import Reset, absent, present
 from cilia.owner.informer import fold
 from cilia.owner.unreadable import Unreadable
 from services.ipam.cache import IpamCache
-from services.ipam.errors import TooContended
 from services.ipam.grants import Grants
 from services.ipam.removal import ATTEMPTS, BLOCKS_AT_ONCE, Removal
 from tests.fakes.clock import in_fake_time, now
