@@ -1,7 +1,5 @@
 """Selects kernel WireGuard or wireguard-go for a local cluster, and enables encryption."""
 
-import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -10,7 +8,7 @@ from cilia.contracts.encryption import Phase
 from cilia.contracts.messages import Empty
 from cilia.errors import Failure, Refused
 from cilia.localcluster.agent_client import AgentUnreachable, call
-from cilia.localcluster.programs import local_environment, search_program
+from cilia.localcluster.programs import run_cilia, search_program
 from cilia.localcluster.state import ClusterState
 from cilia.netlink.generic import kernel_has_wireguard
 
@@ -44,9 +42,7 @@ def enable_encryption(cluster: str, timeout_seconds: float, progress: Callable[[
     Raises:
         CannotEncrypt: The change was refused, or did not finish in time.
     """
-    command = [sys.executable, "-P", "-m", "cilia.commands.cli", "--cluster", cluster, "encrypt", "enable"]
-    command += ["--timeout", f"{timeout_seconds:g}s"]
-    run = subprocess.run(command, input="", capture_output=True, text=True, check=False, env=local_environment())
+    run = run_cilia(cluster, "encrypt", "enable", "--timeout", f"{timeout_seconds:g}s")
     if run.returncode:
         raise CannotEncrypt(cluster, run.stderr.rpartition("cilia: ")[2].strip())
     progress("encryption")

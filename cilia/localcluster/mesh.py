@@ -7,14 +7,12 @@
       pods 10.244.0.0/16, id 1                  pods 10.245.0.0/16, id 2
 """
 
-import subprocess
-import sys
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 
 from cilia.errors import Failure
 from cilia.localcluster.cluster import LocalCluster
-from cilia.localcluster.programs import local_environment
+from cilia.localcluster.programs import run_cilia
 
 
 class MeshCommandFailed(Failure):
@@ -30,8 +28,7 @@ def run_mesh(cluster: LocalCluster, *words: str) -> str:
     Raises:
         MeshCommandFailed: Its exit code is not 0.
     """
-    command = (sys.executable, "-P", "-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "mesh", *words)
-    run = subprocess.run(command, input="", capture_output=True, text=True, check=False, env=local_environment())
+    run = run_cilia(cluster.layout.name, "mesh", *words)
     if run.returncode:
         raise MeshCommandFailed(cluster.layout.name, words, run.stderr)
     return run.stdout

@@ -21,7 +21,7 @@ from cilia.localcluster.discovery import token_file
 from cilia.localcluster.encryption import wireguard_environment
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.localcluster.procfs import cluster_mark, is_running, start_time
-from cilia.localcluster.programs import find_program, local_environment
+from cilia.localcluster.programs import find_program, local_environment, run_cilia
 from cilia.localcluster.state import StartedProcess, UnderlayNode
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 
@@ -132,24 +132,9 @@ def authorize(layout: Layout) -> None:
     Raises:
         EtcdOpen: ``cilia pki authorize`` failed.
     """
-    command = (
-        sys.executable,
-        "-P",
-        "-m",
-        "cilia.commands.cli",
-        "--cluster",
-        layout.name,
-        "pki",
-        "authorize",
-        layout.etcd,
-    )
-    result = subprocess.run(
-        ("nsenter", f"--net={netns_path(layout.hub)}", *command, "--directory", str(layout.credentials)),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-        env=local_environment(),
+    in_hub = ("nsenter", f"--net={netns_path(layout.hub)}")
+    result = run_cilia(
+        layout.name, "pki", "authorize", layout.etcd, "--directory", str(layout.credentials), wrapper=in_hub
     )
     if result.returncode:
         raise EtcdOpen(result.stderr.strip())

@@ -60,6 +60,12 @@ def local_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(_REMOTE_VARIABLES)}
 
 
+def run_cilia(cluster: str, *arguments: str, wrapper: tuple[str, ...] = ()) -> subprocess.CompletedProcess[str]:
+    """Run ``cilia`` against a local cluster, inside the command ``wrapper`` if one is given."""
+    command = (*wrapper, sys.executable, "-P", "-m", "cilia.commands.cli", "--cluster", cluster, *arguments)
+    return subprocess.run(command, input="", capture_output=True, text=True, check=False, env=local_environment())
+
+
 def search_program(name: str) -> str | None:
     """Return the path of an optional program, or None if it is not installed."""
     return shutil.which(

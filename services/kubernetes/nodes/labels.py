@@ -85,13 +85,10 @@ class LabelSender:
     async def _watch(self) -> None:
         prefix = self._keys.node_labels
         async for step in replicate(self._term.etcd, self._keys.root, (prefix,)):
-            if isinstance(step, Reset):
-                changes: dict[str, Record | None] = {prefix + name: None for name in self._stored.objects}
-                changes |= {record.key: record for record in step.records}
-            else:
-                changes = {event.key: None if event.removed else event.record for event in step.events}
-            for key, record in changes.items():
-                self._stored.put(key.removeprefix(prefix), record)
+            changes: dict[str, Record | None] = dict.fromkeys(self._stored.objects if isinstance(step, Reset) else ())
+            changes |= {each.key.removeprefix(prefix): None if each.removed else each.record for each in step.events}
+            for name, record in changes.items():
+                self._stored.put(name, record)
             self._loaded.set()
 
     async def _reconcile(self, name: str) -> bool:

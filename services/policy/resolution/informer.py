@@ -62,8 +62,6 @@ from services.policy.resolution.subject_changes import ResolvedChanges
 from services.policy.resolution.trial import DesiredPolicies, Trials
 from services.policy.resolution.turns import Turns
 
-_NODE: Final = msgspec.json.Decoder(Node)
-
 MAX_REPLACED: Final = 256
 REVISIONS_AT_ONCE: Final = 256
 """Maximum number of revisions that are resolved before the engine is released for other work."""
@@ -172,8 +170,8 @@ class PolicyInformer(BaseInformer):
             Unavailable: This replica did not reach the requested revision in time.
         """
         await self.reach_in_time(request.at_least)
-        nodes = await self._nodes() if _may_mean_node(request) else ()
         reader = RemoteReader(self.etcd, self.keys, self.unreadable)
+        nodes = await reader.read(self.keys.nodes, Node) if _may_mean_node(request) else ()
         remote = await reader.rows_for({request.source.name, request.destination.name})
 
         def explain() -> Explained:
@@ -186,11 +184,6 @@ class PolicyInformer(BaseInformer):
         """Respond to ``policy.edits``."""
         await self.reach_in_time(Revision(request.at_least))
         return self.journal.page(request.after, self.resolved.changelog.sequence)
-
-    async def _nodes(self) -> Sequence[Node]:
-        records, _ = await self.etcd.range(self.keys.nodes)
-        found = (self.unreadable.guard(each.key, partial(_NODE.decode, each.value), None) for each in records)
-        return [row for row in found if row is not None]
 
     async def _restart(self, step: Reset) -> None:
         self.unreadable.clear()

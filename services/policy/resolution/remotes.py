@@ -31,7 +31,7 @@ class RemoteReader:
         for name in names:
             if name.count("/") == 2:
                 cluster, scope, _ = name.split("/")
-                rows.endpoints.extend(await self._read(f"{self.keys.remote_endpoints}{cluster}/", Endpoint, scope))
+                rows.endpoints.extend(await self.read(f"{self.keys.remote_endpoints}{cluster}/", Endpoint, scope))
             elif "/" not in name and ("." in name or ":" in name):
                 await self._read_around(name, rows)
         return rows
@@ -40,17 +40,17 @@ class RemoteReader:
         """Add the remote nodes that may have an address, and the pods of the node with its
         block.
         """
-        for remote in await self._read(self.keys.remotes, Remote):
+        for remote in await self.read(self.keys.remotes, Remote):
             claims = remote.membership
             if not has_address((*claims.pod_networks, *claims.node_networks), address):
                 continue
             rows.pod_networks[claims.name] = claims.pod_networks
-            nodes = await self._read(f"{self.keys.remote_nodes}{claims.name}/", Node)
+            nodes = await self.read(f"{self.keys.remote_nodes}{claims.name}/", Node)
             rows.nodes.extend(nodes)
             for node in (each for each in nodes if has_address(each.pod_cidrs, address)):
-                rows.endpoints.extend(await self._read(f"{self.keys.remote_endpoints}{node.name}/", Endpoint))
+                rows.endpoints.extend(await self.read(f"{self.keys.remote_endpoints}{node.name}/", Endpoint))
 
-    async def _read(self, prefix: str, kind: type[T], word: str = "") -> Sequence[T]:
+    async def read(self, prefix: str, kind: type[T], word: str = "") -> Sequence[T]:
         """Decode the rows under a prefix whose value contains ``word``."""
         records, _ = await self.etcd.range(prefix)
         decode, wanted = partial(msgspec.json.decode, type=kind), word.encode()
