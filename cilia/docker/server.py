@@ -60,9 +60,9 @@ def _listen(path: Path) -> socket.socket:
 async def _follow_events(session: Session, reconciler: Reconciler, driver: str) -> None:
     while True:
         with suppress(Unavailable):  # the reconciler reports it
-            async with call_engine("/events", event=["start", "die", "connect", "disconnect"]) as (_, events):
-                async with meanwhile(restart_stranded(driver, session.reporter)):
-                    await _reconcile_on(events, reconciler)
+            opening = call_engine("/events", event=["start", "die", "connect", "disconnect"])
+            async with opening as (_, events), meanwhile(restart_stranded(driver, session.reporter)):
+                await _reconcile_on(events, reconciler)
         await reconciler.reconcile()
         await asyncio.sleep(1)
 

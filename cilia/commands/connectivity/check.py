@@ -165,10 +165,9 @@ class Drops:
 
     async def find(self, way: Way, outcome: Attempted) -> Flow | None:
         """Return the drop event of an attempt, or None if none arrives in time."""
-        if not await finishes_within(
+        await finishes_within(
             REPORT_SECONDS, self._news.wait_until(lambda: find_drop(way, outcome, self._flows) is not None)
-        ):
-            return None
+        )
         return find_drop(way, outcome, self._flows)
 
     async def collect(self, session: Session, namespace: str, listening: asyncio.Event) -> None:

@@ -33,9 +33,8 @@ class Precedence:
         """Wait while another change holds the key. Delete the key if the wait times out."""
         cache = self._informer.cache
         if (theirs := cache.precedence) not in (0, self._own):
-            if not await finishes_within(
-                PRECEDENCE_SECONDS, self._informer.progressed.wait_until(lambda: cache.precedence != theirs)
-            ):
+            released = self._informer.progressed.wait_until(lambda: cache.precedence != theirs)
+            if not await finishes_within(PRECEDENCE_SECONDS, released):
                 await self._end(theirs)
 
     async def aclose(self) -> None:

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RemoteReader:
-    """Reads the rows that the mesh component has stored."""
+    """Reads the rows that the mesh component has stored, and other rows that are not watched."""
 
     etcd: Etcd
     keys: Keys
