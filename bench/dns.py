@@ -32,12 +32,12 @@ from bench.programs import CLIENT_PORT, SHIPPED, SYN, TCP, compiled, runs, tcp
 from bench.report import Figure, report_until_interrupted, summarize
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.machine import Machine
+from laboratory.datapath.rig import WORLD, A, Pod, node
 from laboratory.dns.manifests import SERVER_LABELS, SERVER_NAMESPACE, by_name
+from laboratory.dns.scene import ALLOW, dns_rule, open_scene, plain, to_fqdns
 from laboratory.dns.servers import dnsmasq, inside
 from laboratory.policies import Policies
 from laboratory.turns import Turns, ratios
-from tests.bpf.datapath.rig import WORLD, A, Pod, node
-from tests.bpf.dns.scene import ALLOW, dns_rule, open_scene, plain, to_fqdns
 
 ROUNDS, SECONDS = 15, 1
 PATTERNS, NAMES, LEARNT = 1000, 500, 100_000

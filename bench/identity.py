@@ -22,7 +22,7 @@ from cilia.contracts.identity_service import Published, PublishEndpoint
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName
 from cilia.contracts.tables import Endpoint
 from laboratory.programs.services import Service, Stage
-from tests.services.ask import address_of, allocate, publish, register
+from laboratory.requests import address_of, allocate, publish, register
 
 REQUESTERS: Final = 512
 """Concurrent callers, each with one request in flight."""

@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bench.report import Figure, report_until_interrupted, summarize
-from tests.packages.environment import Environment, user_variables
+from laboratory.programs.environment import Environment, user_variables
 from tools.dist import build_packages
 from tools.tree import ROOT
 

@@ -27,9 +27,9 @@ from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import Heartbeat, RegisterNode
 from laboratory.programs.services import Service, Stage
+from laboratory.requests import register
 from services.agent.network.node.pool import AddressPool
 from services.agent.network.node.registration import Registration
-from tests.services.ask import register
 
 NODES: Final = 500 if "--quick" in sys.argv else 5_000
 NODES_PER_CONNECTION: Final = 100

@@ -30,7 +30,7 @@ from cilia.process.lifecycle import supervise
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.servers import start_etcd, start_nats
 from laboratory.programs.services import Stage
-from tests.services.ask import publish, register
+from laboratory.requests import publish, register
 
 AGENTS: Final = 1000
 CHANGES: Final = 20

@@ -38,7 +38,7 @@ from cilia.errors import Refused
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.programs.servers import free_port, start_etcd, start_nats
 from laboratory.programs.services import Stage
-from tests.services.ask import register
+from laboratory.requests import register
 
 CLUSTER: Final = "bench"
 SIZE: Final = 3000

@@ -20,8 +20,8 @@ from cilia.abi.structs import NatEntry, NatKey
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import reads_kernel_context
 from cilia.datapath.objects import load, read_variables
+from laboratory.datapath.rig import EGRESS, INGRESS, A, B, Node, Pod, W, mapped, node, populate
 from laboratory.turns import Turns, ratios
-from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, Node, Pod, W, mapped, node, populate
 from tools.build import ROOT, compile_bpf
 
 REPEAT: Final = 200

@@ -15,8 +15,8 @@ from typing import Final
 
 from bench.report import Figure, summarize
 from cilia.contracts.encryption import DEFAULT_PORT, DEVICES
+from laboratory.datapath.wireguard import linked_hosts
 from services.agent.security.wireguard.driver import Peer
-from tests.bpf.wireguard.hosts import linked_hosts
 
 PEERS: Final = 5000
 REMOVED: Final = 100

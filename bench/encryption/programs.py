@@ -15,9 +15,9 @@ from bench.programs import ACK, CLIENT_PORT, SHIPPED, SYN, TCP, compiled, tcp
 from bench.report import Figure, summarize
 from cilia.contracts.encryption import DEFAULT_PORT
 from cilia.datapath.objects import load
+from laboratory.datapath import rig
+from laboratory.datapath.rig import NODE, OTHER_NODE, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_UNSPEC, A, R
 from laboratory.turns import Turns, ratios
-from tests.bpf.datapath import rig
-from tests.bpf.datapath.rig import NODE, OTHER_NODE, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_UNSPEC, A, R
 
 REPEAT: Final = 2000
 PORT, VXLAN_PORT = 80, 8472

@@ -18,11 +18,11 @@ from cilia.contracts.encryption import DEFAULT_PORT, DEVICES
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import Layout, netns_path
 from cilia.net.netns import inside
+from laboratory.datapath.wireguard import count_packets, make_driver
 from laboratory.policies import Policies
 from laboratory.turns import Turns, ratios
 from services.agent.security.wireguard.driver import Peer
 from services.agent.security.wireguard.host import delete_link
-from tests.bpf.wireguard.hosts import count_packets, make_driver
 
 SECONDS: Final = 0.3
 DEVICE: Final = DEVICES[0]

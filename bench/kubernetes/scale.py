@@ -18,12 +18,12 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.workloads import WORKLOADS
 from cilia.localcluster.procfs import resident_bytes
 from cilia.table.subscriber import TableSubscriber
+from laboratory.kubernetes.agents import agent
 from laboratory.kubernetes.double.objects import node
 from laboratory.kubernetes.double.server import Double, start_double
 from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.nodes.marks import TAINT
-from tests.services.kubernetes.agents import agent
 
 PATIENCE_SECONDS: Final = 200.0
 SETTLE_SECONDS: Final = 5.0

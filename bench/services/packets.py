@@ -25,10 +25,10 @@ from cilia.abi import maps
 from cilia.contracts.services import ServicePort
 from cilia.datapath.objects import OBJECTS, load
 from cilia.datapath.programs import RunResult
+from laboratory.datapath.edge import OWN_MAC, ROUTER_MAC, Edge, framed, wired
+from laboratory.datapath.rig import NODE, TC_ACT_REDIRECT, A, B, Node, Pod, R, W, node
 from laboratory.service_maps import WEB, service_view, set_services
 from laboratory.turns import Turns, ratios
-from tests.bpf.datapath.rig import NODE, TC_ACT_REDIRECT, A, B, Node, Pod, R, W, node
-from tests.bpf.external.edge import OWN_MAC, ROUTER_MAC, Edge, framed, wired
 from tools.build import ROOT
 
 End = tuple[str, int]

@@ -17,12 +17,12 @@ from cilia.abi import maps
 from cilia.contracts.services import Backend, BackendKey, Service
 from cilia.datapath.objects import LoadedObject
 from cilia.localcluster.layout import Layout
+from laboratory.datapath.rig import empty, node
 from laboratory.service_maps import HERE
 from laboratory.turns import Turns
 from services.agent.lb.balancer.directory import ServiceDirectory
 from services.agent.lb.balancer.maps import ServiceMaps
 from services.agent.lb.balancer.reconciler import ServiceReconciler
-from tests.bpf.datapath.rig import empty, node
 
 SERVICES, BACKENDS = 1000, 10
 NAME: Final = f"services.program_{SERVICES}x{BACKENDS}"

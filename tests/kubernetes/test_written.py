@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.flow_events import FlowBatch
 from cilia.flows.observation import encode_batch
+from laboratory.kubernetes.agents import STALE, agent
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.kubernetes.double.objects import namespace, node, pod
 from laboratory.programs.services import Stage
@@ -16,7 +17,6 @@ from laboratory.wait import wait_until
 from services.kubernetes.exports import flow_events
 from services.kubernetes.nodes.marks import TAINT
 from tests.services.conftest import servers, stage  # noqa: F401
-from tests.services.kubernetes.agents import STALE, agent
 from tests.services.kubernetes.test_exports import KINDS, ON, publish
 from tests.unit.kubernetes.exports.test_denials import DENIED
 

@@ -9,7 +9,7 @@ from zipfile import ZipFile
 import yaml
 
 from cilia import __version__
-from tests.packages.environment import Environment
+from laboratory.programs.environment import Environment
 
 
 def test_auditwheel_confirms_the_tag_of_the_full_wheel(packages):

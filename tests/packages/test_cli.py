@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from cilia import __version__, find_commit
-from tests.packages.environment import Environment
-from tests.services.ask import register
+from laboratory.programs.environment import Environment
+from laboratory.requests import register
 from tests.services.conftest import servers as servers
 from tests.services.conftest import stage as stage
 from tools.tree import ROOT

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cilia import __version__, find_commit
-from tests.packages.environment import Environment
+from laboratory.programs.environment import Environment
 from tools.tree import ROOT
 
 pytestmark = pytest.mark.timeout(900)

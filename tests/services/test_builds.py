@@ -9,7 +9,7 @@ from cilia.contracts.ipam import Heartbeat
 from cilia.contracts.messages import Empty
 from cilia.rpc.reports import BUILD
 from laboratory.programs.services import Stage
-from tests.services.ask import ask, register
+from laboratory.requests import ask, register
 
 
 async def test_ipam_reports_its_own_build_and_that_of_each_agents_latest_heartbeat(stage: Stage) -> None:

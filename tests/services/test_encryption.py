@@ -19,10 +19,10 @@ from cilia.contracts.tables import NODES, ONE_SHARD
 from cilia.errors import Refused
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.services import Stage
+from laboratory.requests import ask, register
 from laboratory.wait import wait_until
 from tests.fakes.clock import end
 from tests.fakes.encrypting_agent import EncryptingAgent
-from tests.services.ask import ask, register
 from tests.unit.agent.loops import running
 
 

@@ -24,7 +24,7 @@ from cilia.kvstore import EtcdConfig, OutOfSpace, connect_kvstore
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.servers import start_etcd, start_nats
 from laboratory.programs.services import Stage
-from tests.services.ask import ask, publish, register
+from laboratory.requests import ask, publish, register
 
 N1 = NodeName("n1")
 SERVICES = ("ipam", "identity", "policy", "recorder")

@@ -9,7 +9,7 @@ from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
 from cilia.errors import BadConfig, Refused
 from laboratory.programs.services import Stage
-from tests.services.ask import allocate, ask, publish, register
+from laboratory.requests import allocate, ask, publish, register
 
 
 async def test_two_replicas_give_one_number_per_label_set_and_no_number_twice(stage: Stage) -> None:

@@ -24,7 +24,7 @@ from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.tables import Endpoint
 from cilia.errors import BadConfig, Refused
 from laboratory.programs.services import Stage
-from tests.services.ask import ask, publish, register
+from laboratory.requests import ask, publish, register
 
 SMALL = {"pools": "default=10.244.0.0/24/26"}
 DUAL = {"pools": "default=10.244.0.0/16/26,six=fd00::/48/64"}

@@ -21,7 +21,7 @@ from cilia.contracts.tables import Endpoint, PolicyObject
 from cilia.errors import Unavailable
 from cilia.rpc.calls import serve
 from laboratory.programs.services import Stage
-from tests.services.ask import address_of, ask, publish, register
+from laboratory.requests import address_of, ask, publish, register
 
 N1 = NodeName("n1")
 POLICY = """

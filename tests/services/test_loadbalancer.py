@@ -7,8 +7,8 @@ from cilia.contracts.services import SERVICES, shard_of
 from cilia.table.subscriber import ALL, TableSubscriber
 from laboratory.balancing.manifests import Manifest
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from tests.fakes.clock import end
-from tests.services.ask import ask
 from tests.unit.loadbalancer.world import balancer, pool, text_of
 
 

@@ -10,7 +10,7 @@ from cilia.contracts.inspection import InspectPolicies, PolicyStates
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from laboratory import command_line
 from laboratory.programs.services import Stage
-from tests.services.ask import ask
+from laboratory.requests import ask
 from tests.unit.commands.test_objects import KEYS, MIXED
 
 Cilia = Callable[..., Awaitable[str]]

@@ -11,8 +11,8 @@ from cilia.contracts.tables import FINDINGS, ONE_SHARD, PolicyObject
 from cilia.table.subscriber import TableSubscriber
 from laboratory.command_line import cilia
 from laboratory.programs.services import Stage
+from laboratory.requests import register
 from laboratory.wait import wait_until
-from tests.services.ask import register
 from tests.unit.agent.loops import running
 
 UNREADABLE = PolicyObject("CiliumNetworkPolicy", "shop", "web", '{"kind": "of a later version"}')

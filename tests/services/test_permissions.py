@@ -75,7 +75,7 @@ from laboratory.command_line import cilia
 from laboratory.programs.secured import as_client_of, as_client_of_etcd, start_secure_etcd, start_secure_nats
 from laboratory.programs.servers import free_port
 from laboratory.programs.services import Stage
-from tests.services.ask import address_of, ask, register
+from laboratory.requests import address_of, ask, register
 
 N1, N2 = NodeName("n1"), NodeName("n2")
 LABELS = ("app=web", f"{NAMESPACE}=default")

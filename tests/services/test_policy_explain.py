@@ -18,9 +18,9 @@ from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from services.policy.__main__ import run
 from services.policy.config import Config
-from tests.services.ask import ask
 
 N1 = NodeName("n1")
 POLICY = """

@@ -20,8 +20,8 @@ from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from cilia.owner.history import History
 from laboratory.programs.servers import start_etcd
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from services.policy.resolution.stored import StoredPolicy
-from tests.services.ask import ask
 from tests.services.test_policy_explain import POLICY, place, policy_service
 from tests.unit.policy.service.stores import store_in
 

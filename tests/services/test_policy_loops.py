@@ -27,6 +27,7 @@ from cilia.policy.stored.directory import RemoteRows
 from cilia.process.lifecycle import supervise
 from cilia.rpc.calls import Calls, serve_node
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from services.policy.changes.reading import ReadPolicies
 from services.policy.config import Config
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
@@ -34,7 +35,6 @@ from services.policy.resolution.resolver import ResolverCounters
 from services.policy.resolution.subject_changes import ResolvedChanges
 from services.policy.resolution.trial import DesiredPolicies, Sizes
 from services.policy.service import run
-from tests.services.ask import ask
 
 ANY = PolicyKey(False, Identity(0), 0, 0, 0)
 ALLOW = PolicyEntry(False, 1)

@@ -11,7 +11,7 @@ from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.tables import Endpoint, Node
 from laboratory.programs.services import Stage
-from tests.services.ask import ask
+from laboratory.requests import ask
 from tests.services.test_policy_explain import explain, place, policy_service
 from tests.unit.policy.mesh import B_WEB, OF_B, PODS, B, all_of, app, document, rule
 

@@ -16,7 +16,7 @@ from cilia.contracts.realisation import Acknowledgement, Realised, WaitRealised
 from cilia.errors import Refused
 from laboratory.programs.servers import free_port
 from laboratory.programs.services import Stage
-from tests.services.ask import ask, publish, register
+from laboratory.requests import ask, publish, register
 
 POLICY = """
 apiVersion: cilium.io/v2

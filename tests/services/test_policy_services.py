@@ -7,7 +7,7 @@ from cilia.contracts.inspection import InspectPolicies, SelectorUses
 from cilia.contracts.keys import Keys
 from cilia.contracts.service_parts import ListServiceParts, ServiceParts
 from laboratory.programs.services import Stage
-from tests.services.ask import ask
+from laboratory.requests import ask
 from tests.services.test_policy_prefixes import apply, prefixes_of
 from tests.unit.policy.services import (
     ANYBODY,

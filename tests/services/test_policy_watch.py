@@ -24,9 +24,9 @@ from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.localcluster.processes import MAX_PAYLOAD_BYTES
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.operator.findings import of_policies
-from tests.services.ask import ask
 from tests.services.test_policy_explain import policy_service
 
 POLICY = """

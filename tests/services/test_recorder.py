@@ -27,9 +27,9 @@ from cilia.errors import Unavailable
 from cilia.kvstore import EtcdConfig, connect_kvstore
 from laboratory.programs.servers import start_etcd
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from services.recorder.flow_store import PIECE, SPARE_PIECES, FlowStore
 from services.recorder.flow_table import FlowTable, key_of
-from tests.services.ask import ask
 from tests.unit.recorder.reports import CLOSED, report
 from tests.unit.recorder.test_flow_table import seen
 

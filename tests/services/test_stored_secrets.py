@@ -8,9 +8,9 @@ from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.secrets import ApplySecret, Secret, SecretChanged
 from cilia.pki.sealing import SECRETS_KEY, make_key, read_keys, seal, sealed_with
 from cilia.rpc.calls import serve
+from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.policy.secrets.store import SecretStore, StoredSecret
-from tests.services.ask import ask
 from tests.services.test_permissions import secure as secure
 from tests.services.test_secrets import MARKER, run, wait_warning
 from tests.services.test_secrets import cache as cache

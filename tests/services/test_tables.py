@@ -12,7 +12,7 @@ from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POOLS, Endpoint
 from cilia.process.lifecycle import supervise
 from cilia.table.subscriber import ALL, TableSubscriber
 from laboratory.programs.services import Stage
-from tests.services.ask import ask, publish, register
+from laboratory.requests import ask, publish, register
 
 Subscriber = TableSubscriber[Any, Any]
 

@@ -10,8 +10,8 @@ from bench.services.programming import program
 from bench.services.traffic import figures_of
 from bench.traffic import Sample
 from cilia.abi import maps
+from laboratory.datapath.rig import SIZES, node
 from laboratory.turns import Turns
-from tests.bpf.datapath.rig import SIZES, node
 
 
 def test_each_packet_takes_the_path_that_its_figure_names() -> None:

@@ -24,9 +24,9 @@ from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import Party, party_of_address, party_of_identity
 from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
+from laboratory.datapath.rig import NODE, OTHER_NODE, node
 from tests.bpf.agreement.draw import LOCAL_PODS, NOBODY, OUTSIDERS, PORTS, STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel
-from tests.bpf.datapath.rig import NODE, OTHER_NODE, node
 
 FLOWS_PER_WORLD: Final = 250
 PROTOCOLS: Final = {6: 10, 17: 8, 132: 3, 1: 3, 47: 1, 4: 1, 50: 1, 112: 1, 253: 1}

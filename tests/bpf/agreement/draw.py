@@ -13,7 +13,7 @@ from cilia.policy.engine.rules import Clusters
 from cilia.policy.language.enforcement import AUDIT, Enforcement
 from cilia.policy.language.parse import SHADOW
 from cilia.policy.simulate.description import DescribedNode, DescribedPod, DescribedPort, Description
-from tests.bpf.datapath.rig import OTHER_NODE
+from laboratory.datapath.rig import OTHER_NODE
 
 NAMESPACES: Final = {"red": {"team": "a"}, "blue": {"team": "b"}, "grey": {}}
 APPS, TIERS = ("web", "db", "job"), ("front", "back")

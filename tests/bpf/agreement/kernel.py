@@ -11,6 +11,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.policy.engine.rules import Prefix as Network
 from cilia.policy.simulate.cluster import DescribedCluster
+from laboratory.datapath.rig import HOST, NODE, OTHER_NODE, WORLD, Node, Pod, empty
 from services.agent.base.address import Prefix, prefix
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.maps import IpcacheMap
@@ -20,7 +21,6 @@ from services.agent.security.policy.maps import PolicyMaps
 from services.agent.security.policy.peers import peers_told_apart
 from services.agent.security.policy.plan import Change, plan, plan_release
 from tests.bpf.agreement.draw import LOCAL_PODS, STRANGER
-from tests.bpf.datapath.rig import HOST, NODE, OTHER_NODE, WORLD, Node, Pod, empty
 
 PODS = tuple(
     Pod(f"10.1.0.{10 + number}", 0, number + 1, 0, bytes((2, 0, 0, 0, 0, number + 1)), f"lxc{number + 1}")

@@ -9,11 +9,11 @@ import pytest
 from cilia.abi.enums import DropReason, Hook
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.policy.simulate.cluster import build_cluster
+from laboratory.datapath.rig import OTHER_NODE, node
 from services.agent.base.address import ipv4_number
 from tests.bpf.agreement.campaign import Trial
 from tests.bpf.agreement.draw import STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel
-from tests.bpf.datapath.rig import OTHER_NODE, node
 
 
 class TunnelKernel(Kernel):

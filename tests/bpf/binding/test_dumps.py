@@ -7,8 +7,8 @@ import pytest
 
 from cilia.netlink.requests import delete_link, new_local_veth
 from cilia.netlink.rtnetlink import Message, RtNetlink
+from laboratory.datapath.namespace import Namespace
 from services.agent.datapath.netlink.queries import read_links
-from tests.bpf.datapath.namespace import Namespace
 
 PAIRS = 150
 

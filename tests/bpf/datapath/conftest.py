@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.bpf.datapath.rig import Node, node, populate, reset
+from laboratory.datapath.rig import Node, node, populate, reset
 
 
 @pytest.fixture(scope="session")

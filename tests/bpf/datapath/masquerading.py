@@ -12,7 +12,7 @@ from scapy.packet import Packet
 from cilia.abi.structs import CtEntry, NatEntry, NatKey
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.maps import Map
-from tests.bpf.datapath.rig import A6, EGRESS, HOST, NODE, NODE6, W6, A, B, Node, Pod, W, node, populate, reset
+from laboratory.datapath.rig import A6, EGRESS, HOST, NODE, NODE6, W6, A, B, Node, Pod, W, node, populate, reset
 
 FIRST, LAST = 5000, 5003
 PORTS = set(range(FIRST, LAST + 1))

@@ -7,8 +7,8 @@ import pytest
 from cilia.abi import maps, structs
 from cilia.abi.enums import DropReason, EventKind, Identity, PolicyPrecedence
 from cilia.datapath.links import AttachType
-from tests.bpf.datapath.packets import udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import udp
+from laboratory.datapath.rig import (
     A6,
     EGRESS,
     HOST,

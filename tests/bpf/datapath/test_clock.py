@@ -5,8 +5,8 @@ import time
 import pytest
 
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, CoarseClock
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, Node
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import EGRESS, INGRESS, A, B, Node
 
 SLACK = 25
 """Ticks by which a processor of a busy host may be late to count them."""

@@ -21,11 +21,8 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Node as NodeRow
 from cilia.datapath.links import AttachType
-from services.agent.base.address import packed
-from services.agent.network.mesh.claims import Claims
-from services.agent.network.mesh.desired import location_of
-from tests.bpf.datapath.packets import tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp, udp
+from laboratory.datapath.rig import (
     A6,
     EGRESS,
     GATEWAY,
@@ -42,6 +39,9 @@ from tests.bpf.datapath.rig import (
     node,
     populate,
 )
+from services.agent.base.address import packed
+from services.agent.network.mesh.claims import Claims
+from services.agent.network.mesh.desired import location_of
 from tests.bpf.datapath.test_traffic import attach
 from tests.bpf.datapath.test_tunnel_senders import FALSE, FRESH, SECONDS, UNKNOWN, Sender, Tunnel, open_tunnel
 

@@ -5,8 +5,8 @@ from collections.abc import Callable
 import pytest
 
 from cilia.abi.enums import ChangePart, DropReason, Hook
-from tests.bpf.datapath.packets import echo, tcp, udp
-from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
+from laboratory.datapath.packets import echo, tcp, udp
+from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
 from tests.bpf.datapath.test_revocation import key
 
 FAMILIES = [pytest.param((A, B), id="IPv4"), pytest.param((A6, B6), id="IPv6")]

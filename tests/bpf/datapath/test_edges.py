@@ -3,8 +3,8 @@
 import pytest
 
 from cilia.abi.enums import DropReason, Hook
-from tests.bpf.datapath.packets import arp, echo, error, tcp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import arp, echo, error, tcp
+from laboratory.datapath.rig import (
     EGRESS,
     GATEWAY,
     HOST,

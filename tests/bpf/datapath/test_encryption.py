@@ -5,8 +5,8 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, EncryptedKind
 from cilia.contracts.encryption import DEFAULT_PORT
-from tests.bpf.datapath.packets import tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp, udp
+from laboratory.datapath.rig import (
     A6,
     HOST,
     NODE,

@@ -6,10 +6,10 @@ import pytest
 
 from cilia.abi.enums import CtState
 from cilia.abi.structs import CtEntry
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, A, B, Node, Pod
 from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack.gc import lifetime_seconds
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, A, B, Node, Pod
 
 TIMEOUTS = TimeoutConfig()
 CLIENT, SERVER = 1000, 500_000

@@ -14,8 +14,8 @@ from cilia.abi.enums import ChangePart, Hook, Outcome
 from cilia.abi.structs import CtEntry, Event
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.programs import RunResult
-from tests.bpf.datapath.packets import echo, sent, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import echo, sent, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from cilia.abi.enums import DropReason, Hook, Outcome
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import A6, EGRESS, INGRESS, OTHER_NODE, POD_PROGRAMS, R6, A, R
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import A6, EGRESS, INGRESS, OTHER_NODE, POD_PROGRAMS, R6, A, R
 from tests.bpf.datapath.test_fast_path import DENIED, TRACES, close_silently, segment, state_of
 from tests.bpf.datapath.test_tunnel_senders import FORMER, SECONDS, STRANGER, THIRD_NODE, Tunnel, open_tunnel
 

@@ -7,8 +7,8 @@ from scapy.layers.sctp import SCTP
 
 from cilia.abi.enums import DropReason, EventKind, Hook
 from cilia.abi.structs import Event
-from tests.bpf.datapath.packets import arp, echo, error, sent, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import arp, echo, error, sent, tcp, udp
+from laboratory.datapath.rig import (
     EGRESS,
     GATEWAY,
     GATEWAY_MAC,

@@ -4,8 +4,8 @@ import pytest
 
 from cilia.contracts.identities import Reserved
 from cilia.datapath.programs import skb_context
-from tests.bpf.datapath.packets import udp
-from tests.bpf.datapath.rig import A6, EGRESS, HOST, INGRESS, NODE, NODE6, TC_ACT_OK, A, Node, Pod
+from laboratory.datapath.packets import udp
+from laboratory.datapath.rig import A6, EGRESS, HOST, INGRESS, NODE, NODE6, TC_ACT_OK, A, Node, Pod
 
 pytestmark = pytest.mark.parametrize(
     ("own", "pod"), [(Pod(NODE, Reserved.WORLD_IPV4), A), (Pod(NODE6, Reserved.WORLD_IPV6), A6)], ids=["IPv4", "IPv6"]

@@ -6,8 +6,8 @@ from scapy.layers.inet6 import IPv6ExtHdrFragment
 from scapy.packet import Packet, Raw
 
 from cilia.abi.enums import DropReason, FragmentLimit
-from tests.bpf.datapath.packets import error, fit, is_ipv6, sent, tcp
-from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod, R
+from laboratory.datapath.packets import error, fit, is_ipv6, sent, tcp
+from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod, R
 
 FAMILIES = [(A, B), (A6, B6)]
 IDS = ["IPv4", "IPv6"]

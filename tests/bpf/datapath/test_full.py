@@ -8,9 +8,8 @@ import pytest
 from cilia.abi.enums import DropReason, EventKind, Hook
 from cilia.abi.structs import Ct4Key
 from cilia.datapath.clock import CoarseClock
-from services.agent.datapath.conntrack.quota import FlowQuota
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import (
     EGRESS,
     INGRESS,
     POD_PROGRAMS,
@@ -23,6 +22,7 @@ from tests.bpf.datapath.rig import (
     node,
     populate,
 )
+from services.agent.datapath.conntrack.quota import FlowQuota
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
 SLOTS = 12

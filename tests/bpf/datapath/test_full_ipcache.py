@@ -4,12 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from services.agent.base.address import Prefix, ipv4_number, number
-from services.agent.network.ipcache.location import Location
-from services.agent.network.ipcache.maps import IpcacheMap
-from services.agent.network.ipcache.revisions import AddressRevisions
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import (
     EGRESS,
     OTHER_NODE,
     POD_PROGRAMS,
@@ -22,6 +18,10 @@ from tests.bpf.datapath.rig import (
     node,
     populate,
 )
+from services.agent.base.address import Prefix, ipv4_number, number
+from services.agent.network.ipcache.location import Location
+from services.agent.network.ipcache.maps import IpcacheMap
+from services.agent.network.ipcache.revisions import AddressRevisions
 
 FIRST, SECOND, THIRD = (Prefix(number(f"10.9.0.{last}")) for last in (1, 2, 3))
 

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from cilia.abi.enums import DropReason, EventKind, Identity
-from tests.bpf.datapath.packets import udp
-from tests.bpf.datapath.rig import INGRESS, POD_PROGRAMS, TC_ACT_SHOT, A, B, Node, W, node, populate, reset
+from laboratory.datapath.packets import udp
+from laboratory.datapath.rig import INGRESS, POD_PROGRAMS, TC_ACT_SHOT, A, B, Node, W, node, populate, reset
 
 HEALTH = A._replace(identity=Identity.HEALTH, id=0, slot=0)
 

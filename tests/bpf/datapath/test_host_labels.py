@@ -5,8 +5,8 @@ import pytest
 from cilia.abi.enums import DropReason
 from cilia.contracts.identities import Reserved, host_range
 from cilia.policy.engine.mapstate import DENY
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import EGRESS, INGRESS, A, Node, Pod
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import EGRESS, INGRESS, A, Node, Pod
 
 LABELLED = host_range()[0]
 OWN = Pod("203.0.113.5", Reserved.HOST)

@@ -4,8 +4,8 @@ import pytest
 from scapy.packet import Raw
 
 from cilia.abi.enums import DropReason, Hook
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import (
     A6,
     GATEWAY,
     GATEWAY6,

@@ -17,8 +17,8 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from cilia.abi.enums import DropReason, EventKind, Hook, Outcome
-from tests.bpf.datapath.packets import advertisement, echo, error, network, sent, solicitation, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import advertisement, echo, error, network, sent, solicitation, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

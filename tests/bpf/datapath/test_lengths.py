@@ -5,8 +5,8 @@ from socket import IPPROTO_GRE
 import pytest
 
 from cilia.abi.enums import DropReason
-from tests.bpf.datapath.packets import echo, fit, tcp, udp
-from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
+from laboratory.datapath.packets import echo, fit, tcp, udp
+from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
 
 FAMILIES = [(A, B, 16, 14 + 20), (A6, B6, 18, 14 + 40)]
 """Two pods, where the length stands in a frame, and where the header ends."""

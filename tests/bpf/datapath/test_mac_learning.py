@@ -4,9 +4,9 @@ import pytest
 
 from cilia.abi.enums import DropReason, PolicyDirection
 from cilia.abi.structs import EndpointKey
+from laboratory.datapath.packets import advertisement, arp, solicitation, udp
+from laboratory.datapath.rig import A6, B6, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, mapped
 from laboratory.wait import block_until
-from tests.bpf.datapath.packets import advertisement, arp, solicitation, udp
-from tests.bpf.datapath.rig import A6, B6, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, mapped
 
 NEW, NEWER = bytes.fromhex("02cc00000001"), bytes.fromhex("02cc00000002")
 MESSAGES = {

@@ -8,9 +8,9 @@ import pytest
 from cilia.abi.structs import CtEntry
 from cilia.datapath.clock import CoarseClock
 from cilia.datapath.maps import Map
+from laboratory.datapath.packets import echo, tcp, udp
+from laboratory.datapath.rig import A6, EGRESS, W6, A, B, Node, Pod, W, node, populate, reset
 from services.agent.network.nat.gc import NatGc
-from tests.bpf.datapath.packets import echo, tcp, udp
-from tests.bpf.datapath.rig import A6, EGRESS, W6, A, B, Node, Pod, W, node, populate, reset
 
 FAMILIES = [(A, W), (A6, W6)]
 IDS = ["IPv4", "IPv6"]

@@ -14,8 +14,8 @@ from scapy.layers.sctp import SCTP
 from scapy.packet import Packet, Raw
 
 from cilia.abi.enums import DropReason
-from tests.bpf.datapath.packets import echo, error, sent, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import echo, error, sent, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     EGRESS,
     GATEWAY_MAC,

@@ -5,8 +5,8 @@ from typing import NamedTuple
 import pytest
 
 from cilia.abi.enums import DropReason, EventKind
-from tests.bpf.datapath.packets import ECHO, echo, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import ECHO, echo, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

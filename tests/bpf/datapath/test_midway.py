@@ -5,8 +5,8 @@ both directions.
 import pytest
 
 from cilia.abi.enums import CtState, DropReason
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
 from tests.bpf.datapath.test_revocation import (
     allow_client,
     allow_server,

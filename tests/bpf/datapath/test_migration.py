@@ -19,8 +19,8 @@ from cilia.datapath.migration import SWITCHING, Migration, recover
 from cilia.datapath.objects import NEXT, OBJECTS, LoadedObject, LoadOptions, load
 from cilia.datapath.programs import skb_context
 from cilia.datapath.table import open_raw, read_header
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import (
     EGRESS,
     INGRESS,
     POD_PROGRAMS,

@@ -6,6 +6,8 @@ from contextlib import closing, contextmanager
 
 import pytest
 
+from laboratory.datapath.packets import echo, error, tcp, udp
+from laboratory.datapath.rig import A6, A, Node, Pod, W
 from tests.bpf.datapath.masquerading import (
     FAMILIES,
     FIRST,
@@ -19,8 +21,6 @@ from tests.bpf.datapath.masquerading import (
     router,
     send,
 )
-from tests.bpf.datapath.packets import echo, error, tcp, udp
-from tests.bpf.datapath.rig import A6, A, Node, Pod, W
 
 KINDS = [(socket.SOCK_STREAM, tcp), (socket.SOCK_DGRAM, udp)]
 BOTH = pytest.mark.parametrize(("kind", "make"), KINDS, ids=["tcp", "udp"])

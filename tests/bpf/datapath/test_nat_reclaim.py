@@ -9,6 +9,8 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.abi.kinds import MapKind
 from cilia.abi.structs import NatTurn, NatUsage
+from laboratory.datapath.packets import echo, tcp, udp
+from laboratory.datapath.rig import HOST, NODE, SIZES, A, B, Node, Pod, W, empty, mapped, node
 from tests.bpf.datapath.masquerading import (
     FAMILIES,
     FIRST,
@@ -22,8 +24,6 @@ from tests.bpf.datapath.masquerading import (
     router,
     send,
 )
-from tests.bpf.datapath.packets import echo, tcp, udp
-from tests.bpf.datapath.rig import HOST, NODE, SIZES, A, B, Node, Pod, W, empty, mapped, node
 
 EACH_FAMILY = pytest.mark.parametrize(("pod", "world", "host"), FAMILIES, ids=IDS)
 QUOTA = 8

@@ -8,8 +8,8 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
 from cilia.abi.enums import DropReason
-from tests.bpf.datapath.packets import arp, fit, solicitation
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import arp, fit, solicitation
+from laboratory.datapath.rig import (
     A6,
     B6,
     GATEWAY6,

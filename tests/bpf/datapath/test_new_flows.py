@@ -7,9 +7,8 @@ import pytest
 
 from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.datapath.clock import CoarseClock
-from services.agent.datapath.conntrack.quota import FlowQuota
-from tests.bpf.datapath.packets import echo, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import echo, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,
@@ -25,6 +24,7 @@ from tests.bpf.datapath.rig import (
     node,
     populate,
 )
+from services.agent.datapath.conntrack.quota import FlowQuota
 from tests.bpf.datapath.test_denials import reason_of
 from tests.bpf.datapath.test_fast_path import close_silently
 

@@ -5,8 +5,8 @@ pods cannot send to addresses that are not unicast.
 import pytest
 
 from cilia.abi.enums import DropReason, EventKind, Hook, HostAddressKind
-from tests.bpf.datapath.packets import advertisement, echo, error, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import advertisement, echo, error, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     EGRESS,
     GATEWAY,

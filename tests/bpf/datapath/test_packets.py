@@ -4,8 +4,8 @@ import pytest
 from scapy.layers.inet import TCP, UDP
 from scapy.layers.l2 import Ether
 
-from tests.bpf.datapath.packets import PAYLOAD, network, sent, tcp, udp
-from tests.bpf.datapath.rig import A6, W6, A, W
+from laboratory.datapath.packets import PAYLOAD, network, sent, tcp, udp
+from laboratory.datapath.rig import A6, W6, A, W
 
 
 @pytest.mark.parametrize("ends", [(A, W), (W6, A6)], ids=["IPv4", "IPv6"])

@@ -8,8 +8,8 @@ from typing import NamedTuple
 import pytest
 
 from cilia.abi.enums import DropReason, Hook, Outcome
-from tests.bpf.datapath.packets import echo, error, fit, tcp, udp
-from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, mapped
+from laboratory.datapath.packets import echo, error, fit, tcp, udp
+from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, mapped
 
 IP4, IP6 = 34, 54
 """Offsets of what is behind an IP header of either family."""

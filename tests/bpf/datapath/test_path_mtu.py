@@ -8,8 +8,8 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import Ether
 
 from cilia.abi.enums import DropReason
-from tests.bpf.datapath.packets import sent
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import sent
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

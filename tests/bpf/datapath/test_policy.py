@@ -8,8 +8,8 @@ import pytest
 
 from cilia.abi.enums import DropReason, EventKind, PeerSet
 from cilia.contracts.shared_sets import SHARED_SET, WORD_BITS, word_entry, word_key
-from tests.bpf.datapath.packets import echo, tcp, udp
-from tests.bpf.datapath.rig import EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, W
+from laboratory.datapath.packets import echo, tcp, udp
+from laboratory.datapath.rig import EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, W
 
 ALLOWED, DENIED, NONE = 0, DropReason.DENIED_BY_RULE, DropReason.POLICY_DENIED
 FINAL = 0xFFFF_FFFF

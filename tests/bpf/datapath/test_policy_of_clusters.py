@@ -7,8 +7,8 @@ import pytest
 from cilia.abi import maps, structs
 from cilia.abi.enums import PeerSet
 from cilia.contracts.identities import Numbering
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import EGRESS, A, B, Node
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import EGRESS, A, B, Node
 from tests.bpf.datapath.test_policy import ALLOWED, DENIED, FINAL, NONE, SET, Rule, write
 
 

@@ -9,8 +9,8 @@ from scapy.packet import Raw
 
 from cilia.abi.enums import DropReason
 from cilia.contracts.protocols import EXTENSIONS, ICMP_ANSWERS, PORTLESS, IpProtocol
-from tests.bpf.datapath.packets import is_ipv6, sent, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import is_ipv6, sent, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

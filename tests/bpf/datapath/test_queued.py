@@ -6,8 +6,8 @@ import struct
 
 from cilia.abi.enums import EndpointFlag
 from cilia.datapath.programs import skb_context
-from tests.bpf.datapath.packets import udp
-from tests.bpf.datapath.rig import EGRESS, INGRESS, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node
+from laboratory.datapath.packets import udp
+from laboratory.datapath.rig import EGRESS, INGRESS, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node
 
 MARK_OFFSET = 8
 """Place of ``mark`` in struct __sk_buff."""

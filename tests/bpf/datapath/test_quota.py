@@ -10,11 +10,8 @@ from cilia.abi.enums import DropReason, Hook
 from cilia.abi.offsets import FlowAccountOffset
 from cilia.datapath.array_memory import ArrayMemory
 from cilia.datapath.clock import CoarseClock
-from services.agent.config import TimeoutConfig
-from services.agent.datapath.conntrack.gc import Conntrack
-from services.agent.datapath.conntrack.quota import FlowQuota
-from tests.bpf.datapath.packets import tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,
@@ -31,6 +28,9 @@ from tests.bpf.datapath.rig import (
     node,
     populate,
 )
+from services.agent.config import TimeoutConfig
+from services.agent.datapath.conntrack.gc import Conntrack
+from services.agent.datapath.conntrack.quota import FlowQuota
 
 ENTRIES = 1024
 SHARE = 0.25

@@ -15,8 +15,8 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
 from cilia.abi.enums import DropReason
-from tests.bpf.datapath.packets import echo, fit, is_ipv6, network, sent, tcp, udp
-from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
+from laboratory.datapath.packets import echo, fit, is_ipv6, network, sent, tcp, udp
+from laboratory.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, Pod
 
 ETHERNET = 14
 

@@ -10,8 +10,8 @@ from cilia.abi import maps
 from cilia.abi.enums import EventKind, Hook, Outcome
 from cilia.abi.structs import Event, EventBudget
 from cilia.datapath.clock import TICKS_PER_SECOND, CoarseClock
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import (
     EGRESS,
     INGRESS,
     TC_ACT_REDIRECT,

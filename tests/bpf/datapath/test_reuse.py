@@ -4,8 +4,8 @@ from pathlib import Path
 
 from cilia.abi.enums import DropReason, Hook
 from cilia.abi.structs import Ct4Key
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import (
     EGRESS,
     INGRESS,
     POD_PROGRAMS,

@@ -8,8 +8,8 @@ import pytest
 
 from cilia.abi.enums import CtState, DropReason
 from cilia.abi.structs import EndpointKey, PolicyKey
-from tests.bpf.datapath.packets import echo, error, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import echo, error, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

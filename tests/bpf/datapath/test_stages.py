@@ -10,9 +10,9 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason, EndpointFlag, Hook, NextHopKind
 from cilia.datapath.clock import TICKS_PER_SECOND, CoarseClock
 from cilia.datapath.programs import skb_context
-from services.agent.datapath.conntrack.quota import FlowQuota
-from tests.bpf.datapath.packets import sent, tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.edge import wire_up
+from laboratory.datapath.packets import sent, tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,
@@ -35,9 +35,9 @@ from tests.bpf.datapath.rig import (
     populate,
     reset,
 )
+from services.agent.datapath.conntrack.quota import FlowQuota
 from tests.bpf.datapath.test_fast_path import SPENT, open_ports
 from tests.bpf.datapath.test_queued import run_marked
-from tests.bpf.external.edge import wire_up
 from tools.build import ROOT, compile_bpf
 
 MISS = 2**32 - 2

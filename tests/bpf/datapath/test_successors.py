@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from cilia.abi.enums import DropReason
-from tests.bpf.datapath.packets import tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

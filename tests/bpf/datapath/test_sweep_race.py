@@ -2,9 +2,9 @@
 
 from cilia.abi import maps
 from cilia.abi.structs import Ct4Key
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import EGRESS, A, W
 from services.agent.datapath.conntrack.gc import FlowTable
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import EGRESS, A, W
 
 
 def test_a_closed_entry_is_removed_unless_a_new_connection_has_replaced_it(here):

@@ -14,8 +14,8 @@ from scapy.layers.inet import ICMP
 from cilia.abi.enums import DropReason, Hook
 from cilia.datapath.features import has_tcx
 from cilia.datapath.links import AttachType, Link
-from tests.bpf.datapath.namespace import Namespace
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.namespace import Namespace
+from laboratory.datapath.rig import (
     EGRESS,
     GATEWAY,
     INGRESS,

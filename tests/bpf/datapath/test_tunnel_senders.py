@@ -15,8 +15,8 @@ from scapy.packet import Raw
 from cilia.abi.enums import DropReason, EventKind
 from cilia.abi.structs import Event
 from cilia.datapath.links import AttachType
-from tests.bpf.datapath.packets import tcp, udp
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.packets import tcp, udp
+from laboratory.datapath.rig import (
     A6,
     B6,
     EGRESS,

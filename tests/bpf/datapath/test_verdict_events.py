@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, R, W, node, populate
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import EGRESS, INGRESS, A, B, R, W, node, populate
 from tests.unit.agent.monitoring.flows.test_naming import named
 
 pytestmark = pytest.mark.usefixtures("one_cpu")

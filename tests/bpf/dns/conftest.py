@@ -2,9 +2,9 @@
 
 import pytest
 
+from laboratory.datapath.rig import node
+from laboratory.dns.scene import open_scene
 from laboratory.service_maps import set_services
-from tests.bpf.datapath.rig import node
-from tests.bpf.dns.scene import open_scene
 
 
 @pytest.fixture(scope="session")

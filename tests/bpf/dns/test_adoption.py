@@ -5,11 +5,11 @@ from dns.message import make_query
 
 from cilia.abi import maps
 from cilia.abi.enums import Identity
+from laboratory.datapath import rig
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import INGRESS, WORLD, Pod
+from laboratory.dns.scene import ALLOW, DENY, dns_rule, plain, record, response, to_fqdns
 from services.agent.network.node.pool import REST_SECONDS
-from tests.bpf.datapath import rig
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import INGRESS, WORLD, Pod
-from tests.bpf.dns.scene import ALLOW, DENY, dns_rule, plain, record, response, to_fqdns
 
 PREFIX, DB = 1 << 24 | 1, to_fqdns("db.test")
 

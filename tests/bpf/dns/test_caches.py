@@ -13,8 +13,8 @@ from dns.message import make_query
 from cilia.abi import maps
 from cilia.abi.enums import DnsOutcome
 from cilia.abi.structs import DnsCache, DnsSetKey
-from tests.bpf.datapath.rig import SIZES, node
-from tests.bpf.dns.scene import dns_rule, open_scene, record, response, to_fqdns, wire
+from laboratory.datapath.rig import SIZES, node
+from laboratory.dns.scene import dns_rule, open_scene, record, response, to_fqdns, wire
 
 
 def test_two_cpus_lose_none_of_each_others_addresses():

@@ -13,8 +13,8 @@ import dns.wire
 from dns.message import make_query
 
 from cilia.dns.patterns import normalize_pattern
-from tests.bpf.datapath.rig import mapped
-from tests.bpf.dns.scene import dns_rule, record, response, wire
+from laboratory.datapath.rig import mapped
+from laboratory.dns.scene import dns_rule, record, response, wire
 
 ROUNDS = int(os.environ.get("DNS_FUZZ_ROUNDS", "1000"))
 NAMES = ["a.test.", "A.TEST.", "b.test.", "b.a.test.", "test.", "c" * 63 + ".test.", r"a\.test."]

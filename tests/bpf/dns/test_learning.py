@@ -10,10 +10,10 @@ from scapy.layers.inet6 import IPv6ExtHdrFragment, fragment6
 from scapy.layers.l2 import Ether
 
 from cilia.abi.enums import DnsOutcome
+from laboratory.datapath.packets import network, sent
+from laboratory.datapath.rig import INGRESS, WORLD, Pod, mapped
+from laboratory.dns.scene import ALLOW, COOKIE, DENY, dns_rule, open_scene, plain, record, response, to_fqdns, wire
 from tests.bpf.datapath import masquerading
-from tests.bpf.datapath.packets import network, sent
-from tests.bpf.datapath.rig import INGRESS, WORLD, Pod, mapped
-from tests.bpf.dns.scene import ALLOW, COOKIE, DENY, dns_rule, open_scene, plain, record, response, to_fqdns, wire
 from tests.bpf.dns.test_queries import assert_is_datagram
 
 ANY = dns_rule("*")

@@ -7,9 +7,9 @@ from scapy.layers.inet import UDP
 
 from cilia.abi.enums import DnsOutcome, DnsWays, PolicyPrecedence
 from cilia.contracts.tables import PolicyEntry
-from tests.bpf.datapath.packets import sent
-from tests.bpf.datapath.rig import WORLD, Pod, node
-from tests.bpf.dns.scene import ALLOW, dns_rule, open_scene, plain, record, response, to_fqdns
+from laboratory.datapath.packets import sent
+from laboratory.datapath.rig import WORLD, Pod, node
+from laboratory.dns.scene import ALLOW, dns_rule, open_scene, plain, record, response, to_fqdns
 
 ANY = dns_rule("*")
 

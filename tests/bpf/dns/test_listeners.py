@@ -15,13 +15,13 @@ from cilia.abi.structs import HandshakeKey, HttpProxy, ProxyUser
 from cilia.contracts.layer7 import HttpRule, Layer7, Layer7Rule, SecretRef, TlsContext, Unmatched
 from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
 from cilia.datapath.programs import skb_context
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import TC_ACT_SHOT, WORLD, Pod, mapped
+from laboratory.dns.scene import ALLOW, DENY, dns_rule, plain, to_fqdns
 from services.agent.security.policy.automaton_maps import AutomatonMaps
 from services.agent.security.proxy.listeners import ListenerTable
 from services.agent.security.proxy.names import find_combinations, name_lists
 from services.agent.security.proxy.overlaps import Twins
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import TC_ACT_SHOT, WORLD, Pod, mapped
-from tests.bpf.dns.scene import ALLOW, DENY, dns_rule, plain, to_fqdns
 
 MAC, LINK, OWN_NETNS = bytes.fromhex("02dd00000002"), "uplink", 0xFFFF_FFFF
 

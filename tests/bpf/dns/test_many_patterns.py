@@ -3,8 +3,8 @@
 import pytest
 
 from cilia.dns import automaton
-from tests.bpf.datapath.rig import WORLD, Pod
-from tests.bpf.dns.scene import dns_rule, to_fqdns
+from laboratory.datapath.rig import WORLD, Pod
+from laboratory.dns.scene import dns_rule, to_fqdns
 from tests.bpf.dns.test_listeners import envoy, rule
 
 __all__ = ["envoy"]

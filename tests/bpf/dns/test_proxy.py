@@ -13,9 +13,9 @@ from cilia.abi import maps
 from cilia.abi.enums import DnsOutcome
 from cilia.abi.structs import DnsProxy, DnsRequest
 from cilia.datapath.programs import skb_context
-from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import TC_ACT_SHOT, mapped
-from tests.bpf.dns.scene import ALLOW, dns_rule, plain, record, response, to_fqdns, wire
+from laboratory.datapath.packets import tcp
+from laboratory.datapath.rig import TC_ACT_SHOT, mapped
+from laboratory.dns.scene import ALLOW, dns_rule, plain, record, response, to_fqdns, wire
 
 MAC, LINK = bytes.fromhex("02dd00000001"), "uplink"
 

@@ -12,10 +12,10 @@ from scapy.layers.inet6 import IPv6ExtHdrDestOpt
 
 from cilia.abi.enums import DnsOutcome, EndpointFlag, EventKind
 from cilia.contracts.services import Backend, BackendState
+from laboratory.datapath.packets import sent
+from laboratory.datapath.rig import INGRESS, TC_ACT_SHOT, WORLD, Pod
+from laboratory.dns.scene import ALLOW, COOKIE, DENY, dns_rule, plain, record, response, to_fqdns, wire
 from laboratory.service_maps import HERE, WEB, service_view, set_services
-from tests.bpf.datapath.packets import sent
-from tests.bpf.datapath.rig import INGRESS, TC_ACT_SHOT, WORLD, Pod
-from tests.bpf.dns.scene import ALLOW, COOKIE, DENY, dns_rule, plain, record, response, to_fqdns, wire
 
 LONGEST = ".".join(["a" * 63] * 3 + ["b" * 61])
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.bpf.external.edge import Edge, wired
-from tests.bpf.external.talk import TCPS, UDPS, Talk
+from laboratory.datapath.edge import Edge, wired
+from laboratory.datapath.talk import TCPS, UDPS, Talk
 
 
 @pytest.fixture(scope="session")

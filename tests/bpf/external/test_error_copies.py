@@ -12,9 +12,9 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason, EntryNodeLimit
 from cilia.abi.structs import EntryNode, EventBudget
 from cilia.datapath.clock import CoarseClock
-from tests.bpf.datapath import rig
-from tests.bpf.external.edge import PEER, POD, TICKS, framed, wired
-from tests.bpf.external.talk import ROUTERS
+from laboratory.datapath import rig
+from laboratory.datapath.edge import PEER, POD, TICKS, framed, wired
+from laboratory.datapath.talk import ROUTERS
 
 RATE = 128
 FAR = [(f"198.18.0.{number}", f"2001:db8:18::{number}") for number in range(1, 101)]

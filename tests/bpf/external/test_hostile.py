@@ -8,7 +8,11 @@ import pytest
 
 from cilia.abi.enums import Way
 from cilia.contracts.services import Forwarding
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.edge import (
+    Edge,
+    framed,
+)
+from laboratory.datapath.rig import (
     HOST,
     INGRESS,
     REMOTE_NODE,
@@ -19,11 +23,7 @@ from tests.bpf.datapath.rig import (
     empty,
     mapped,
 )
-from tests.bpf.external.edge import (
-    Edge,
-    framed,
-)
-from tests.bpf.external.talk import Talk
+from laboratory.datapath.talk import Talk
 from tests.bpf.fuzz.frames import broken
 
 FRAMES = 1500

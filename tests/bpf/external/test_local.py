@@ -9,16 +9,7 @@ from scapy.layers.l2 import GRE
 
 from cilia.abi.enums import DropReason
 from cilia.contracts.services import ServicePort
-from laboratory.service_maps import WEB, service_view, set_services
-from tests.bpf.datapath.rig import (
-    INGRESS,
-    TC_ACT_SHOT,
-    WORLD,
-    A,
-    empty,
-    mapped,
-)
-from tests.bpf.external.edge import (
+from laboratory.datapath.edge import (
     PEER_MAC,
     POD,
     ROUTER,
@@ -26,7 +17,16 @@ from tests.bpf.external.edge import (
     framed,
     got,
 )
-from tests.bpf.external.talk import ROUTERS, TCPS, UDPS, End, Talk
+from laboratory.datapath.rig import (
+    INGRESS,
+    TC_ACT_SHOT,
+    WORLD,
+    A,
+    empty,
+    mapped,
+)
+from laboratory.datapath.talk import ROUTERS, TCPS, UDPS, End, Talk
+from laboratory.service_maps import WEB, service_view, set_services
 
 SECONDARY = ("192.0.2.77", "2001:db8::77")
 

@@ -6,8 +6,14 @@ import pytest
 
 from cilia.abi.enums import DropReason, Way
 from cilia.contracts.services import Forwarding
-from laboratory.service_maps import WEB
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.edge import (
+    PEER,
+    POD,
+    ROUTER,
+    Edge,
+    got,
+)
+from laboratory.datapath.rig import (
     EGRESS,
     HOST,
     INGRESS,
@@ -17,14 +23,8 @@ from tests.bpf.datapath.rig import (
     empty,
     mapped,
 )
-from tests.bpf.external.edge import (
-    PEER,
-    POD,
-    ROUTER,
-    Edge,
-    got,
-)
-from tests.bpf.external.talk import TCPS, UDPS, End, Talk
+from laboratory.datapath.talk import TCPS, UDPS, End, Talk
+from laboratory.service_maps import WEB
 
 PREFIX = 1 << 24 | 1
 

@@ -10,11 +10,7 @@ from scapy.utils import checksum
 
 from cilia.abi.enums import DropReason, Way
 from cilia.contracts.services import Algorithm, Backend, Balancing, Forwarding
-from laboratory.service_maps import service_view, set_services
-from tests.bpf.datapath.rig import (
-    mapped,
-)
-from tests.bpf.external.edge import (
+from laboratory.datapath.edge import (
     OWN_MAC,
     PEER,
     POD,
@@ -24,7 +20,11 @@ from tests.bpf.external.edge import (
     Edge,
     got,
 )
-from tests.bpf.external.talk import TCPS, UDPS, Talk
+from laboratory.datapath.rig import (
+    mapped,
+)
+from laboratory.datapath.talk import TCPS, UDPS, Talk
+from laboratory.service_maps import service_view, set_services
 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])

@@ -6,12 +6,7 @@ import pytest
 
 from cilia.abi.enums import DropReason, Way
 from cilia.contracts.services import Algorithm, Forwarding
-from tests.bpf.datapath.rig import (
-    EGRESS,
-    A,
-    mapped,
-)
-from tests.bpf.external.edge import (
+from laboratory.datapath.edge import (
     FLOWS,
     PEER,
     POD,
@@ -20,7 +15,12 @@ from tests.bpf.external.edge import (
     framed,
     got,
 )
-from tests.bpf.external.talk import PORTS, TCPS, UDPS, Talk
+from laboratory.datapath.rig import (
+    EGRESS,
+    A,
+    mapped,
+)
+from laboratory.datapath.talk import PORTS, TCPS, UDPS, Talk
 
 
 def shake_hands(edge: Edge, port: int, acknowledged: int = 1_000_001) -> None:

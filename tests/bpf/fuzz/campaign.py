@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from cilia.abi.enums import CtState, EventKind, Hook, NextHopKind
 from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin, Event
-from tests.bpf.datapath.rig import Node, Pod, node, reset
+from laboratory.datapath.rig import Node, Pod, node, reset
 from tests.bpf.fuzz import frames
 from tests.bpf.fuzz.model import Flow, FlowKey, L4Address, Model, Traffic
 from tests.bpf.fuzz.nearly import nearly

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from random import Random
 from typing import Final
 
-from tests.bpf.datapath.rig import GATEWAY, GATEWAY6, Pod
+from laboratory.datapath.rig import GATEWAY, GATEWAY6, Pod
 from tests.bpf.fuzz.parsing import QUESTIONS
 from tests.bpf.fuzz.worlds import ADDRESSES, ADDRESSES6, PODS, PODS6, PROTOCOLS, PROTOCOLS6
 

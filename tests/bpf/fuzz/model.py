@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from cilia.abi.enums import DropReason, FragmentLimit, Hook, Identity, PolicyDirection, PolicyLimit
 from cilia.abi.structs import PolicyEntry, PolicyKey
 from cilia.contracts.identities import Numbering
-from tests.bpf.datapath.rig import HOST, REMOTE_NODE, TC_ACT_OK, TC_ACT_SHOT, WORLD
+from laboratory.datapath.rig import HOST, REMOTE_NODE, TC_ACT_OK, TC_ACT_SHOT, WORLD
 from tests.bpf.fuzz import parsing
 from tests.bpf.fuzz.neighbours import answer, control
 from tests.bpf.fuzz.outcomes import End, Outcome, dropped, forwarded

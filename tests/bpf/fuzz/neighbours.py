@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from cilia.abi import enums
 from cilia.abi.enums import DropReason, Hook
-from tests.bpf.datapath.rig import GATEWAY_MAC, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT
+from laboratory.datapath.rig import GATEWAY_MAC, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT
 from tests.bpf.fuzz import parsing
 from tests.bpf.fuzz.outcomes import End, Outcome, dropped
 from tests.bpf.fuzz.parsing import MAPPED, Unreadable

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from cilia.abi.enums import Hook
-from tests.bpf.datapath.rig import GATEWAY_MAC, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT
+from laboratory.datapath.rig import GATEWAY_MAC, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT
 
 
 @dataclass(frozen=True, slots=True)

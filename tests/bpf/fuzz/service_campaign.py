@@ -8,11 +8,11 @@ from typing import Final
 
 from cilia.abi.enums import Hook
 from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort
+from laboratory.datapath.rig import NODE, NODE6, W6, Node, W, reset
 from laboratory.service_maps import HERE, service_view, set_services
 from services.agent.base.address import text
 from services.agent.lb.balancer.desired import entries_of
 from services.agent.lb.balancer.maps import ServiceMaps
-from tests.bpf.datapath.rig import NODE, NODE6, W6, Node, W, reset
 from tests.bpf.fuzz import frames
 from tests.bpf.fuzz.campaign import CHANGES, FRAMES_PER_WORLD, Difference, Shares, compare_frame, compare_one
 from tests.bpf.fuzz.model import L4Address

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from cilia.abi.enums import CtRole, DropReason, Hook, Identity, IdentityScope
+from laboratory.datapath.rig import TC_ACT_REDIRECT
 from services.agent.base.address import packed
 from services.agent.datapath.conntrack.twins import key_between
-from tests.bpf.datapath.rig import TC_ACT_REDIRECT
 from tests.bpf.fuzz.model import ACK, FIN, IN, RST, SYN, Flow, FlowKey, L4Address, Model, account, flow_key_of
 from tests.bpf.fuzz.outcomes import End, Outcome, dropped, forwarded
 from tests.bpf.fuzz.parsing import TCP, UDP, Header

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from cilia.abi.enums import DropReason
-from tests.bpf.datapath.rig import Node
+from laboratory.datapath.rig import Node
 from tests.bpf.fuzz.campaign import Shares, laboratory, run
 from tests.bpf.fuzz.service_campaign import TRANSLATED, run_with_services
 

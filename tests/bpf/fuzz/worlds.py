@@ -9,7 +9,7 @@ from cilia.abi import maps, structs
 from cilia.abi.enums import Identity, IpcacheFlag, PeerSet, PolicyLimit, PolicyPrecedence, PolicyShape
 from cilia.abi.structs import PolicyEntry, PolicyKey
 from cilia.contracts.identities import Numbering
-from tests.bpf.datapath.rig import (
+from laboratory.datapath.rig import (
     A6,
     B6,
     CURRENT,

@@ -14,10 +14,10 @@ from cilia.abi.enums import CtRole
 from cilia.abi.structs import CtEntry
 from cilia.contracts.services import Backend, BackendState, Balancing
 from cilia.datapath.maps import Map
+from laboratory.datapath import rig
+from laboratory.datapath.packets import PAYLOAD, sent
+from laboratory.datapath.rig import HOST, TC_ACT_SHOT, WORLD, Node, Pod
 from laboratory.service_maps import HERE, WEB, service_view, set_services
-from tests.bpf.datapath import rig
-from tests.bpf.datapath.packets import PAYLOAD, sent
-from tests.bpf.datapath.rig import HOST, TC_ACT_SHOT, WORLD, Node, Pod
 
 PORT, FRONT_PORT, BACK_PORT = 40000, 80, 8080
 MTU: Final = 1400

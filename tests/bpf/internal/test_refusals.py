@@ -5,10 +5,10 @@ import pytest
 from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.contracts.services import Algorithm, Backend, Balancing, ServicePort
+from laboratory.datapath.packets import PAYLOAD, sent
+from laboratory.datapath.rig import EGRESS, INGRESS, mapped
 from laboratory.service_maps import service_view, set_services
 from tests.bpf.datapath.masquerading import idle
-from tests.bpf.datapath.packets import PAYLOAD, sent
-from tests.bpf.datapath.rig import EGRESS, INGRESS, mapped
 from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, PORT, Scene, same
 from tests.bpf.internal.test_translation import with_options
 

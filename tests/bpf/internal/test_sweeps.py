@@ -13,6 +13,8 @@ from cilia.abi.offsets import FlowAccountOffset
 from cilia.abi.structs import Backend, Event
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.services import Algorithm, ServicePort
+from laboratory.datapath.packets import sent
+from laboratory.datapath.rig import mapped
 from laboratory.service_maps import service_view, set_services
 from services.agent.api.mapview import contents
 from services.agent.base.address import number
@@ -20,8 +22,6 @@ from services.agent.datapath.conntrack.gc import FlowTable
 from services.agent.monitoring.flows.records.meter import Meter, Reading
 from services.agent.monitoring.flows.records.naming import name_records
 from tests.bpf.datapath.masquerading import idle
-from tests.bpf.datapath.packets import sent
-from tests.bpf.datapath.rig import mapped
 from tests.bpf.datapath.test_quota import Agent
 from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, PORT, Scene
 

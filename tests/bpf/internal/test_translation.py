@@ -6,8 +6,8 @@ from scapy.layers.inet6 import IPv6ExtHdrDestOpt, IPv6ExtHdrFragment, fragment6
 from scapy.layers.l2 import Ether
 
 from cilia.abi.enums import CtRole, EventKind
-from tests.bpf.datapath.packets import sent
-from tests.bpf.datapath.rig import GATEWAY_MAC, OTHER_NODE, OTHER_NODE6, TC_ACT_OK, Pod, empty, mapped
+from laboratory.datapath.packets import sent
+from laboratory.datapath.rig import GATEWAY_MAC, OTHER_NODE, OTHER_NODE6, TC_ACT_OK, Pod, empty, mapped
 from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, MTU, PORT, Scene, same
 
 

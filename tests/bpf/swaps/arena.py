@@ -22,10 +22,10 @@ from cilia.datapath.programs import skb_context
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import IdentityPut, PolicyPut
 from cilia.policy.language.parse import parse_policies
+from laboratory.datapath import rig
+from laboratory.datapath.packets import udp
+from laboratory.datapath.rig import A, B, Node
 from services.agent.security.policy.maps import PolicyMaps
-from tests.bpf.datapath import rig
-from tests.bpf.datapath.packets import udp
-from tests.bpf.datapath.rig import A, B, Node
 
 OPEN, RED_ONLY, CLOSED_ON_BOTH_SIDES, CROSSED, RULED_OUT = 81, 82, 90, 91, 80
 PORTS: Final = (OPEN, RED_ONLY, CLOSED_ON_BOTH_SIDES, CROSSED, RULED_OUT)

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from cilia.netlink.generic import kernel_has_wireguard
-from tests.bpf.wireguard.hosts import linked_hosts
+from laboratory.datapath.wireguard import linked_hosts
 
 
 @pytest.fixture(scope="module", params=["kernel", "userspace"])

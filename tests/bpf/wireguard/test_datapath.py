@@ -16,14 +16,14 @@ from cilia.contracts.encryption import DEFAULT_PORT, DEVICES, Phase, Plan, Rotat
 from cilia.contracts.tables import Node
 from cilia.datapath.links import AttachType
 from cilia.netlink.rtnetlink import RtNetlink
+from laboratory.datapath.rig import EGRESS, GATEWAY, INGRESS, NODE, OTHER_NODE, A
+from laboratory.datapath.wireguard import count_packets, make_driver
 from laboratory.wait import block_until
 from services.agent.security.encryption.desired import Members
 from services.agent.security.encryption.devices import WireguardDevices
 from services.agent.security.encryption.routing import read_routing, remove_routing, tunnel_routing, write_routing
 from services.agent.teardown import remove_encryption
-from tests.bpf.datapath.rig import EGRESS, GATEWAY, INGRESS, NODE, OTHER_NODE, A
 from tests.bpf.datapath.test_traffic import FAR, FAR_GATEWAY, attach, exchanged, plug, wired
-from tests.bpf.wireguard.hosts import count_packets, make_driver
 
 STRICT = {"wireguard_port": DEFAULT_PORT, "encrypts": 1, "is_strict": 1}
 VXLAN_PORT, DEVICE_MTU, POD_MTU, SECONDS = 8472, 1440, 1390, 30

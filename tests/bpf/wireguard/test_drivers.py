@@ -14,11 +14,11 @@ import pytest
 
 from cilia.netlink.requests import set_up
 from cilia.netlink.rtnetlink import RtNetlink
+from laboratory.datapath.wireguard import count_packets
 from laboratory.wait import block_until
 from services.agent.security.wireguard import kernel
 from services.agent.security.wireguard.driver import Peer
 from services.agent.security.wireguard.userspace import UserspaceDriver
-from tests.bpf.wireguard.hosts import count_packets
 
 DEVICE, PORT = "cilia_wg0", 51871
 only_userspace = pytest.mark.parametrize("program", ["userspace"], indirect=True)

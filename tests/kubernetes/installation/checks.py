@@ -15,6 +15,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.workloads import WORKLOADS, Workload, WorkloadKey
 from cilia.errors import Unavailable
 from laboratory.bgp.manifests import advertisement, cluster_config, l2_policy, peer_config
+from laboratory.kubernetes.agents import agent, register
 from laboratory.kubernetes.double.objects import pod
 from laboratory.wait import wait_until, wait_while
 from services.kubernetes.api import resources as kinds
@@ -25,7 +26,6 @@ from services.kubernetes.nodes.marks import TAINT
 from tests.kubernetes.installation.chart import Json
 from tests.kubernetes.installation.tokens import token_of
 from tests.kubernetes.installation.trial import Trial
-from tests.services.kubernetes.agents import agent, register
 from tests.services.kubernetes.issuers import running_issuer
 from tests.services.kubernetes.test_exports import ON, publish
 from tests.services.kubernetes.test_workloads import subscribed

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cilia.contracts.keys import Keys
+from laboratory.kubernetes.agents import STALE
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
@@ -16,7 +17,6 @@ from services.kubernetes.api.errors import NotFound
 from services.kubernetes.api.resources import Resource
 from services.kubernetes.api.writer import Patch
 from tests.kubernetes.installation.chart import Json
-from tests.services.kubernetes.agents import STALE
 
 
 @dataclass

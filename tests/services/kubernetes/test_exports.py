@@ -9,6 +9,7 @@ from cilia.contracts.labels import workload
 from cilia.contracts.messages import Revised
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Refused, Unavailable
+from laboratory.kubernetes.agents import register
 from laboratory.kubernetes.double.objects import node, pod
 from laboratory.kubernetes.double.server import Double
 from laboratory.kubernetes.double.storage import Json
@@ -16,7 +17,6 @@ from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.definitions.resources import DEFINITIONS
 from services.kubernetes.exports.desired import MANAGER
-from tests.services.kubernetes.agents import register
 
 ON = {"exports": "true", "exports_per_second": "200"}
 KINDS = ("ciliumendpoints", "ciliumidentities", "ciliumnodes")

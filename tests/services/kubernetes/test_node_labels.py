@@ -9,11 +9,11 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Revised
 from cilia.contracts.node_labels import NodeLabels
 from cilia.errors import Refused
+from laboratory.kubernetes.agents import register
 from laboratory.kubernetes.double.objects import node
 from laboratory.kubernetes.double.server import Double
 from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
-from tests.services.kubernetes.agents import register
 
 ONE = NodeName("one")
 

@@ -7,13 +7,13 @@ from cilia.contracts.agent import AgentState
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import Registered, RegisterNode
 from cilia.errors import Refused
+from laboratory.kubernetes.agents import STALE, agent, register
 from laboratory.kubernetes.double.objects import node
 from laboratory.kubernetes.double.server import Call, Double
 from laboratory.kubernetes.double.storage import Json
 from laboratory.programs.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.nodes.marks import TAINT
-from tests.services.kubernetes.agents import STALE, agent, register
 
 OURS = {"key": TAINT, "value": "true", "effect": "NoExecute"}
 OTHERS = {"key": "example.org/maintenance", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}

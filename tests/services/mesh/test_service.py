@@ -14,8 +14,8 @@ from cilia.errors import Refused
 from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import TableSubscriber
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from laboratory.wait import wait_until
-from tests.services.ask import ask
 from tests.unit.agent.loops import running
 from tests.unit.mesh.home import WEB, claims, endpoint, home, remote
 from tests.unit.mesh.offers import GLOBAL, backend

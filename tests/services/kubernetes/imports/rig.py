@@ -21,8 +21,8 @@ from cilia.table.subscriber import TableSubscriber
 from laboratory.kubernetes.double.server import Double
 from laboratory.kubernetes.double.storage import Json
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from laboratory.wait import wait_until
-from tests.services.ask import ask
 from tests.unit.kubernetes.imports.manifests import CNP, GROUP, manifest, pool
 
 

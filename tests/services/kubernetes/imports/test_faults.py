@@ -25,9 +25,9 @@ from laboratory.kubernetes.double.server import Call, Double
 from laboratory.kubernetes.double.storage import Json
 from laboratory.programs.servers import Server, start_etcd, start_nats
 from laboratory.programs.services import Stage
+from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.kubernetes.imports import owners
-from tests.services.ask import ask
 from tests.services.kubernetes.imports.rig import Rig
 from tests.unit.kubernetes.imports.manifests import CNP, cnp, service
 

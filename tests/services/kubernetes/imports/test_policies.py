@@ -14,9 +14,9 @@ from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import Enforcement
 from cilia.policy.reduction.second_names import second_key
 from laboratory.kubernetes.double.server import Call
+from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.kubernetes.imports import survey
-from tests.services.ask import ask
 from tests.services.kubernetes.imports.rig import Rig
 from tests.unit.kubernetes.imports.manifests import CCNP, CNP, GROUP, cnp, manifest, marked, network_policy
 

@@ -2,8 +2,8 @@
 
 from cilia.owner.marks import Step
 from laboratory.certificates import secret_manifest
+from laboratory.kubernetes.agents import register
 from laboratory.wait import wait_until
-from tests.services.kubernetes.agents import register
 from tests.services.kubernetes.test_node_labels import label, wait_for
 from tests.services.test_secrets import naming
 from tests.unit.kubernetes.imports.manifests import cnp, pool, service

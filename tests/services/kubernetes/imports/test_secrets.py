@@ -5,9 +5,9 @@ import pytest
 from cilia.contracts.secrets import DeleteSecret, SecretChanged
 from cilia.errors import Refused
 from laboratory.certificates import secret_manifest
+from laboratory.requests import ask
 from laboratory.wait import wait_until
 from services.policy.secrets.store import SecretStore
-from tests.services.ask import ask
 from tests.services.test_secrets import naming, wait_warning
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.bpf.datapath.namespace import Namespace
+from laboratory.datapath.namespace import Namespace
 from tests.unit.agent.datapath.netlink.iproute import ip
 
 

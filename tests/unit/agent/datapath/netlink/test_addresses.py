@@ -5,6 +5,7 @@ from ipaddress import ip_address
 
 from cilia.netlink.requests import IFA_ADDRESS, IFA_LOCAL, IFADDRMSG
 from cilia.netlink.rtnetlink import RtNetlink, attribute
+from laboratory.datapath.namespace import Namespace
 from services.agent.datapath.netlink.addresses import (
     IFA_BROADCAST,
     IFA_F_DADFAILED,
@@ -12,7 +13,6 @@ from services.agent.datapath.netlink.addresses import (
     DeviceAddress,
     read_addresses,
 )
-from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.datapath.netlink.iproute import ip
 
 

@@ -6,8 +6,8 @@ import socket
 import uvloop
 
 from cilia.netlink.requests import RTM_DELLINK
+from laboratory.datapath.namespace import Namespace
 from services.agent.datapath.netlink.notices import Notices, Subject
-from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.datapath.netlink.iproute import ip
 from tests.unit.agent.loops import running
 

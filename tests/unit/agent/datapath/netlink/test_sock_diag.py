@@ -2,9 +2,9 @@
 
 from socket import AF_INET, SOCK_DGRAM, create_connection, create_server, socket
 
+from laboratory.datapath.namespace import Namespace
 from services.agent.base.address import parse_packed
 from services.agent.datapath.netlink.sock_diag import socket_peers
-from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.datapath.netlink.iproute import ip
 
 

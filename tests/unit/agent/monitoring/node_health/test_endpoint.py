@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.ids import NodeName
+from laboratory.datapath.namespace import Namespace
 from laboratory.wait import wait_until
 from services.agent.config import Config
 from services.agent.errors import LinkFailed
@@ -17,7 +18,6 @@ from services.agent.monitoring.node_health.endpoint import HealthEndpoint
 from services.agent.monitoring.node_health.paths import Probe
 from services.agent.monitoring.node_health.sockets import ProbeSockets
 from services.agent.network.node.pool import Addresses
-from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.datapath.netlink.iproute import ip
 from tests.unit.agent.loops import running
 

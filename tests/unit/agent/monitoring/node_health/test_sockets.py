@@ -9,10 +9,10 @@ from collections.abc import Iterator
 import pytest
 import uvloop
 
+from laboratory.datapath.namespace import Namespace
 from services.agent.config import HealthConfig
 from services.agent.monitoring.node_health.paths import Probe
 from services.agent.monitoring.node_health.sockets import ProbeSockets
-from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.datapath.netlink.iproute import ip
 
 PATIENT, HASTY = HealthConfig(timeout_seconds=30), HealthConfig(timeout_seconds=0.05)

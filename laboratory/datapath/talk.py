@@ -12,8 +12,8 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6, IPv6ExtHdrFragment, fra
 from scapy.packet import Packet, Raw
 
 from cilia.abi.enums import Way
+from laboratory.datapath.rig import A6, NODE, NODE6, OTHER_NODE, OTHER_NODE6, R6, W6, A, R, W
 from laboratory.service_maps import WEB
-from tests.bpf.datapath.rig import A6, NODE, NODE6, OTHER_NODE, OTHER_NODE6, R6, W6, A, R, W
 
 ROUTERS = ("192.0.2.254", "2001:db8::fe")
 PORTS = (61_000, 61_001)

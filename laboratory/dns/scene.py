@@ -2,23 +2,31 @@
 
 import asyncio
 import time
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from ipaddress import ip_address
 from itertools import count
 from types import SimpleNamespace
+from typing import Any
 
 import dns.message
 import dns.rrset
+from dns.message import Message
+from dns.rrset import RRset
 from scapy.layers.inet import UDP
 
 from cilia.abi import maps
 from cilia.abi.enums import PolicyPrecedence
 from cilia.abi.structs import DNS_EVENT, DnsAddress, DnsEvent, DnsName, DnsUse
 from cilia.contracts.fqdn import ListFqdns
+from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKey
 from cilia.datapath.clock import CoarseClock
 from cilia.datapath.dns_cache import DnsCaches
 from cilia.datapath.ring import RingBuffer
+from laboratory.datapath import rig
+from laboratory.datapath.packets import sent, tcp
+from laboratory.datapath.rig import TC_ACT_SHOT, WORLD, Node, Pod
 from services.agent.base.address import number as address_number
 from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack.gc import Conntrack
@@ -29,44 +37,43 @@ from services.agent.security.policy.automaton_maps import AutomatonMaps, automat
 from services.agent.security.policy.instructions import AwaitGracePeriod
 from services.agent.security.policy.maps import PolicyMaps
 from services.agent.security.policy.plan import Change, plan
-from tests.bpf.datapath import rig
-from tests.bpf.datapath.packets import sent, tcp
-from tests.bpf.datapath.rig import TC_ACT_SHOT, WORLD, Pod
 
+Rule = dict[PolicyKey, Any]
+"""Each value is a PolicyEntry, or the name patterns from which an entry is compiled."""
 COOKIE = 77
 ALLOW = PolicyEntry(False, PolicyPrecedence.ALLOW, 5)
 DENY = PolicyEntry(True, PolicyPrecedence.DENY, 6)
 
 
-def dns_rule(*patterns: str, server=0, port=53):
-    return {PolicyKey(True, server, protocol, port, 16): patterns for protocol in DNS_PROTOCOLS.values()}
+def dns_rule(*patterns: str, server: int = 0, port: int = 53) -> Rule:
+    return {PolicyKey(True, Identity(server), protocol, port, 16): patterns for protocol in DNS_PROTOCOLS.values()}
 
 
-def to_fqdns(*patterns: str, protocol=6, port=443, bits=16):
+def to_fqdns(*patterns: str, protocol: int = 6, port: int = 443, bits: int = 16) -> Rule:
     return {PolicyKey(True, BY_NAME, protocol, port, bits): patterns}
 
 
-def plain(entry: PolicyEntry, protocol=0, port=0, peer=0):
-    return {PolicyKey(True, peer, protocol, port, 16 if port else 0): entry}
+def plain(entry: PolicyEntry, protocol: int = 0, port: int = 0, peer: int = 0) -> Rule:
+    return {PolicyKey(True, Identity(peer), protocol, port, 16 if port else 0): entry}
 
 
-def record(name, *values, ttl=30):
+def record(name: str, *values: str, ttl: int = 30) -> RRset:
     """Return a CNAME if the value ends with a dot, else addresses."""
     kind = "CNAME" if values[0].endswith(".") else "AAAA" if ":" in values[0] else "A"
     return dns.rrset.from_text(name.rstrip(".") + ".", ttl, "IN", kind, *values)
 
 
-def response(query, *records):
+def response(query: Message, *records: RRset) -> Message:
     answer = dns.message.make_response(query)
-    answer.answer += records
+    answer.answer.extend(records)
     return answer
 
 
-def wire(message):
+def wire(message: Message | bytes) -> bytes:
     return message if isinstance(message, bytes) else message.to_wire(max_size=65535, want_shuffle=False)
 
 
-def _older(each, seconds):
+def _older(each: Any, seconds: int) -> Any:
     times = {
         name: max(0, getattr(each, name) - seconds) for name in ("expires", "since", "until") if name in each._fields
     }
@@ -77,17 +84,19 @@ def _older(each, seconds):
 
 
 class Scene:
-    def __init__(self, node, caches, ring, is_ipv6):
+    """A client pod, a neighbour and a DNS server, in one address family."""
+
+    def __init__(self, node: Node, caches: DnsCaches, ring: RingBuffer, is_ipv6: bool) -> None:
         self.node, self.caches, self._ring, self.is_ipv6 = node, caches, ring, is_ipv6
         self.client, self.neighbour, self.server = (rig.A6, rig.B6, rig.W6) if is_ipv6 else (rig.A, rig.B, rig.W)
         self.payload = 62 if is_ipv6 else 42
         self._ports = count(20000)
-        self._headers = {}
+        self._headers: dict[object, bytes] = {}
 
-    def address(self, number):
+    def address(self, number: int) -> str:
         return str(ip_address("2001:db8:a::" if self.is_ipv6 else "198.18.0.0") + number)
 
-    def enforce(self, *rules, pod=None):
+    def enforce(self, *rules: Rule, pod: Pod | None = None) -> None:
         """Replace a pod's policy, as the agent does."""
         pod, entries = pod or self.client, {key: value for rule in rules for key, value in rule.items()}
         with closing(AutomatonMaps(self.node.objects)) as automata, closing(PolicyMaps(self.node.objects)) as policy:
@@ -95,16 +104,16 @@ class Scene:
                 names = tuple((pattern, COOKIE) for pattern in sorted(entries[key]))
                 automata.write(automaton_id(names), pack_automaton(names))
                 entries[key] = entry_for(automaton_id(names))
-            change = Change(pod.slot, pod.identity, policy.read()[pod.slot].realised, entries)
+            change = Change(pod.slot, Identity(pod.identity), policy.read()[pod.slot].realised, entries)
             steps = plan([change], policy_epoch=0, free=1024)
             policy.perform([each for each in steps.visible + steps.cleanup if each != AwaitGracePeriod()])
 
-    def run(self, frame, sender):
+    def run(self, frame: bytes, sender: Pod) -> bytes | None:
         """Return the frame that leaves the programs, or None."""
         ran = self.node.run("from_pod" if sender.device else "to_pod", frame, sender.device or self.client.device)
         return None if ran.retval == TC_ACT_SHOT else ran.packet
 
-    def _exchange(self, source, destination, ports, message):
+    def _exchange(self, source: Pod, destination: Pod, ports: tuple[int, int], message: bytes) -> bytes | None:
         """The programs do not verify checksums, so headers are reused; scapy is slow."""
         key = source, destination, ports, len(message)
         if key not in self._headers:
@@ -112,38 +121,40 @@ class Scene:
         frame = self.run(self._headers[key] + message, source)
         return frame and frame[self.payload :]
 
-    def ask(self, query, port=40000):
+    def ask(self, query: Message | bytes, port: int = 40000) -> bytes | None:
         return self._exchange(self.client, self.server, (port, 53), wire(query))
 
-    def answer(self, message, port=40000):
+    def answer(self, message: Message | bytes, port: int = 40000) -> bytes | None:
         return self._exchange(self.server, self.client, (53, port), wire(message))
 
-    def may_ask(self, name):
+    def may_ask(self, name: str) -> bool:
         query = dns.message.make_query(name, "A")
         return self.ask(query) == wire(query)
 
-    def look_up(self, name, *records):
+    def look_up(self, name: str, *records: RRset) -> bool:
         """Return True if the answer arrives unchanged."""
         query = dns.message.make_query(name, "A")
         assert self.ask(query) == wire(query)
         answer = wire(response(query, *records))
         return self.answer(answer) == answer
 
-    def learn(self, name, *numbers, ttl=30):
+    def learn(self, name: str, *numbers: int, ttl: int = 30) -> None:
         assert self.look_up(name, record(name, *map(self.address, numbers), ttl=ttl))
 
-    def connects(self, number, port=443, *, sport=0, flags="S", pod=None):
+    def connects(
+        self, number: int | Pod, port: int = 443, *, sport: int = 0, flags: str = "S", pod: Pod | None = None
+    ) -> bool:
         pod, peer = pod or self.client, number if isinstance(number, Pod) else Pod(self.address(number), WORLD)
         return bool(self.run(tcp(pod, peer, sport or next(self._ports), port, flags), pod))
 
-    def records(self):
+    def records(self) -> list[Any]:
         return list(self.caches.records(self.node.devices[self.client.device]))
 
-    def forget(self):
+    def forget(self) -> None:
         self.caches.sweep(self.caches.pods())
         self.caches.release_unused(time.monotonic())
 
-    def pass_time(self, seconds, *, has_agent=True):
+    def pass_time(self, seconds: int, *, has_agent: bool = True) -> None:
         """Make every record older. The agent, if it runs, has found no flows in that time."""
         for layout, kind in ((maps.DNS_ADDRESSES, DnsAddress), (maps.DNS_NAMES, DnsName), (maps.DNS_USES, DnsUse)):
             with self.node.objects.map(layout) as sets:
@@ -151,16 +162,16 @@ class Scene:
                     sets.update(key, b"".join(_older(each, seconds).pack() for each in kind.unpack_each(packed)))
         self.caches.release_unused(time.monotonic() if has_agent else 0)
 
-    def endpoint(self):
+    def endpoint(self) -> Any:
         """Return the client as the agent knows it."""
         ifindex, numbers = self.node.devices[self.client.device], (address_number(self.client.address),)
         return SimpleNamespace(id=1, namespace="shop", full_name="shop/web", ifindex=ifindex, numbers=numbers)
 
     @contextmanager
-    def agent(self, pods=None):
+    def agent(self, pods: Any = None) -> Iterator[tuple[DnsSubsystem, Conntrack]]:
         """Yield the agent's DNS subsystem and conntrack collector."""
         objects = self.node.objects
-        kernel = SimpleNamespace(objects=objects, readers=SimpleNamespace(run=asyncio.to_thread))
+        kernel: Any = SimpleNamespace(objects=objects, readers=SimpleNamespace(run=asyncio.to_thread))
         with (
             closing(FlowQuota(objects, share=1, sweep_seconds=30)) as quota,
             closing(
@@ -170,36 +181,38 @@ class Scene:
         ):
             yield subsystem, gc
 
-    def run_agent(self, seconds):
+    def run_agent(self, seconds: int) -> None:
         """Let time pass while the agent sweeps, and all flows stay open."""
         with self.agent() as (_, gc):
             for _ in range(seconds // 30):
                 asyncio.run(gc.sweep())
                 self.pass_time(30)
 
-    def end_flows(self):
-        rig.empty(self.node.flows6 if self.is_ipv6 else self.node.flows)
+    def end_flows(self) -> None:
+        flows: Any = self.node.flows6 if self.is_ipv6 else self.node.flows
+        rig.empty(flows)
 
-    def listing(self, **filters):
-        with closing(FqdnSubsystem("node1", self.node.objects, [self.endpoint()])) as subsystem:
+    def listing(self, **filters: Any) -> Any:
+        pods: Any = [self.endpoint()]
+        with closing(FqdnSubsystem(NodeName("node1"), self.node.objects, pods)) as subsystem:
             return asyncio.run(subsystem.read_page(ListFqdns(**filters)))
 
-    def counted(self, outcome):
+    def counted(self, outcome: int) -> int:
         with self.node.objects.per_cpu_map(maps.DNS_METRICS) as counters:
-            return counters.lookup(outcome)
+            return counters.lookup(outcome) or 0
 
     @contextmanager
-    def counting(self, outcome, messages=1):
+    def counting(self, outcome: int, messages: int = 1) -> Iterator[None]:
         before = self.counted(outcome)
         yield
         assert self.counted(outcome) - before == messages
 
-    def events(self):
+    def events(self) -> list[DnsEvent]:
         return list(DnsEvent.unpack_each(self._ring.drain().records))
 
 
 @contextmanager
-def open_scene(node, is_ipv6):
+def open_scene(node: Node, is_ipv6: bool) -> Iterator[Scene]:
     rig.reset(node)
     rig.populate(node)
     with (

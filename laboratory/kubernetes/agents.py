@@ -13,7 +13,6 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.names import node_name
 from cilia.errors import Refused, Unavailable
 from cilia.rpc.calls import serve_node
-from tests.fakes.clock import end
 
 STALE = {"stale_seconds": "1.5"}
 """Settings of ipam under which silence soon shows."""
@@ -61,4 +60,7 @@ async def agent(bus: Bus, name: str, number: int = 1, state: AgentState = AgentS
         yield found
     finally:
         for task in tasks:
-            await end(task)
+            task.cancel()
+        for task in tasks:
+            with suppress(asyncio.CancelledError):
+                await task

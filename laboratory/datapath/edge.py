@@ -25,10 +25,10 @@ from cilia.contracts.services import Balancing
 from cilia.datapath.features import BPFFS, ensure_bpffs
 from cilia.datapath.links import AttachType, Link
 from cilia.datapath.objects import OBJECTS, LoadOptions, load
+from laboratory.datapath import rig
+from laboratory.datapath.rig import A6, NODE, NODE6, OTHER_NODE, OTHER_NODE6, WORLD, A, Node
+from laboratory.datapath.talk import PORTS, ROUTERS, End, Talk
 from laboratory.service_maps import service_view, set_services
-from tests.bpf.datapath import rig
-from tests.bpf.datapath.rig import A6, NODE, NODE6, OTHER_NODE, OTHER_NODE6, WORLD, A, Node
-from tests.bpf.external.talk import PORTS, ROUTERS, End, Talk
 
 OWN_MAC, ROUTER_MAC, PEER_MAC = (bytes.fromhex(f"0200000000{last}") for last in ("99", "fe", "02"))
 POD, ROUTER, PEER = "pod", "router", "peer"

@@ -51,7 +51,7 @@ from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load
 from cilia.datapath.per_cpu_map import PerCpuMap
 from cilia.datapath.programs import RunResult, skb_context
 from cilia.datapath.ring import RingBuffer
-from tests.bpf.datapath.namespace import Namespace
+from laboratory.datapath.namespace import Namespace
 from tools.build import build_objects
 
 INGRESS, EGRESS = PolicyDirection.INGRESS, PolicyDirection.EGRESS

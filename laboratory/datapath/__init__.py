@@ -1,0 +1,1 @@
+"""Runs the BPF programs and WireGuard without an agent, and builds packets for them."""
