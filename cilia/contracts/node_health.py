@@ -1,7 +1,7 @@
 """Health of the paths between nodes, which each agent measures by probing the other nodes.
 
 An agent returns its probe results in the field ``health`` of its ``status`` response
-(:class:`~.agent.AgentStatus`). The field is None if probes are off. docs/operations/health.md
+(:class:`~.agent.AgentStatus`). The field is None if probes are off. docs/reference/health.md
 describes the probes.
 """
 

@@ -26,7 +26,7 @@ from cilia.errors import BadInput, Failure, Refused, Unavailable
 
 
 class ObjectsReport(Struct, frozen=True):
-    """Result of a change whose input has Services, EndpointSlices or pools."""
+    """Result of a change whose input has Services or related objects."""
 
     changes: tuple[PolicyChange, ...]
     warnings: tuple[str, ...]
@@ -62,7 +62,7 @@ async def change_objects(
 
     Args:
         trial: The checked change of policies, if any.
-        request: The change of Services, EndpointSlices and pools, if any.
+        request: The change of Services and related objects, if any.
     """
     policies, services = await _store(arguments, session, trial, request)
     policy_report = await follow_change(arguments, session, policies) if policies else None
@@ -92,7 +92,7 @@ async def _store(
         return await session.change(of_policies, trial.request), None
     if isinstance(request, DeleteServices):
         services = await send_change(session, call, request)
-        done = f"the Services, EndpointSlices and pools were deleted in revision {services.revision}"
+        done = f"the Services and related objects were deleted in revision {services.revision}"
         with _second_part(done, "repeat the command with --ignore-not-found"):
             return await session.change(of_policies, trial.request), services
     await send_change(session, call, replace(request, dry_run=True))

@@ -1,4 +1,4 @@
-"""Reads files that mix policies with Services, EndpointSlices and pools."""
+"""Reads files that mix policies with Services and related objects."""
 
 import argparse
 from typing import NamedTuple

@@ -48,13 +48,11 @@ def add_verbs(verbs: Nouns) -> None:
         "  kubectl get svc,endpointslices -o yaml | cilia service apply -f -\n"
         "  # without a cluster:\n  cilia service apply -f examples/services --dry-run=client\n"
     )
-    apply = command(
-        verbs, "apply", apply_objects, "create or update Services, EndpointSlices and pools atomically", examples
-    )
+    apply = command(verbs, "apply", apply_objects, "create or update Services and related objects atomically", examples)
     add_files(apply, required=True, things="services")
     add_change(apply, ServicesReport | list[ValidObject])
     examples = "  cilia service delete shop/catalog --wait\n  cilia service delete -f examples/services\n"
-    delete = command(verbs, "delete", delete_objects, "delete Services, EndpointSlices and pools atomically", examples)
+    delete = command(verbs, "delete", delete_objects, "delete Services and related objects atomically", examples)
     delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
     for thing in ("slice", "pool"):
         delete.add_argument(

@@ -1,4 +1,4 @@
-"""``cilia service history``: lists the revisions of Services, EndpointSlices and pools."""
+"""``cilia service history``: lists the revisions of Services and related objects."""
 
 import argparse
 

@@ -22,7 +22,7 @@ from cilia.net.spans import family_of
 
 
 class Cause(StrEnum):
-    """Why remote backends are missing; see docs/guides/mesh-services.md."""
+    """Why remote backends are missing; see docs/reference/services.md."""
 
     PORT_MISMATCH = "port-mismatch"
     PORT_MISSING = "port-missing"

@@ -1,4 +1,4 @@
-"""Imports policies, Services, EndpointSlices and pools from Kubernetes, and writes status back.
+"""Imports policies, Services and related objects from Kubernetes, and writes status back.
 
 An object's *owner* is the component that stores it: policy or loadbalancer.
 
