@@ -36,7 +36,8 @@ from cilia.diagnostics.metrics import Metrics, rss_bytes
 from cilia.process.lifecycle import supervise
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_subsystems
-from services.agent.config import Config, HealthConfig
+from services.agent.config import Config
+from services.agent.monitoring.node_health.settings import HealthConfig
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.subsystem import Subsystem, join_loops

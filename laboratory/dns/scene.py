@@ -28,9 +28,9 @@ from laboratory.datapath import rig
 from laboratory.datapath.packets import sent, tcp
 from laboratory.datapath.rig import TC_ACT_SHOT, WORLD, Node, Pod
 from services.agent.base.address import number as address_number
-from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack.gc import Conntrack
 from services.agent.datapath.conntrack.quota import FlowQuota
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.security.dns.listing import FqdnSubsystem
 from services.agent.security.dns.subsystem import DnsSubsystem
 from services.agent.security.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton

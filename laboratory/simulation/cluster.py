@@ -34,7 +34,7 @@ from laboratory.simulation.servers.etcd import Disk, EtcdServer
 from laboratory.simulation.servers.nats import PORT, NatsServer
 from services.agent import __main__ as agent
 from services.agent.config import Config as AgentConfig
-from services.agent.config import HealthConfig
+from services.agent.monitoring.node_health.settings import HealthConfig
 from services.identity import __main__ as identity
 from services.identity.config import Config as IdentityConfig
 from services.ipam import __main__ as ipam

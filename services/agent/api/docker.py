@@ -13,9 +13,9 @@ from cilia.contracts.messages import Empty
 from cilia.dns.resolv_conf import ResolvConf
 from cilia.rpc.calls import Calls
 from services.agent.api.problems import refusing
-from services.agent.config import NamesConfig
 from services.agent.errors import BadField
 from services.agent.lb.names.clients import resolver_of
+from services.agent.lb.names.settings import NamesConfig
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.store import Endpoints
 from services.agent.subsystem import Subsystem

@@ -14,13 +14,14 @@ from cilia.net.netns import inside, new_netns
 from cilia.netlink.requests import new_local_veth, new_vxlan
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netlink.tc import TcBlocks, bind_to_blocks
-from services.agent.config import Config, SocketScope
+from services.agent.config import Config
 from services.agent.datapath.loader.datapath import OBJECT, defences_off, variables
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.nat_ports import local_ports
 from services.agent.datapath.loader.socket_hooks import ROOT_CGROUP, top_cgroup
 from services.agent.datapath.loader.sysctls import NET
 from services.agent.datapath.netlink.queries import ifindex
+from services.agent.lb.balancer.settings import SocketScope
 
 OLDEST_KERNEL: Final = (6, 1)
 

@@ -19,12 +19,13 @@ from cilia.datapath.links import Link
 from cilia.localcluster.namespaces import ip
 from cilia.localcluster.offloads import Offload, serve_xdp_peer, set_offload
 from cilia.net.netns import inside, new_netns
-from services.agent.config import BalancerConfig, Config
+from services.agent.config import Config
 from services.agent.datapath.loader import datapath
 from services.agent.datapath.loader.attachments import XDP_LINKS
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.xdp_hooks import XdpHooks, obstacle_at
 from services.agent.datapath.netlink.drivers import Driver, read_drivers
+from services.agent.lb.balancer.settings import BalancerConfig
 
 pytestmark = pytest.mark.skipif(kernel_version() < (6, 3), reason="devices tell their XDP features since Linux 6.3")
 UPLINK, BRIDGE = 20, 21

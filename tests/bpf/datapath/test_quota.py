@@ -28,9 +28,9 @@ from laboratory.datapath.rig import (
     node,
     populate,
 )
-from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack.gc import Conntrack
 from services.agent.datapath.conntrack.quota import FlowQuota
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 
 ENTRIES = 1024
 SHARE = 0.25

@@ -11,9 +11,9 @@ from cilia.abi.structs import CT_ENTRY, CtEntry, CtTwin
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.triage import FlowTriage
 from services.agent.base.address import number, packed
-from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack.gc import Conntrack
 from services.agent.datapath.conntrack.quota import FlowQuota
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.conntrack.twins import key_between
 
 EMPTY = CtEntry.unpack(bytes(CT_ENTRY.size))

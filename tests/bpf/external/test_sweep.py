@@ -11,8 +11,8 @@ from cilia.contracts.services import Algorithm, Forwarding
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from laboratory.datapath.edge import Edge
 from laboratory.datapath.talk import TCPS, UDPS
-from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack.external import ExternalFlows
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 
 TIMEOUTS = TimeoutConfig(tcp_seconds=100, tcp_ample_seconds=200, syn_seconds=20, other_seconds=30)
 TCP, UDP = TCPS[0], UDPS[1]

@@ -19,10 +19,11 @@ from cilia.net.netns import inside, netns_cookie, new_netns
 from cilia.reach.sockets import open_socket
 from laboratory.service_maps import WEB, service_view, set_services
 from services.agent.base.address import parse_packed
-from services.agent.config import BalancerConfig, Config
+from services.agent.config import Config
 from services.agent.datapath.loader.attachments import drop_all_links
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.socket_hooks import SocketHooks
+from services.agent.lb.balancer.settings import BalancerConfig
 
 VIP4, VIP6 = WEB.cluster_ips
 VIPS: Final = (VIP4, VIP6, f"::ffff:{VIP4}")

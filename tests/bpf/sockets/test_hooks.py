@@ -16,10 +16,10 @@ from laboratory.ownership import record_as_owned
 from laboratory.runtimes.cgroups import remove_empty
 from laboratory.service_maps import service_view, set_services
 from services.agent import teardown
-from services.agent.config import SocketScope
 from services.agent.datapath.loader import socket_hooks
 from services.agent.datapath.loader.attachments import SOCKET_LINKS, drop_all_links
 from services.agent.datapath.loader.socket_hooks import HOOKS, is_hooked, top_cgroup
+from services.agent.lb.balancer.settings import SocketScope
 from tests.bpf.sockets.node import ONE, VIP4, Node
 
 AGENT = """

@@ -14,7 +14,8 @@ from cilia.configuration.config import load, settings_of
 from cilia.contracts.principals import ELECTED
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
-from services.agent.config import Config, DnsConfig
+from services.agent.config import Config
+from services.agent.security.dns.settings import DnsConfig
 from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
 
 EVERYTHING = values(

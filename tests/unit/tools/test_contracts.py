@@ -61,6 +61,9 @@ def skeleton(root: Path) -> None:
     exceptions = re.findall(r'"([\w.]+) -> ([\w.]+)"', (root / "pyproject.toml").read_text())
     for importer, imported in exceptions:  # an exception that matches nothing is an error to the linter
         (root / f"{importer.replace('.', '/')}.py").write_text(f"import {imported}\n")
+    (root / "services/agent/config.py").write_text(
+        "import services.agent.pods.cni.settings\n"
+    )  # uses an ignored import
 
 
 def lint(root: Path) -> str:

@@ -13,7 +13,8 @@ from cilia.abi.enums import DropReason
 from cilia.configuration.config import groups_of, load, old_settings_of, settings_of
 from cilia.configuration.descriptions import describe_field
 from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
-from services.agent.config import FlowMetricsConfig, MapSizes
+from services.agent.datapath.loader.settings import MapSizes
+from services.agent.monitoring.flows.settings import FlowMetricsConfig
 from tools.reference.__main__ import DIRECTORY, NOTICE
 from tools.reference.helm_values import read_comments
 from tools.reference.limits import SECTIONS

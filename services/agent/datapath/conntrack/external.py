@@ -15,7 +15,7 @@ from cilia.abi.enums import ExternalState, Way
 from cilia.abi.structs import Backend, ExternalFlow
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.objects import LoadedObject
-from services.agent.config import TimeoutConfig
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 
 STEP: Final = 64
 REST_SECONDS: Final = 0.001

@@ -29,10 +29,10 @@ from cilia.datapath.objects import LoadedObject
 from cilia.datapath.triage import FlowTriage, MinLifetimes, world_flows
 from cilia.diagnostics.metrics import counter
 from services.agent.base.address import MAPPED, packed, unpacked
-from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack.external import ExternalFlows
 from services.agent.datapath.conntrack.loads import Loads, backend_of
 from services.agent.datapath.conntrack.quota import FlowQuota, SweepTally, endpoint_of, share_of
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.conntrack.twins import FRONT, Twins
 
 log = logging.getLogger(__name__)

@@ -8,9 +8,10 @@ from cilia.datapath.clock import CoarseClock
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from cilia.rpc.settings import Live
-from services.agent.config import Config, TimeoutConfig
+from services.agent.config import Config
 from services.agent.datapath.conntrack.gc import Conntrack
 from services.agent.datapath.conntrack.quota import FlowQuota, endpoint_of
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 from services.agent.datapath.kernel import Kernel
 from services.agent.subsystem import Entries, Subsystem
 

@@ -19,12 +19,14 @@ from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.net.netns import own_netns_cookie
 from services.agent.base.address import ipv4_number, number, packed
-from services.agent.config import Config, Dispatch, DnsDenial, HostRouting, NativeFallback, RoutingMode
+from services.agent.config import Config, HostRouting, NativeFallback, RoutingMode
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.datapath.loader.encryption import DatapathEncryption
 from services.agent.datapath.loader.format_1 import seed_host_addresses
 from services.agent.datapath.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
 from services.agent.datapath.loader.sizes import dns_entries, dns_sets, max_entries, memory_bytes
+from services.agent.lb.balancer.settings import Dispatch
+from services.agent.security.dns.settings import DnsDenial
 
 BPF_F_IPV6: Final = 1 << 7
 IPV6_CHECKSUM_KERNEL: Final = (6, 16)

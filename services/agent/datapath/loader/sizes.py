@@ -14,7 +14,8 @@ from cilia.abi.codec import MapLayout
 from cilia.abi.enums import DnsSets, DnsWays, TableLimit
 from cilia.abi.kinds import MapKind
 from cilia.abi.structs import TABLE_LINE
-from services.agent.config import DnsConfig, MapSizes
+from services.agent.datapath.loader.settings import MapSizes
+from services.agent.security.dns.settings import DnsConfig
 
 FLOWS: Final = (maps.CT4, maps.CT6)
 ENTRY_OVERHEAD_BYTES: Final = 72

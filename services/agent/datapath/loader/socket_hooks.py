@@ -19,10 +19,10 @@ from cilia.datapath.errors import MapMismatch
 from cilia.datapath.features import mount_points
 from cilia.datapath.links import AttachType, Link
 from cilia.datapath.objects import LoadedObject
-from services.agent.config import SocketScope
 from services.agent.datapath.loader.attachments import LINK, SOCKET_LINKS, drop_links
 from services.agent.datapath.loader.companion import Companion
 from services.agent.datapath.loader.datapath import load_companion
+from services.agent.lb.balancer.settings import SocketScope
 
 ROOT_CGROUP: Final = 1
 OWN_MAPS: Final = "socket_"

@@ -1,7 +1,7 @@
 """Computes a pod's resolv.conf settings, which the container runtime installs."""
 
 from cilia.dns.resolv_conf import ResolvConf
-from services.agent.config import NamesConfig
+from services.agent.lb.names.settings import NamesConfig
 from services.agent.pods.endpoint.store import Pod
 
 

@@ -9,9 +9,10 @@ from pathlib import Path
 from cilia.abi.structs import Backend
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.process.lifecycle import Loop
-from services.agent.config import Config, SocketScope
+from services.agent.config import Config
 from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.kernel import Kernel
+from services.agent.lb.balancer.settings import SocketScope
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.lb.sockets.pods import SocketPods
 from services.agent.lb.sockets.stale import destroy_stale

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import in_cluster, workload_of
-from services.agent.config import FlowMetricsConfig
 from services.agent.monitoring.flows.series import End
+from services.agent.monitoring.flows.settings import FlowMetricsConfig
 
 APP_LABELS: Final = ("k8s:app.kubernetes.io/name=", "k8s:k8s-app=", "k8s:app=")
 MAX_VALUE_LENGTH: Final = 512

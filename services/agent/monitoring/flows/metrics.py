@@ -17,7 +17,6 @@ from cilia.diagnostics.metrics import Histogram, Labels, Metrics, Series
 from cilia.errors import Refused, Unavailable
 from cilia.flows.selection import ends_of
 from cilia.proxy.access_log import Head
-from services.agent.config import FlowMetricsConfig
 from services.agent.monitoring.flows.http.metric_labels import DURATION, http_series_of
 from services.agent.monitoring.flows.metric_context import Peer, end_of
 from services.agent.monitoring.flows.metric_labels import (
@@ -30,6 +29,7 @@ from services.agent.monitoring.flows.metric_labels import (
     series_of,
 )
 from services.agent.monitoring.flows.series import End, Key, SeriesTable
+from services.agent.monitoring.flows.settings import FlowMetricsConfig
 
 log = logging.getLogger(__name__)
 

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple, Protocol
 from cilia.reach.attempts import try_icmp
 from cilia.reach.patience import patience
 from cilia.reach.sockets import Client, Host
-from services.agent.config import HealthConfig
 from services.agent.monitoring.node_health.listeners import MESSAGE, is_beacon
 from services.agent.monitoring.node_health.paths import NODE_PORT, POD_TO_POD, Probe, endpoint_address
+from services.agent.monitoring.node_health.settings import HealthConfig
 
 ECHO_IDENTIFIERS: Final = range(1, 1024)
 """These are below the NAT ports, so they take no entry of cilia_nat (see yield_to_node)."""

@@ -18,9 +18,9 @@ from cilia.contracts.agent import CreateEndpoint
 from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE_LABELS, Label, is_platform_key
 from cilia.net.netns import netns_cookie
 from services.agent.api.validation import check_endpoint
-from services.agent.config import NamesConfig
 from services.agent.errors import InterfaceTaken
 from services.agent.lb.names.clients import resolver_of
+from services.agent.lb.names.settings import NamesConfig
 from services.agent.pods.cni.attachment import annotated_labels, join_labels, name_of
 from services.agent.pods.cni.errors import CniError, Code
 from services.agent.pods.cni.image import read_image_annotations

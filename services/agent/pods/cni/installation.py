@@ -14,8 +14,8 @@ from msgspec import Struct
 
 import cilia
 from cilia.files.disk import set_aside, sync_files
-from services.agent.config import CniConfig
 from services.agent.pods.cni.request import ANNOTATIONS, HOOK, PLUGIN, VERSIONS
+from services.agent.pods.cni.settings import CniConfig
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ from msgspec import Struct
 from cilia.concurrency.keyed_lock import KeyedLock
 from cilia.contracts.agent import EndpointReference
 from services.agent.api.validation import check_endpoint
-from services.agent.config import NamesConfig
 from services.agent.lb.names.clients import resolver_of
+from services.agent.lb.names.settings import NamesConfig
 from services.agent.pods.cni.attachment import endpoint_of, endpoint_of_pod, result_of
 from services.agent.pods.cni.deletions import Deletions
 from services.agent.pods.cni.errors import CniError, Code, told_to_runtimes

@@ -2,7 +2,8 @@
 
 import pytest
 
-from services.agent.config import CniConfig, Config
+from services.agent.config import Config
+from services.agent.pods.cni.settings import CniConfig
 from services.agent.preflight.software import check_cni, check_networkd, judge_runtime
 
 

@@ -8,8 +8,9 @@ import pytest
 
 from cilia.dns.files import PROXY_FILE, STATUS_SOCKET, ProxySettings
 from cilia.dns.message import Rcode
-from services.agent.config import Config, DnsConfig, DnsDenial
+from services.agent.config import Config
 from services.agent.security.dns import process
+from services.agent.security.dns.settings import DnsConfig, DnsDenial
 
 
 @pytest.fixture

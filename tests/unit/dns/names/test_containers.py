@@ -10,8 +10,10 @@ from cilia.contracts.tables import Endpoint
 from cilia.dns.resolv_conf import ResolvConf, parse_resolv_conf
 from cilia.docker.containers import COMPOSE, aliases_of
 from cilia.errors import BadConfig
-from services.agent.config import Config, KubernetesConfig, NamesConfig
+from services.agent.config import Config
+from services.agent.lb.names.settings import NamesConfig
 from services.agent.pods.cni.resolver import set_resolver
+from services.agent.pods.workloads.settings import KubernetesConfig
 from services.agent.preflight.firewall import Table, judge
 from services.identity.endpoints import EndpointIndex
 

@@ -11,10 +11,10 @@ from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.errors import MapError
 from services.agent.base.address import number, packed
-from services.agent.config import TimeoutConfig
 from services.agent.datapath.conntrack import gc as module
 from services.agent.datapath.conntrack.gc import Conntrack, Space, is_expired, lifetime_seconds
 from services.agent.datapath.conntrack.quota import FlowQuota, SweepTally
+from services.agent.datapath.conntrack.settings import TimeoutConfig
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.maps import FakeObjects
 

@@ -7,7 +7,7 @@ import pytest
 
 from cilia.abi import maps
 from cilia.errors import BadConfig
-from services.agent.config import MapSizes
+from services.agent.datapath.loader.settings import MapSizes
 from services.agent.datapath.loader.sizes import FLOWS, entry_bytes, max_entries
 
 GIB = 1 << 30

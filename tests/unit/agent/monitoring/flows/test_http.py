@@ -22,7 +22,7 @@ from services.agent.monitoring.flows.http.pipe import LogPipe
 from services.agent.monitoring.flows.http.reader import LogReader
 from services.agent.monitoring.flows.http.secret_headers import SecretHeaders
 from services.agent.monitoring.flows.reader import HTTP_QUEUE_FLOWS
-from services.agent.proxy_config import ProxyConfig
+from services.agent.security.proxy.settings import ProxyConfig
 from tests.unit.agent.monitoring.flows.access_log import START_US, Pipeline, line
 from tests.unit.agent.monitoring.flows.test_dns import agent, syn
 

@@ -18,9 +18,9 @@ from cilia.contracts.protocols import protocol_name
 from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig, Unavailable
 from cilia.hubble.reasons import REASON_NUMBERS
-from services.agent.config import FlowMetricsConfig
 from services.agent.monitoring.flows.metric_context import Peer
 from services.agent.monitoring.flows.metrics import AT_ONCE, FlowMetrics
+from services.agent.monitoring.flows.settings import FlowMetricsConfig
 from tests.fakes.clock import end, in_fake_time
 
 FLOW = Flow(1, NodeName("n1"), FlowKind.TRACE, FlowVerdict.FORWARDED, "tcp", "10.0.0.1", "10.0.0.2", hook="from-pod")

@@ -10,8 +10,8 @@ import pytest
 import uvloop
 
 from laboratory.datapath.namespace import Namespace
-from services.agent.config import HealthConfig
 from services.agent.monitoring.node_health.paths import Probe
+from services.agent.monitoring.node_health.settings import HealthConfig
 from services.agent.monitoring.node_health.sockets import ProbeSockets
 from tests.unit.agent.datapath.netlink.iproute import ip
 

@@ -13,9 +13,10 @@ import pytest
 from cilia.contracts.ids import NodeName
 from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadConfig
-from services.agent.config import Config, HealthConfig
+from services.agent.config import Config
 from services.agent.monitoring.node_health.endpoint import HealthEndpoint
 from services.agent.monitoring.node_health.paths import ENDPOINT_PATHS, Probe, plan_probes
+from services.agent.monitoring.node_health.settings import HealthConfig
 from services.agent.monitoring.node_health.subsystem import HealthSubsystem
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.loops import running

@@ -7,9 +7,10 @@ import pytest
 
 from cilia.contracts.tables import Node
 from cilia.errors import BadConfig
-from services.agent.config import BalancerConfig, Config, Dispatch, NativeFallback, RoutingMode
+from services.agent.config import Config, NativeFallback, RoutingMode
 from services.agent.datapath.loader.datapath import needs_reload, variables
 from services.agent.datapath.loader.devices import NodeDevices
+from services.agent.lb.balancer.settings import BalancerConfig, Dispatch
 from services.agent.network.routes.desired import Abroad, Route
 from services.agent.network.routes.reconciler import routes_for
 from services.agent.preflight.routing import describe_routing

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from services.agent.config import CniConfig
 from services.agent.pods.cni.installation import PROGRAM, configuration, install, uninstall
+from services.agent.pods.cni.settings import CniConfig
 
 SOCKET, DELETIONS = Path("/run/x.cni"), Path("/var/x")
 

@@ -10,11 +10,12 @@ from cilia.configuration.config import load
 from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.workloads import Machine
 from cilia.errors import BadConfig
-from services.agent.config import Config, KubernetesConfig
+from services.agent.config import Config
 from services.agent.errors import AddressTaken, PoolExhausted
 from services.agent.network.node.pool import SPARE_SECONDS, Wish
 from services.agent.pods.workloads.desired import description_of
 from services.agent.pods.workloads.machine import MACHINE_FILE, OwnMachine
+from services.agent.pods.workloads.settings import KubernetesConfig
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.loops import running
 from tests.unit.agent.network.node.test_membership import N1

@@ -4,9 +4,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from cilia.errors import BadConfig
 from cilia.proxy.access_log import check_header_names
 from cilia.proxy.files import MAX_CONNECTIONS, MAX_MEMORY_MIB
+from services.agent.base.validation import refuse
 
 
 class ProxyConfig(Struct, frozen=True, kw_only=True):
@@ -37,5 +37,4 @@ class ProxyConfig(Struct, frozen=True, kw_only=True):
         try:
             check_header_names(self.flow_headers)
         except ValueError as error:
-            names = ",".join(self.flow_headers)
-            raise BadConfig("proxy.flow_headers", names, source="configuration", reason=str(error)) from None
+            refuse("proxy.flow_headers", ",".join(self.flow_headers), str(error))

@@ -1,0 +1,32 @@
+"""Limits and checks that the settings of several features share."""
+
+from collections.abc import Callable
+from typing import NoReturn
+
+from cilia.errors import BadConfig
+
+LARGEST_MAP = 1 << 26
+"""Maximum number of entries in a BPF map, because the kernel stores a map's size in bytes in 32
+bits.
+"""
+MAX_PAUSE_SECONDS = 86_400
+"""Maximum interval, because the data plane counts time in 32 bits, in ticks of at least 1 ms."""
+
+
+def refuse(field: str, value: object, reason: str) -> NoReturn:
+    """Raise BadConfig for a setting."""
+    raise BadConfig(field, str(value), source="configuration", reason=reason)
+
+
+def check_range(field: str, value: float, low: float, high: float, unit: str = "", *, or_zero: bool = False) -> None:
+    """Refuse a value that is not between ``low`` and ``high``, inclusive."""
+    if not (low <= value <= high or (or_zero and value == 0)):
+        refuse(field, value, f"must be {low} to {high} {unit}".rstrip() + (", or 0" if or_zero else ""))
+
+
+def check_address(field: str, text: str, parse: Callable[[str], object]) -> None:
+    """Refuse a text for which ``parse`` raises ValueError."""
+    try:
+        parse(text)
+    except ValueError as error:
+        refuse(field, text, str(error))
