@@ -13,10 +13,11 @@ from cilia.contracts.policies import PolicyChange
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendKey, BackendState
 from cilia.contracts.sharing import Sharing
+from cilia.contracts.tables import PolicyObject
 
 
 class ApplyServices(AuthoredMessage, frozen=True):
-    """``loadbalancer.apply``: store the services, slices and pools in ``text``, atomically."""
+    """``loadbalancer.apply``: store the load-balancing objects in ``text``, atomically."""
 
     text: str
     """YAML or JSON, one or many documents."""
@@ -99,6 +100,8 @@ class ObjectsGot(Message, frozen=True):
     """Summaries of backends, by the Service's ``namespace/name``; None if they were not requested,
     or if the component is too old to provide them.
     """
+    documents: dict[str, PolicyObject] = {}
+    """The page's objects whose kinds have an edition (:mod:`.kinds`), by key."""
 
 
 class ReportHealth(NodeMessage, frozen=True):

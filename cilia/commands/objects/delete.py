@@ -1,19 +1,18 @@
-"""``cilia delete``: deletes policies, Services and pools, by name or as listed in files."""
+"""``cilia delete``: deletes objects of any kind, by name or as listed in files."""
 
 import argparse
-from collections.abc import Sequence
+from collections.abc import Mapping
 from functools import partial
 
-from cilia.balancing.parse import KINDS as SERVICE_KINDS
 from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, sole_command
 from cilia.commands.objects.change import ObjectsReport, change_objects, refuse_policy_options
 from cilia.commands.objects.files import read_objects
-from cilia.commands.objects.stored import key_of, kind_of, read_stored, select_objects
+from cilia.commands.objects.stored import key_of
+from cilia.commands.objects.stores import STORES
 from cilia.commands.output import note
-from cilia.commands.policy.apply import add_delete_options, delete_named, run_traced, try_to_delete
-from cilia.commands.policy.changes import is_dry
-from cilia.contracts.loadbalancer import DeleteServices
+from cilia.commands.policy.apply import add_delete_options, delete_named, run_traced
+from cilia.contracts.kinds import KINDS, kind_of, kinds_of
 from cilia.contracts.names import display_key
 from cilia.errors import BadInput
 
@@ -35,27 +34,29 @@ def delete(arguments: argparse.Namespace) -> int:
         raise BadInput("delete", "specify names, files with -f, or labels with -l")
     if arguments.kind and arguments.files:
         raise BadInput("delete", f"specify either the kind {arguments.kind} or files with -f, not both")
-    objects = read_objects(arguments)
-    keys, policies = [*objects.services], []
+    names = {owner: [*found] for owner, found in read_objects(arguments).items()}
     for name in arguments.names:
-        key = key_of(name, arguments.kind, arguments.namespace)
-        if kind_of(key) in SERVICE_KINDS:
-            keys.append(key)
-        else:
-            policies.append(name)
-    arguments.names = [*policies, *objects.policies]
-    kind, arguments.kind = arguments.kind, ""
-    if not keys and (policies or not kind):
-        return delete_named(arguments)
-    refuse_policy_options(arguments, display_key(min(keys, default=kind)))
-    return run_traced("delete", partial(_delete, keys, kind), arguments)
+        kind = KINDS.get(kind_of(key_of(name, arguments.kind, arguments.namespace)))
+        names.setdefault(kind.owner if kind else "policy", []).append(name)
+    if arguments.kind and not names:
+        names[KINDS[arguments.kind].owner] = []
+    if not (others := names.keys() - {"policy"}):
+        return delete_named(_narrow(arguments, "policy", names.get("policy", [])))
+    keys = (key_of(name, arguments.kind, arguments.namespace) for owner in others for name in names[owner])
+    refuse_policy_options(arguments, display_key(min(keys, default=arguments.kind)))
+    return run_traced("delete", partial(_delete, names), arguments)
 
 
-async def _delete(keys: Sequence[str], kind: str, arguments: argparse.Namespace, session: Session) -> int:
-    stored = await read_stored(session, {*map(kind_of, keys)} or {kind})
-    found = tuple(each.key for each in select_objects(arguments, stored, keys))
-    trial = await try_to_delete(arguments, session) if arguments.names else None
-    request = DeleteServices(found, session.person, arguments.message, is_dry(arguments)) if found else None
-    if not (trial or request):
+def _narrow(arguments: argparse.Namespace, owner: str, names: list[str]) -> argparse.Namespace:
+    kind = arguments.kind if arguments.kind in kinds_of(owner) else ""
+    return argparse.Namespace(**vars(arguments) | {"names": names, "kind": kind})
+
+
+async def _delete(names: Mapping[str, list[str]], arguments: argparse.Namespace, session: Session) -> int:
+    changes = {}
+    for owner, own in names.items():
+        if send := await STORES[owner].delete(_narrow(arguments, owner, own), session):
+            changes[owner] = send
+    if not changes:
         note("nothing to change")
-    return await change_objects(arguments, session, trial, request)
+    return await change_objects(arguments, session, changes)

@@ -10,10 +10,12 @@ from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, sole_command
 from cilia.commands.grammar import KINDS, MEANINGS, OBJECT_KINDS
 from cilia.commands.objects.files import read_objects
-from cilia.commands.objects.stored import StoredObject, key_of, kind_of, read_stored, select_objects
+from cilia.commands.objects.stored import Row, StoredObject, key_of, select_objects
+from cilia.commands.objects.stores import STORES
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.files import add_files
 from cilia.commands.session import with_session
+from cilia.contracts.kinds import kind_of, kinds_of
 from cilia.contracts.names import display_key, suggest
 from cilia.errors import BadInput
 
@@ -46,7 +48,7 @@ def get(arguments: argparse.Namespace) -> int:
         raise BadInput(arguments.names[0], f"to get an object by name, specify a single kind, not {arguments.kinds!r}")
     objects = read_objects(arguments)
     named = (key_of(name, kind, arguments.namespace) for kind in kinds for name in arguments.names)
-    keys = [*named, *objects.policies, *objects.services]
+    keys = [*named, *(key for found in objects.values() for key in found)]
     return with_session(partial(_show, {*map(kind_of, keys)} or kinds, keys))(arguments)
 
 
@@ -64,7 +66,11 @@ def _kinds_of(word: str) -> set[str]:
 
 
 async def _show(kinds: Set[str], keys: Sequence[str], arguments: argparse.Namespace, session: Session) -> None:
-    found, output = select_objects(arguments, await read_stored(session, kinds), keys), arguments.output
+    stored: dict[str, Row] = {}
+    for owner, store in STORES.items():
+        if own := kinds & kinds_of(owner).keys():  # the other components may be down
+            stored |= await store.read(session, own)
+    found, output = select_objects(arguments, stored, keys), arguments.output
     if arguments.namespace and not keys and len(kinds) > 1:
         found = [each for each in found if each.namespace]
     is_one = len(arguments.names) == len(found) == 1

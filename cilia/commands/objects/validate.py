@@ -4,9 +4,9 @@ import argparse
 
 from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, sole_command
 from cilia.commands.objects.files import Objects, read_objects
-from cilia.commands.policy.apply import ValidObject, check_policies, print_valid
+from cilia.commands.objects.stores import STORES
+from cilia.commands.policy.apply import ValidObject, print_valid
 from cilia.commands.policy.files import add_files
-from cilia.commands.service.changes import check_services
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -26,5 +26,5 @@ def validate(arguments: argparse.Namespace) -> int:
 
 def print_objects(arguments: argparse.Namespace, objects: Objects) -> int:
     """Print valid objects and their warnings. Returns the exit code."""
-    valid = [*check_policies(objects.policies.values()), *check_services(objects.services.values())]
+    valid = [each for owner, found in objects.items() for each in STORES[owner].check(found.values())]
     return print_valid(arguments, valid)

@@ -263,7 +263,7 @@ class Importer:
 
         Pods depend on them, and Kubernetes may give the previous values to another Service.
         """
-        document, stored = reduced(step.document), await self._inventory.service(step.key)
+        document, stored = reduced(step.document), await self._inventory.read_document(step.key)
         if document != step.document and document != (stored and reduced(stored)):
             await self._request([Step(step.rank, step.key, document, document)])
 

@@ -7,6 +7,7 @@ restore are sent again.
 
 import logging
 from collections.abc import AsyncIterator, Callable
+from itertools import chain
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -15,13 +16,14 @@ from msgspec import Struct
 from cilia.concurrency.pace import Pace
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
+from cilia.contracts.kinds import KINDS, OWNERS, kind_of
 from cilia.contracts.origins import is_imported
 from cilia.contracts.recovery import KUBERNETES
 from cilia.contracts.service_objects import PoolSpec, ServiceSpec
 from cilia.contracts.services import Service
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Event, Reset, replicate
+from cilia.kvstore import Changes, Etcd, Event, Record, Reset, replicate
 from cilia.owner.informer import BaseInformer
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT
 from cilia.policy.language.left_out import ORIGINAL_NAME, read_mark
@@ -85,21 +87,21 @@ class Inventory(BaseInformer):
         """Return True if an object is stored with this document, or is absent for an empty one."""
         return self.stored[key].digest == hash(document) if key in self.stored else not document
 
-    async def service(self, key: str) -> str:
-        """Return the stored document of an imported Service, or an empty string."""
-        record = await self._etcd.get(self._keys.services + key) if key in self.stored else None
-        found = record and _decode(record.key, record.value, _Object)
+    async def read_document(self, key: str) -> str:
+        """Return the stored document of an imported object, or an empty string."""
+        etcd_key = self._keys.stored_object(KINDS[kind_of(key)].owner, key)
+        record = await self._etcd.get(etcd_key) if key in self.stored else None
+        found = record and self._decode_object(record)
         return found.document if found else ""
 
-    async def policy(self, key: str) -> str:
-        """Return the stored document of an imported policy, or an empty string."""
-        record = await self._etcd.get(self._keys.policies + key) if key in self.stored else None
-        found = record and _decode(record.key, record.value, PolicyObject)
-        return found.document if found else ""
+    def _decode_object(self, record: Record) -> PolicyObject | _Object | None:
+        if record.key.startswith(self._keys.services):
+            return _decode(record.key, record.value, _Object)
+        return _decode(record.key, record.value, PolicyObject)
 
     async def is_taken(self, key: str) -> bool:
         """Return True if a policy that does not come from Kubernetes has this key."""
-        return key not in self.stored and await self._etcd.get(self._keys.policies + key) is not None
+        return key not in self.stored and await self._etcd.get(self._keys.policy(key)) is not None
 
     def stands_in_for(self, key: str) -> str:
         """Return the key of the policy that is stored only under this second key, if any."""
@@ -110,7 +112,7 @@ class Inventory(BaseInformer):
 
     def _watch(self) -> AsyncIterator[Reset | Changes]:
         keys = self._keys
-        return replicate(self._etcd, keys.root, (keys.policies, keys.services, keys.allocations))
+        return replicate(self._etcd, keys.root, (*chain(*map(keys.object_prefixes, OWNERS)), keys.allocations))
 
     async def _apply(self, step: Reset | Changes) -> None:
         if isinstance(step, Reset) and self.ready.is_set():
@@ -132,8 +134,7 @@ class Inventory(BaseInformer):
             held = _decode(event.key, event.record.value, _Allocation)
             given = Addresses(held.service.balancer_ips, held.service.pending) if held else Addresses()
             return given if any(given) else None
-        value, is_policy = event.record.value, event.key.startswith(self._keys.policies)
-        found = _decode(event.key, value, PolicyObject) if is_policy else _decode(event.key, value, _Object)
+        found = self._decode_object(event.record)
         if not found or not is_imported(found.author):
             return None
         return Stored(hash(found.document), Revision(event.revision), read_mark(found.document, ORIGINAL_NAME))
@@ -144,7 +145,7 @@ class Inventory(BaseInformer):
             key = f"{ServiceSpec.kind}/{event.key.removeprefix(keys.allocations)}"
             self.addresses.pop(key, None)
         else:
-            key = event.key.removeprefix(keys.policies).removeprefix(keys.services)
+            key = keys.object_key(event.key)
             self.stored.pop(key, None)
         if isinstance(value, Addresses):
             self.addresses[key] = value

@@ -1,4 +1,4 @@
-"""Sends imported Kubernetes objects to the policy and loadbalancer components, which store them.
+"""Sends imported Kubernetes objects to the components that store them.
 
 Each request has a fencing token, so that a delayed request cannot overwrite a later change
 (:mod:`cilia.contracts.origins`).
@@ -6,13 +6,14 @@ Each request has a fencing token, so that a delayed request cannot overwrite a l
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final, TypeVar
 
 from cilia.balancing import parse as balancing
 from cilia.contracts.calls import Call
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
+from cilia.contracts.kinds import kinds_of
 from cilia.contracts.loadbalancer import LOADBALANCER_APPLY, LOADBALANCER_DELETE, ApplyServices
 from cilia.contracts.messages import Message, ProblemCode, Revised
 from cilia.contracts.origins import Fence
@@ -32,16 +33,20 @@ CHARACTERS_PER_SECOND: Final = 20_000
 _PASSING: Final = (ProblemCode.UNAVAILABLE, ProblemCode.BUSY, ProblemCode.FORBIDDEN)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Owner:
     """A component that stores imported objects: its kinds, its parser and its two calls."""
 
     role: Role
-    kinds: Collection[str]
     parse: Callable[[str], object]
     build_apply: Callable[..., Message]
     apply: Call[Any, Any]
     delete: Call[Any, Any]
+
+    @cached_property
+    def kinds(self) -> Collection[str]:
+        """The kinds that it imports."""
+        return [name for name, kind in kinds_of(self.role).items() if kind.is_imported]
 
     def fault_of(self, text: str) -> str:
         """Return why an object is invalid, with field and value, or an empty string if it
@@ -56,7 +61,6 @@ class Owner:
 
 POLICY: Final = Owner(
     Role.POLICY,
-    (policy.NP, policy.CNP, policy.CCNP, policy.CIDR_GROUP),
     partial(policy.parse_policies, allow_unenforced=True),
     partial(ApplyPolicies, allow_unenforced=True),  # rejecting a new policy would leave its pods open
     POLICY_APPLY,
@@ -64,12 +68,12 @@ POLICY: Final = Owner(
 )
 LOADBALANCER: Final = Owner(
     Role.LOADBALANCER,
-    tuple(balancing.KINDS),
     partial(balancing.parse_objects, is_imported=True),
     ApplyServices,
     LOADBALANCER_APPLY,
     LOADBALANCER_DELETE,
 )
+STORES: Final = (POLICY, LOADBALANCER)
 
 
 class TermOver(Unavailable):

@@ -19,7 +19,7 @@ from cilia.process.lifecycle import Loop, LoopFailed, supervise
 from services.kubernetes.config import Config
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
 from services.kubernetes.imports.inventory import Inventory
-from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
+from services.kubernetes.imports.owners import LOADBALANCER, POLICY, STORES, Client
 from services.kubernetes.imports.services import default_annotations
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.status import StatusWriter
@@ -126,7 +126,7 @@ class _Parts:
                 refused=self._report,
                 counters=counters,
             )
-            for owner in (POLICY, LOADBALANCER)
+            for owner in STORES
         }
         self.refusals = ChainMap[str, Refusal](*(each.refusals for each in self._importers.values()))
         self._derived = TableStore(term.bus, CONDITIONS, lambda key, _: key)
