@@ -17,6 +17,8 @@ class Build(Message, frozen=True, order=True):
 
     version: Annotated[str, Meta(max_length=64)] = ""
     commit: Annotated[str, Meta(max_length=64)] = ""
+    edition: Count = 0
+    """The highest edition among the kinds that it knows (:mod:`.kinds`)."""
 
 
 class BuildGroup(Message, frozen=True):

@@ -18,9 +18,10 @@ from typing import Final, NamedTuple
 from cilia.contracts.catalog import all_calls, all_tables
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
+from cilia.contracts.kinds import kinds_of
 from cilia.contracts.messages import NodeMessage, SignedMessage
 from cilia.contracts.principals import ELECTED, SERVICES, Principal, Role
-from cilia.contracts.replicas import PROCESS_CERTIFICATE
+from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import RESOLVED, Readers
 
@@ -97,21 +98,15 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
     owned = {
         Role.IPAM: (keys.nodes, keys.ipam, keys.endpoints),
         Role.IDENTITY: (keys.all_identities, keys.endpoints),
-        Role.POLICY: (
-            keys.policies,
-            keys.policy_cause,
-            keys.policy_revisions,
-            keys.policy_secrets,
-            keys.secrets_version,
-        ),
+        Role.POLICY: (keys.policy_cause, keys.policy_revisions, keys.policy_secrets, keys.secrets_version),
         Role.RECORDER: (keys.flows,),
         Role.OPERATOR: (keys.findings,),
-        Role.LOADBALANCER: (keys.services, keys.loadbalancer, keys.service_revisions),
+        Role.LOADBALANCER: (keys.loadbalancer, keys.service_revisions),
         Role.KUBERNETES: (keys.fences,),
         Role.MESH: (keys.mesh, keys.secrets, keys.export.root),
     }
     own = (keys.history(service), keys.progress(service), keys.leader(service))
-    return KeyPermissions((keys.root,), (*owned[service], *own))
+    return KeyPermissions((keys.root,), (*keys.object_prefixes(service), *owned[service], *own))
 
 
 def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
@@ -157,6 +152,8 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
         for table in tables
         for subject in (subjects.delta(table), subjects.delta_batch(table, "*"), subjects.beacon(table))
     ]
+    if any(kind.edition for kind in kinds_of(service).values()):  # to check that all replicas know the kind
+        own.append(subjects.request("*", REPLICA_STATUS.name))
     return Permissions(
         publish=(
             *own,

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from cilia import __version__, find_commit
 from cilia.contracts.builds import Build
+from cilia.contracts.kinds import KINDS
 from cilia.contracts.messages import Empty
 from cilia.contracts.reports import PROCESS_REPORT, Report
 from cilia.diagnostics.logs import latest_lines
@@ -18,7 +19,7 @@ from cilia.diagnostics.redaction import redact
 from cilia.rpc.calls import Calls
 from cilia.rpc.settings import RunningSettings
 
-BUILD: Final = Build(__version__, find_commit())
+BUILD: Final = Build(__version__, find_commit(), max(kind.edition for kind in KINDS.values()))
 """The build of this process, read when it starts."""
 _URL: Final = re.compile(r"(\w+://)(?:[^/\s,]*@)?([^/?\s,]*)[^\s,]*")
 """Matches a URL. Only its scheme and host are reported, because the rest may contain a secret."""

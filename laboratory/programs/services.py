@@ -54,6 +54,8 @@ class Stage:
     directory: Path
     bus: Bus
     kvstore: Etcd
+    tree: Path = ROOT
+    """The source tree from which :meth:`service` runs a component."""
 
     async def identities(self) -> set[Identity]:
         """Return the identities in etcd."""
@@ -113,16 +115,20 @@ class Stage:
 
     def service(self, name: str, replica: str = "a", **settings: str) -> AbstractAsyncContextManager[Service]:
         """Run a replica of ``services.<name>`` until the block ends."""
-        return start_service(name, self._variables(replica, settings), self.directory / f"{name}-{replica}.log")
+        return start_service(
+            name, self._variables(replica, settings), self.directory / f"{name}-{replica}.log", self.tree
+        )
 
 
 @asynccontextmanager
-async def start_service(name: str, variables: Mapping[str, str], log: Path) -> AsyncIterator[Service]:
+async def start_service(
+    name: str, variables: Mapping[str, str], log: Path, tree: Path = ROOT
+) -> AsyncIterator[Service]:
     """Run ``services.<name>`` with its settings in the environment, until the block ends."""
-    environment = {**os.environ, "PYTHONPATH": str(ROOT), **variables}
+    environment = {**os.environ, "PYTHONPATH": str(tree), **variables}
     with log.open("ab") as output:
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", f"services.{name}", env=environment, stdout=output, stderr=output, cwd=ROOT
+            sys.executable, "-m", f"services.{name}", env=environment, stdout=output, stderr=output, cwd=tree
         )
     service = Service(process, log)
     try:

@@ -41,7 +41,7 @@ class Informer(BaseInformer):
 
     def __init__(self, bus: Bus, etcd: Etcd, keys: OwnKeys, mirror: Mirror) -> None:
         super().__init__()
-        self.etcd, self.keys, self._mirror = etcd, keys, mirror
+        self.bus, self.etcd, self.keys, self._mirror = bus, etcd, keys, mirror
         self.cache = Cache(keys)
         self.publishers: tuple[TablePublisher[Any, Any], ...] = (
             TablePublisher(bus, SERVICES),

@@ -16,6 +16,7 @@ from cilia.concurrency.pace import Steps, in_steps
 from cilia.contracts import loadbalancer
 from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.history import PolicyRevision
+from cilia.contracts.kinds import edition_of
 from cilia.contracts.loadbalancer import (
     ApplyServices,
     DeleteServices,
@@ -32,6 +33,7 @@ from cilia.contracts.services import BackendState
 from cilia.contracts.sharing import Sharing
 from cilia.errors import Refused
 from cilia.kvstore import OutOfSpace
+from cilia.owner.editions import require_known_kinds
 from cilia.owner.history import check_text
 from cilia.policy.errors import BadPolicy
 from cilia.rpc.calls import Calls
@@ -44,6 +46,7 @@ from services.loadbalancer.config import Config
 from services.loadbalancer.errors import Missing
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
+from services.loadbalancer.state.readers import to_row
 from services.loadbalancer.state.records import Mark
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.sharing import summarise
@@ -80,7 +83,9 @@ class Requests:
         warnings: list[str] = []
         read = partial(_read, request, cause.applied_ns, warnings.append)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
-        if self.informer.publication.is_refused and any(key.startswith(ANNOUNCEMENT_KINDS) for key in objects):
+        informer = self.informer
+        await require_known_kinds(informer.bus, informer.barrier, informer.cache.catalog.objects, objects)
+        if informer.publication.is_refused and any(key.startswith(ANNOUNCEMENT_KINDS) for key in objects):
             warnings.insert(0, NOT_PERMITTED)
         cause = replace(cause, applied_ns=time.time_ns())
         planner = partial(plan_objects, self.config, objects, author=request.author)
@@ -181,11 +186,14 @@ def _page(catalog: Catalog, request: GetObjects) -> Steps[ObjectsGot]:
     for kind in request.kinds:
         if kind not in KINDS:
             raise Missing("", "kinds", kind, f"is not one of {', '.join(KINDS)}")
-    prefixes, page, size = tuple(f"{kind}/" for kind in request.kinds), list[ServiceObject](), 0
-    for key in sorted(key for key in catalog.objects if key > request.after and key.startswith(prefixes)):
+    prefixes, page, size = tuple(f"{kind}/" for kind in request.kinds), dict[str, ServiceObject](), 0
+    keys = sorted(key for key in catalog.objects if key > request.after and key.startswith(prefixes))
+    for key in keys:
         size += len(encode(catalog.objects[key]))
         if page and size > PAGE_BYTES:
-            return ObjectsGot(tuple(page), has_more=True)
-        page.append(catalog.objects[key])
+            break
+        page[key] = catalog.objects[key]
         yield
-    return ObjectsGot(tuple(page), has_more=False)
+    documents = {key: to_row(each) for key, each in page.items() if edition_of(key)}
+    objects = tuple(each for key, each in page.items() if key not in documents)
+    return ObjectsGot(objects, has_more=len(page) < len(keys), documents=documents)

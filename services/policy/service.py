@@ -20,6 +20,7 @@ from cilia.contracts.service_parts import POLICY_SERVICES
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.diagnostics.metrics import Metrics
+from cilia.owner.editions import require_known_kinds
 from cilia.owner.history import History
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
@@ -122,8 +123,16 @@ def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, s
         bus, informer.nodes, informer.named_prefixes, informer.reach, lambda: informer.mirror.barrier.is_held
     )
     admission = Admission(informer.resolver, informer.turns, informer.nodes, capacities.of)
+    kinds = partial(require_known_kinds, bus, informer.mirror.barrier, informer.stored)
     return Store(
-        etcd, keys, admission, prefixes.reserve, informer.stored, services.prefixes_of, prefixes.distinguish_nodes
+        etcd,
+        keys,
+        admission,
+        prefixes.reserve,
+        informer.stored,
+        services.prefixes_of,
+        prefixes.distinguish_nodes,
+        kinds,
     )
 
 

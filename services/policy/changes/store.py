@@ -82,6 +82,7 @@ class Store:
             first attempt because each transaction compares the revisions that it is based on.
         listed: Returns the prefixes that a change refers to through ``toServices``.
         distinguish_nodes: Labels the nodes for a change and its prefixes, before it is stored.
+        check_kinds: Refuses the keys whose kinds some process does not know.
     """
 
     etcd: Etcd
@@ -91,6 +92,7 @@ class Store:
     known: Mapping[str, StoredPolicy]
     listed: Callable[[DesiredPolicies], Awaitable[Iterable[str]]]
     distinguish_nodes: Callable[[DesiredPolicies, Iterable[str]], Awaitable[None]] | None = None
+    check_kinds: Callable[[Iterable[str]], Awaitable[None]] | None = None
     locks: KeyedLock = field(default_factory=KeyedLock)
     """Serialises changes of the same policies, because all but one would conflict and retry."""
 
@@ -189,6 +191,8 @@ class Store:
         limit = self.etcd.limits.operations - OVERHEAD
         if len(request.desired) > limit:
             raise TooManyPolicies(len(request.desired), limit)
+        if self.check_kinds:
+            await self.check_kinds(key for key, row in request.desired.items() if row)
         async with self.locks.hold(*request.desired) as waited:
             return await self._change_alone(request, is_old=waited)
 

@@ -13,6 +13,7 @@ changes, a pod is added, and all BPF maps are compared with etcd.
 Without --revision, the rounds alternate between the releases that allow a rollback, newest first.
 Before them, whole.py upgrades a cluster of each release with all its stored data, mesh.py upgrades
 two connected clusters of the latest, and lossless.py checks upgrade and rollback packet by packet.
+kinds.py rolls back with objects of kinds that the latest release does not know.
 """
 
 import argparse
@@ -39,6 +40,7 @@ from laboratory.programs.former_tree import ROOT, former_tree
 from services.agent.datapath.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
+from tests.cluster.upgrade.kinds import run_new_kinds
 from tests.cluster.upgrade.lossless import run_lossless
 from tests.cluster.upgrade.mesh import run_mesh
 from tests.cluster.upgrade.names import run_names
@@ -179,6 +181,7 @@ def run_releases(trees: Mapping[int, Path]) -> list[str]:
         if version in ROLLBACK_VERSIONS:
             problems += [f"from format {version}: {each}" for each in asyncio.run(run_lossless(tree))]
     problems += asyncio.run(run_names(trees[LATEST]))
+    problems += asyncio.run(run_new_kinds(LATEST, trees[LATEST]))
     return problems + asyncio.run(run_mesh(LATEST, trees[LATEST]))
 
 
