@@ -179,12 +179,8 @@ class Vault:
         bus = self._resources.bus
         try:
             for _ in range(PROBES):
-                if (
-                    key
-                    not in (
-                        await bus.call(PROCESS_CERTIFICATE.of(self._resources.service), Empty(), timeout=PROBE_SECONDS)
-                    ).secret_keys
-                ):
+                reply = await bus.call(PROCESS_CERTIFICATE.of(self._resources.service), Empty(), timeout=PROBE_SECONDS)
+                if key not in reply.secret_keys:
                     return False
         except (Refused, Unavailable):
             return None

@@ -79,12 +79,8 @@ def _own_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> 
 
     settings = RunningSettings(config.replica, config, own=("replica", "telemetry.listen"))
     reports = report_calls(config.replica, settings, metrics)
-    return {
-        **REPLICA_STATUS.handled_by(status),
-        **PROCESS_CERTIFICATE.handled_by(certificate),
-        **settings.calls(),
-        **reports,
-    }
+    own = {**REPLICA_STATUS.handled_by(status), **PROCESS_CERTIFICATE.handled_by(certificate)}
+    return {**own, **settings.calls(), **reports}
 
 
 def main() -> NoReturn:

@@ -57,9 +57,8 @@ def add_parser(nouns: Nouns) -> None:
         if parser is not diff:
             target.add_argument("--node", metavar="NAME", help="only the agent on this node (default: all agents)")
         summary = "select the replicas of this component instead of the agents: %(choices)s"
-        target.add_argument(
-            "--service", choices=sorted(map(str, (*ELECTED, Role.HUBBLE))), metavar="NAME", help=summary
-        )
+        components = sorted(map(str, (*ELECTED, Role.HUBBLE)))
+        target.add_argument("--service", choices=components, metavar="NAME", help=summary)
     add_output(view, list[Settings])
     add_output(diff, list[Row])
 
