@@ -157,6 +157,6 @@ class Condition(Row, frozen=True):
 
 
 ANNOUNCEMENTS: Final = Table("announcements", "loadbalancer", str, Announcements, lambda key: key, Readers.OWN_NODE)
-"""The announcements table, one shard per node. A node that announces nothing has no row."""
+"""L2 and BGP announcements, one shard per node. A node that announces nothing has no row."""
 CONDITIONS: Final = Table("conditions", "loadbalancer", str, tuple[Condition, ...])
-"""Conditions of pools, L2 policies and BGP objects, by object key. Agents do not read it."""
+"""Conditions of pools, L2 policies and BGP objects, by object key."""

@@ -271,7 +271,7 @@ class NodeEncryption(Message, frozen=True):
 
 
 class ChangeEncryption(Message, frozen=True):
-    """``ipam.encryption-change``: set a new target. The response is the stored Plan.
+    """``ipam.encryption-change``: turn encryption on or off, rotate the keys, or skip a node.
 
     The subject does not end with a node's name, so that no agent may send this request.
     """

@@ -29,7 +29,7 @@ class PolicyEdit(Message, frozen=True, omit_defaults=True):
 
 
 class ListEdits(Message, frozen=True):
-    """``policy.edits``: return one page of edits, sorted by revision and key."""
+    """``policy.edits``: list a page of the latest policy changes, sorted by revision and key."""
 
     after: tuple[int, str] = (0, "")
     """Revision and key of the last edit that the caller has."""

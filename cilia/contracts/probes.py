@@ -67,11 +67,12 @@ class Attempted(Message, frozen=True):
 
 
 class CloseProbes(Message, frozen=True):
-    """Request to remove all probes of a namespace."""
+    """Request to remove all probes of a namespace. Idempotent."""
 
     namespace: str
 
 
 AGENT_PROBE_OPEN = Call("agent", "probe-open", OpenProbe, Probe)
+"""Create a probe pod. The reply follows once its policy is enforced."""
 AGENT_PROBE_ATTEMPT = Call("agent", "probe-attempt", Attempt, Attempted)
 AGENT_PROBE_CLOSE = Call("agent", "probe-close", CloseProbes, Empty)

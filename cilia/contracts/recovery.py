@@ -40,7 +40,7 @@ class Checkpoint(NamedTuple):
 
 
 class ListSources(NodeMessage, frozen=True):
-    """``ipam.sources``: return the :class:`Sources`. The call also verifies the checkpoint."""
+    """``ipam.sources``: list the sources that a recovery waits for, and verify the checkpoint."""
 
     node: NodeName
 
@@ -76,7 +76,7 @@ class NodeRecovery(Message, frozen=True):
 
 
 class SkipSources(Message, frozen=True):
-    """``ipam.skip``: stop waiting for sources that are gone for good."""
+    """``ipam.skip``: end a recovery's wait for sources that are gone for good."""
 
     names: tuple[str, ...]
 

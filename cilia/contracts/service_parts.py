@@ -31,7 +31,7 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
 
 
 class ListServiceParts(Message, frozen=True):
-    """``policy.services``: return as many parts as fit, starting after the object key ``after``."""
+    """``policy.services``: list the Services' labels, selectors and backends after a key."""
 
     after: str = ""
 

@@ -22,7 +22,7 @@ import pytest
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus, connect_bus
-from cilia.commands import docker
+from cilia import docker
 from cilia.commands.admin.pki_servers import compare_holders
 from cilia.contracts.agent import AGENT_ENDPOINT_DELETE, AGENT_STATUS
 from cilia.contracts.distribution import SnapshotRequest
@@ -459,7 +459,8 @@ async def test_a_docker_driver_manages_only_the_endpoints_of_its_node(secure: Se
         return Empty()
 
     source = "".join(file.read_text() for file in Path(docker.__file__).parent.glob("*.py"))
-    used = re.findall(r'ask_nodes?\([^"]+"([a-z-]+)"', source)
+    constants = re.findall(r"ask_nodes?\([^,]+,\s+(?:\w+\.)?AGENT_(\w+)", source)
+    used = [name.lower().replace("_", "-") for name in constants]
     assert "endpoint-create" in used
     async with (
         secure.connected("agent.n1") as agent,
