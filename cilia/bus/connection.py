@@ -15,8 +15,7 @@ from cilia.bus.link import Link
 from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.cancellation import end
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
-from cilia.contracts.permissions import inbox
-from cilia.contracts.subjects import Subjects
+from cilia.contracts.subjects import Subjects, inbox
 from cilia.errors import BadConfig, Unavailable
 
 log = logging.getLogger(__name__)

@@ -22,19 +22,10 @@ from cilia.contracts.kinds import kinds_of
 from cilia.contracts.messages import NodeMessage, SignedMessage
 from cilia.contracts.principals import ELECTED, SERVICES, Principal, Role
 from cilia.contracts.replicas import PROCESS_CERTIFICATE, REPLICA_STATUS
-from cilia.contracts.subjects import Subjects
+from cilia.contracts.subjects import Subjects, inbox
 from cilia.contracts.tables import RESOLVED, Readers
 
 INBOXES: Final = "_INBOX.>"
-
-
-def inbox(client: str) -> str:
-    """Return the prefix of a client's reply subjects: its role and one more token.
-
-    The client's name starts with the name of its principal.
-    """
-    role, _, name = client.partition(".")
-    return f"_INBOX.{role}.{name.replace('.', '-') or '-'}"
 
 
 def answers_of(node: str) -> str:

@@ -35,6 +35,15 @@ EVERY_SHARD = "_"
 """Token for all shards of a table in a snapshot's subject."""
 
 
+def inbox(client: str) -> str:
+    """Return the prefix of a client's reply subjects: its role and one more token.
+
+    The client's name starts with the name of its principal.
+    """
+    role, _, name = client.partition(".")
+    return f"_INBOX.{role}.{name.replace('.', '-') or '-'}"
+
+
 class Subjects:
     """Builds the NATS subjects of one cluster."""
 

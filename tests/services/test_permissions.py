@@ -21,8 +21,8 @@ import msgspec
 import pytest
 from nats.aio.msg import Msg
 
-from cilia.bus import Bus, connect_bus
 from cilia import docker
+from cilia.bus import Bus, connect_bus
 from cilia.commands.admin.pki_servers import compare_holders
 from cilia.contracts.agent import AGENT_ENDPOINT_DELETE, AGENT_STATUS
 from cilia.contracts.distribution import SnapshotRequest
