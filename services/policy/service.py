@@ -82,19 +82,14 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys(), *checks)
         inspector = Inspector(informer, waiter)
         files = BrokenFiles(etcd, keys, partial(sync_source, mirror.barrier, requests.sync), inspector.summary)
+        calls = {**requests.calls, **secrets.calls, **inspector.calls, **files.calls}
+        calls |= POLICY_SERVICES.handled_by(services.list_parts) | POLICY_EDITS.handled_by(informer.edits)
+        calls |= POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).known)
         owner = Owner(
             resources=resources,
             unreadable=informer.unreadable,
             publishers=(informer.policies, informer.resolved),
-            calls={
-                **requests.calls,
-                **secrets.calls,
-                **inspector.calls,
-                **files.calls,
-                **POLICY_SERVICES.handled_by(services.list_parts),
-                **POLICY_KNOWN.handled_by(ConfirmingNodeFinder(informer, waiter.known, waiter.stragglers).known),
-                **POLICY_EDITS.handled_by(informer.edits),
-            },
+            calls=calls,
             loops={
                 "informer": informer.run,
                 "acknowledgements": lambda: receive_acknowledgements(bus, ledger, capacities.learn, progressed),

@@ -151,12 +151,8 @@ def mark_backend(arguments: argparse.Namespace) -> int:
         (service,) = await find_services(session, [qualify(arguments, arguments.name)])
         backend = arguments.backend.removeprefix(f"{service.partition('/')[0]}/")
         state = BackendState(arguments.state) if arguments.state else None
-        return await _change(
-            arguments,
-            session,
-            loadbalancer.LOADBALANCER_MARK,
-            MarkBackend(service, backend, state, arguments.weight, session.person),
-        )
+        request = MarkBackend(service, backend, state, arguments.weight, session.person)
+        return await _change(arguments, session, loadbalancer.LOADBALANCER_MARK, request)
 
     return with_session(mark)(arguments)
 
