@@ -60,7 +60,7 @@ def _pack(source: Pod, destination: Pod, protocol: int, before: bytes, after: by
     else:
         header = struct.pack("!HHHHHBB", 0x0800, 0x4500, 20 + length, 1, 0, 64, protocol)
         header += checksum(header[2:] + addresses).to_bytes(2)
-    return bytes(bytes.fromhex("020000000099") + source.mac + header + addresses + before + total.to_bytes(2) + after)
+    return b"".join((bytes.fromhex("020000000099"), source.mac, header, addresses, before, total.to_bytes(2), after))
 
 
 def tcp(

@@ -21,11 +21,6 @@ class Execute(Protocol):
         ...
 
 
-async def execute_here(work: Callable[[], T]) -> T:
-    """Run work directly on the event loop, for tests with a simulated clock."""
-    return work()
-
-
 class Turns:
     """Gives exclusive access to the engine, in FIFO order.
 

@@ -22,7 +22,7 @@ from services.policy.resolution.events import IdentityEvent
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.resolver import EngineResolver
-from services.policy.resolution.turns import Turns, execute_here
+from services.policy.resolution.turns import Turns
 from tests.fakes.bus import Broker
 from tests.fakes.clock import settle
 from tests.fakes.etcd import FakeEtcd
@@ -48,6 +48,11 @@ class Replica:
 
     def rows(self) -> dict[SubjectKey, PolicyEntry]:
         return {key: entry for shard in self.resolver.rows.values() for key, entry in shard.items()}
+
+
+async def execute_here(work):
+    """Run work on the event loop, because a thread would not follow the simulated clock."""
+    return work()
 
 
 def put_fact(etcd: FakeEtcd, event: IdentityEvent | EndpointEvent) -> int:

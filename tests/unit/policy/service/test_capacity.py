@@ -19,7 +19,8 @@ from services.policy.resolution.events import IdentityEvent, PolicyEvent
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver
-from services.policy.resolution.turns import Turns, execute_here
+from services.policy.resolution.turns import Turns
+from tests.unit.policy.service.replica import execute_here
 
 WEB, DB = Identity(300), Identity(301)
 PEERS = tuple(Identity(1000 + number) for number in range(50))
