@@ -1,11 +1,15 @@
-"""Wakes up one or all of the asyncio tasks that wait for a change of shared state.
+"""Notifies tasks and callbacks of a change of shared state.
 
-Notifications carry no data. They only prompt readers to check the shared state again.
+A task's wake-up carries no data. It only prompts the task to check the shared state again.
 """
 
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
+from typing import Generic, ParamSpec, TypeVar
+
+P = ParamSpec("P")
+F = TypeVar("F")
 
 
 class Wakeup:
@@ -62,6 +66,40 @@ async def finishes_within(seconds: float, waiting: Awaitable[object]) -> bool:
     except TimeoutError:
         return False
     return True
+
+
+class _Subscribers(Generic[F]):
+    def __init__(self) -> None:
+        self._callbacks: list[F] = []
+
+    def __len__(self) -> int:
+        return len(self._callbacks)
+
+    def subscribe(self, callback: F, *, first: bool = False) -> None:
+        """Add a callback. It runs after the existing ones, unless ``first`` is set."""
+        self._callbacks.insert(0 if first else len(self), callback)
+
+    def unsubscribe(self, callback: F) -> None:
+        """Remove a callback."""
+        self._callbacks.remove(callback)
+
+
+class Signal(_Subscribers[Callable[P, None]]):
+    """An event with the arguments ``P``, which subscribers handle before any other task runs."""
+
+    def emit(self, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Call each subscriber. An exception skips the rest."""
+        for callback in self._callbacks:
+            callback(*args, **kwargs)
+
+
+class AsyncSignal(_Subscribers[Callable[P, Awaitable[None]]]):
+    """An event whose subscribers can delay the next step of the task that emits it."""
+
+    async def emit(self, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Await one subscriber after the other. An exception skips the rest."""
+        for callback in self._callbacks:
+            await callback(*args, **kwargs)
 
 
 async def wait_readable(opened: socket.socket) -> None:

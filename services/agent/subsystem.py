@@ -1,13 +1,14 @@
 """Base class of the agent's subsystems.
 
-A subsystem is a package below services.agent that manages one kind of kernel object or one
-interface of the agent. ``__main__`` opens the subsystems in order. It collects their loops for the
-supervisor, their statuses and errors for the API, and their gauges for the metrics.
+A subsystem is the main object of a feature. Its constructor takes the subsystems that it needs and
+subscribes to their signals. ``__main__`` lists the subsystems, the supervisor runs their loops, and
+the API serves their calls, statuses and metrics.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from typing import Protocol, TypeVar
 
 from cilia.contracts.agent import LoopStatus
 from cilia.diagnostics.metrics import Metrics
@@ -16,12 +17,21 @@ from cilia.rpc.calls import Calls
 from cilia.rpc.settings import Live
 from services.agent.config import Config
 
+R = TypeVar("R", bound="Closable")
 Entries = Mapping[str, Callable[[], int]]
 """Map name -> its number of entries, where a subsystem knows that without counting."""
 
 
+class Closable(Protocol):
+    """A map, a socket, or an object that holds some."""
+
+    def close(self) -> None: ...
+
+
 class Subsystem:
     """Base class of the subsystems. Each method defaults to contributing nothing."""
+
+    _owned: tuple[Closable, ...] = ()
 
     def loops(self) -> Mapping[str, Loop]:
         """Return the loops to supervise, by name."""
@@ -38,6 +48,10 @@ class Subsystem:
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the desired, pending and failed counts of each reconciler."""
         return ()
+
+    def status_fields(self) -> Mapping[str, object]:
+        """Return its own fields of ``AgentStatus``. For a new problem, prefer :meth:`warnings`."""
+        return {}
 
     def errors(self) -> Iterable[str]:
         """Return the reasons why the subsystem is degraded; empty strings are ignored."""
@@ -58,8 +72,15 @@ class Subsystem:
         """Return the settings that can be changed at run time."""
         return ()
 
+    def own(self, resource: R) -> R:
+        """Return a resource, and close it together with the subsystem."""
+        self._owned += (resource,)
+        return resource
+
     def close(self) -> None:
-        """Close maps and sockets. The kernel's state remains."""
+        """Close the owned resources, newest first. The kernel's state remains."""
+        for resource in reversed(self._owned):
+            resource.close()
 
 
 def join_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:

@@ -88,12 +88,6 @@ class _MemoryKernel(Kernel):
         """Return nothing."""
         return set()
 
-    def missing_features(self) -> tuple[str, ...]:
-        """Return nothing."""
-        return ()
-
-    defences_off = missing_features
-
 
 class _Programs:
     companions = ()

@@ -13,6 +13,7 @@ from cilia.contracts.messages import Empty
 from cilia.dns.resolv_conf import ResolvConf
 from cilia.rpc.calls import Calls
 from services.agent.api.problems import refusing
+from services.agent.api.status import MAX_NAMED
 from services.agent.errors import BadField
 from services.agent.lb.names.clients import resolver_of
 from services.agent.lb.names.settings import NamesConfig
@@ -42,6 +43,10 @@ class DockerSubsystem(Subsystem):
             **docker.AGENT_DOCKER_REPORT.handled_by(self._store),
             **docker.AGENT_DOCKER_RESOLVER.handled_by(refusing(self._resolver)),
         }
+
+    def status_fields(self) -> dict[str, object]:
+        """Return the driver's problems."""
+        return {"docker_problems": self.problems()[:MAX_NAMED]}
 
     def problems(self) -> tuple[str, ...]:
         """Return the reported problems. A silent driver is a problem only if it had containers."""

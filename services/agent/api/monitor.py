@@ -11,14 +11,14 @@ import msgspec
 from cilia.abi.structs import Event
 from cilia.contracts.agent import MonitorFilter
 from cilia.contracts.flow_events import DNS, Flow
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.reader import FlowSignal
 
 MAX_UNREAD_BYTES: Final = 1 << 20
 """A caller that has more than this unread misses flows. ``Flow.sequence`` shows the gap."""
 
 
 async def stream_flows(
-    sinks: list[Sink], wanted: MonitorFilter, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    sinks: FlowSignal, wanted: MonitorFilter, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Write the matching flows until the caller closes its end or sends anything."""
 
@@ -26,11 +26,11 @@ async def stream_flows(
         if not writer.is_closing() and writer.transport.get_write_buffer_size() < MAX_UNREAD_BYTES:
             writer.write(b"".join(msgspec.json.encode(flow) + b"\n" for flow in flows if _matches(wanted, flow)))
 
-    sinks.append(send)
+    sinks.subscribe(send)
     try:
         await reader.read(1)
     finally:
-        sinks.remove(send)
+        sinks.unsubscribe(send)
 
 
 def _matches(wanted: MonitorFilter, flow: Flow) -> bool:

@@ -14,7 +14,7 @@ from cilia.errors import Refused, Unavailable
 from cilia.rpc.calls import BUSY, Calls, invalid
 from services.agent.api.listener import Listener
 from services.agent.api.monitor import stream_flows
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.reader import FlowSignal
 
 log = logging.getLogger(__name__)
 
@@ -26,10 +26,10 @@ class Socket:
     """The API server on the unix socket. The supervisor runs ``run``.
 
     Args:
-        sinks: The receivers of the node's flows. Each caller of ``monitor`` joins this list.
+        sinks: The receivers of the node's flows. Each caller of ``monitor`` is one of them.
     """
 
-    def __init__(self, path: Path, calls: Calls, sinks: list[Sink]) -> None:
+    def __init__(self, path: Path, calls: Calls, sinks: FlowSignal) -> None:
         self._sinks = sinks
         self._calls = {name: (msgspec.json.Decoder(kind), answer) for name, (kind, answer) in calls.items()}
         self._decode = msgspec.json.Decoder(Call).decode

@@ -5,11 +5,11 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia import __version__
 from cilia.contracts.agent import AgentState, AgentStatus, TableStatus
-from cilia.contracts.encryption import NodeEncryption
 from cilia.contracts.messages import OwnCertificate
-from cilia.contracts.node_health import NodeHealth
 from cilia.diagnostics.metrics import Metrics, measure_process, rss_bytes
 from cilia.net.tls import own_certificate
 from cilia.rpc.settings import RunningSettings
@@ -28,14 +28,7 @@ STARTING_SECONDS: Final = 10.0
 
 
 class Status:
-    """Collects the status of the subsystems without changing them.
-
-    Args:
-        missing_features: Optional features that this kernel lacks.
-        defences_off: Protections that are off because the kernel does not support them.
-        unprotected: Returns the machine's containers that have no policy.
-        health: Returns the results of this node's health probes to other nodes.
-    """
+    """Collects the status of the subsystems without changing them."""
 
     def __init__(
         self,
@@ -45,12 +38,6 @@ class Status:
         subsystems: Sequence[Subsystem],
         settings: RunningSettings[Config],
         *,
-        missing_features: tuple[str, ...],
-        defences_off: tuple[str, ...] = (),
-        unprotected: Callable[[], tuple[str, ...]] = tuple,
-        docker_problems: Callable[[], tuple[str, ...]] = tuple,
-        health: Callable[[], NodeHealth | None] = lambda: None,
-        encryption: Callable[[], NodeEncryption | None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._config = config
@@ -58,12 +45,6 @@ class Status:
         self._endpoints = endpoints
         self._subsystems = subsystems
         self.settings = settings
-        self._missing_features = missing_features
-        self._defences_off = defences_off
-        self._unprotected = unprotected
-        self._docker_problems = docker_problems
-        self._health = health
-        self._encryption = encryption
         self._clock = clock
         self._started = clock()
 
@@ -79,7 +60,7 @@ class Status:
         """Return the agent's complete status."""
         uptime = self._clock() - self._started
         tables = self._node.table_statuses()
-        return AgentStatus(
+        common = AgentStatus(
             node=self._config.node,
             state=state_of(self.degraded(), uptime, tables),
             version=__version__,
@@ -93,18 +74,14 @@ class Status:
             bus_connected=self._node.bus.connected,
             tables=tables,
             loops=tuple(loop for subsystem in self._subsystems for loop in subsystem.statuses()),
-            missing_features=self._missing_features,
-            defences_off=self._defences_off,
             ipv6=self._config.ipv6,
             settings=self.settings.digest,
-            unprotected_containers=self._unprotected()[:MAX_NAMED],
-            docker_problems=self._docker_problems()[:MAX_NAMED],
             warnings=tuple(text for each in self._subsystems for text in each.warnings() if text)[:MAX_NAMED],
-            health=self._health(),
-            encryption=self._encryption(),
             ailment=self.degraded(),
             endpoints_audited=sum(pod.audit for pod in self._endpoints.endpoints),
         )
+        fields = {name: value for each in self._subsystems for name, value in each.status_fields().items()}
+        return replace(common, **fields)
 
     def measure(self, metrics: Metrics) -> None:
         """Register the metrics of all subsystems and of the process."""

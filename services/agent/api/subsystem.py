@@ -2,6 +2,7 @@
 HTTP.
 """
 
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -9,15 +10,17 @@ from cilia.contracts.tables import ONE_SHARD
 from cilia.diagnostics.health import serve_health
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
-from cilia.rpc.calls import Calls, serve_node
+from cilia.rpc.calls import serve_node
 from cilia.rpc.reports import report_calls
+from cilia.rpc.settings import RunningSettings
 from services.agent.api.calls import Api
 from services.agent.api.socket import Socket
 from services.agent.api.status import Status
 from services.agent.api.summaries import summarize
-from services.agent.config import Config
+from services.agent.config import OWN_SETTINGS, Config
 from services.agent.datapath.kernel import Kernel
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.reader import FlowSignal
+from services.agent.monitoring.metrics.pressure import Pressure
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
@@ -36,21 +39,19 @@ class ApiSubsystem(Subsystem):
         endpoints: EndpointSubsystem,
         policy: PolicySubsystem,
         ipcache: IpcacheSubsystem,
-        status: Status,
+        sinks: FlowSignal,
         metrics: Metrics,
-        others: Calls,
-        sinks: list[Sink],
+        subsystems: Sequence[Subsystem],
     ) -> None:
-        """Collect the handlers of all calls.
-
-        Args:
-            others: Handlers that other subsystems provide.
-            sinks: The receivers of the node's flows.
-        """
-        self._config = config
-        self._bus = node.bus
-        self._status = status
-        self._metrics = metrics
+        """Collect the calls, live settings, statuses and metrics of all other ``subsystems``."""
+        self._config, self._bus, self._metrics = config, node.bus, metrics
+        live = (setting for each in subsystems for setting in each.live())
+        settings = RunningSettings(config.node, config, live, OWN_SETTINGS)
+        self._status = status = Status(config, node, endpoints, subsystems, settings)
+        status.measure(metrics)
+        entries = {name: read for each in subsystems for name, read in each.map_entries().items()}
+        Pressure(kernel.objects, entries).measure(metrics)
+        others = {name: call for each in subsystems for name, call in each.calls().items()}
         api = Api(
             config.node,
             endpoints=endpoints,

@@ -16,7 +16,7 @@ from cilia.rpc.settings import Live
 from services.agent.base.malloc import trim_heap
 from services.agent.config import Config
 from services.agent.datapath.change import settle_changes
-from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.drift.subsystem import DriftChecks
 from services.agent.datapath.loader.attachments import drop_former_links
 from services.agent.datapath.loader.datapath import defences_off
 from services.agent.datapath.loader.devices import NodeDevices, ensure_devices
@@ -63,7 +63,12 @@ class Kernel(Subsystem):
         self.links = links
         self.readers = readers
         self.packets = PacketCounters(objects)
+        self.limitations: dict[str, tuple[str, ...]] = {}
         self._programs = programs
+        self._pod_devices: list[Callable[[], Mapping[int, str]]] = []
+        self.drift_checks = DriftChecks()
+        drift = ProgramDrift(programs, self._list_pod_devices, links.run)
+        self.drift_checks.add_loop("program", {"programs": drift.look}, self.program_watch.pause)
 
     @property
     def devices(self) -> NodeDevices:
@@ -86,13 +91,12 @@ class Kernel(Subsystem):
         """Return what is wrong with the host's devices and sysctls."""
         return self.host.errors()
 
-    def looks(self, pods: Callable[[], Mapping[int, str]]) -> dict[str, Look]:
-        """Return the drift check of the programs' attachments.
+    def check_programs_on(self, devices: Callable[[], Mapping[int, str]]) -> None:
+        """Include pod devices (index -> name) in the drift check of the programs' attachments."""
+        self._pod_devices.append(devices)
 
-        Args:
-            pods: Returns the devices of pods: index -> name.
-        """
-        return {"programs": ProgramDrift(self._programs, pods, self.links.run).look}
+    def _list_pod_devices(self) -> dict[int, str]:
+        return {index: name for devices in self._pod_devices for index, name in devices().items()}
 
     async def hook_sockets(self) -> None:
         """Enable socket-level load balancing. A failure is reported in the status."""
@@ -110,13 +114,9 @@ class Kernel(Subsystem):
         """Subscribe to netlink notifications. The caller must close the result."""
         return Notices(subject, kind, ignores)
 
-    def missing_features(self) -> tuple[str, ...]:
-        """Return the features that this kernel lacks, a sentence each."""
-        return missing_features()
-
-    def defences_off(self) -> tuple[str, ...]:
-        """Describe each protection that is off because this kernel does not support it."""
-        return defences_off(reads_offload=reads_kernel_context())
+    def status_fields(self) -> dict[str, tuple[str, ...]]:
+        """Return the features that this kernel lacks, and the protections that are off."""
+        return self.limitations
 
     def live(self) -> Iterable[Live[Config]]:
         """Return the flow event settings, which can be changed at run time."""
@@ -160,6 +160,8 @@ async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
             raise CannotStart(str(error)) from error
         kernel = Kernel(config, devices, blocks, programs, objects, links, readers)
         kernel.saved_plan = plan
+        kernel.limitations["missing_features"] = missing_features()
+        kernel.limitations["defences_off"] = defences_off(reads_offload=reads_kernel_context())
         settle_changes(objects)
         try:
             yield kernel

@@ -5,9 +5,10 @@ announcer and its BGP subsystem share the subscription.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Signal
 from cilia.contracts.announcements import ANNOUNCEMENTS, Announcements
 from cilia.process.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
@@ -15,11 +16,11 @@ from services.agent.subsystem import Subsystem
 
 
 class AnnouncementsSubsystem(Subsystem):
-    """Passes each usable version of the row to its ``listeners``."""
+    """Passes each usable version of the row to the subscribers of ``changed``."""
 
     def __init__(self, bus: Bus, node: str) -> None:
-        self.listeners: list[Callable[[Announcements], None]] = []
-        self._bus, self._node = bus, node
+        self.changed = Signal[Announcements]()
+        self.bus, self._node = bus, node
         self._table = TableSubscriber(bus, ANNOUNCEMENTS, [node], is_optional=True)
         self._row: Announcements | None = None
 
@@ -34,7 +35,7 @@ class AnnouncementsSubsystem(Subsystem):
 
     async def _subscribe(self) -> None:
         """Wait for the permission, which the NATS configuration of an older release lacks."""
-        while not await self._bus.may_subscribe(self._bus.subjects.delta(ANNOUNCEMENTS, self._node)):
+        while not await self.bus.may_subscribe(self.bus.subjects.delta(ANNOUNCEMENTS, self._node)):
             await self._wait_for_beacon()
         await self._table.run()
 
@@ -44,11 +45,11 @@ class AnnouncementsSubsystem(Subsystem):
         async def deliver(_: object) -> None:
             received.set()
 
-        subscription = await self._bus.subscribe(self._bus.subjects.beacon(ANNOUNCEMENTS), deliver)
+        subscription = await self.bus.subscribe(self.bus.subjects.beacon(ANNOUNCEMENTS), deliver)
         try:
             await received.wait()
         finally:
-            await self._bus.unsubscribe(subscription)
+            await self.bus.unsubscribe(subscription)
 
     async def _feed(self) -> None:
         await self._table.wait_complete()
@@ -60,5 +61,5 @@ class AnnouncementsSubsystem(Subsystem):
         row = self._table.rows(self._node).get(self._node, Announcements())
         if row != self._row:
             self._row = row
-            for listener in () if row.unknown else self.listeners:
-                listener(row)
+            if not row.unknown:
+                self.changed.emit(row)

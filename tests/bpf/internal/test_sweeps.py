@@ -92,7 +92,7 @@ async def test_loads_are_counted_anew_with_those_of_other_tables(udp: Scene, age
         udp.reach(port=port)
     idle(udp.node, 100, lambda key: PORT in key.port)
     others = {Backend(1, mapped(each.address), BACK_PORT, 17): 10 for each in (udp.local, udp.remote)}
-    agent.gc.loads.sources.append(lambda: others)
+    agent.gc.loads._count_others = lambda: others
     await agent.gc.sweep()
     assert udp.loads() == [10, 12]
     others.clear()

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
@@ -19,7 +19,7 @@ from cilia.abi import maps
 from cilia.abi.codec import Buffer, K
 from cilia.abi.enums import CtRole, CtState, TcpFlag
 from cilia.abi.structs import Backend, Ct4Key, Ct6Key, CtEntry
-from cilia.concurrency.notify import Wakeup
+from cilia.concurrency.notify import AsyncSignal, Wakeup
 from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod
 from cilia.contracts.ids import Identity
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
@@ -201,9 +201,8 @@ class Conntrack:
         )
         self._gateways = objects.map(maps.GATEWAYS)
         self._twins = [Twins(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
-        self.loads = Loads(objects)
+        self.loads = Loads(objects, lambda: self.external.loads)
         self.external = ExternalFlows(objects, clock_ticks)
-        self.loads.sources.append(lambda: self.external.loads)
         self._quota = quota
         self.timeouts = timeouts
         self.sweep_seconds = sweep_seconds
@@ -215,8 +214,8 @@ class Conntrack:
         self.peers: Set[int] = frozenset()
         """Addresses of other nodes' pods that the latest sweep found flows with."""
         self.counters = ConntrackCounters()
-        self.listeners: list[Callable[[Set[tuple[bytes, bytes]], float], Awaitable[None]]] = []
-        """Called after a sweep with its :func:`world_flows` and its monotonic start time."""
+        self.swept = AsyncSignal[Set[tuple[bytes, bytes]], float]()
+        """Emitted after a sweep with its :func:`world_flows` and its monotonic start time."""
 
     @property
     def flows(self) -> int:
@@ -311,8 +310,7 @@ class Conntrack:
             log.warning("endpoint %d reached its conntrack quota: its new flows are dropped until others end", endpoint)
         await self.external.sweep(self.timeouts)
         await self.loads.recount(sweep.loads)
-        for listener in self.listeners:
-            await listener(sweep.world, started)
+        await self.swept.emit(sweep.world, started)
         self.counters.sweeps += 1
 
     async def _sweep_one(self, table: FlowTable[Any], sweep: Sweep) -> int:

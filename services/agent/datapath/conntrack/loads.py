@@ -26,13 +26,13 @@ def backend_of(key: FlowKey, back: CtEntry) -> Backend:
 class Loads:
     """Maintains cilia_loads, the number of active flows per backend.
 
-    Attributes:
-        sources: Functions that count the flows that are tracked outside the conntrack table.
+    Args:
+        count_others: Counts the flows that are tracked outside the conntrack table.
     """
 
-    def __init__(self, objects: LoadedObject) -> None:
+    def __init__(self, objects: LoadedObject, count_others: Callable[[], Mapping[Backend, int]]) -> None:
         self._map = objects.map(maps.LOADS)
-        self.sources: list[Callable[[], Mapping[Backend, int]]] = []
+        self._count_others = count_others
 
     def close(self) -> None:
         """Close the map."""
@@ -41,8 +41,7 @@ class Loads:
     async def recount(self, found: Mapping[Backend, int]) -> None:
         """Replace the loads with a sweep's counts, and delete backends without flows."""
         flows = Counter(found)
-        for source in self.sources:
-            flows.update(source())
+        flows.update(self._count_others())
         held = set[Backend]()
         for keys, _ in self._map.batches(STEP):
             backends = list(Backend.unpack_each(keys))

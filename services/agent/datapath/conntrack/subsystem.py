@@ -22,8 +22,8 @@ class ConntrackSubsystem(Subsystem):
     def __init__(self, config: Config, kernel: Kernel) -> None:
         self.clock = CoarseClock(kernel.objects.program("read_clock"))
         sweep_seconds = config.conntrack_sweep_seconds
-        self.quota = FlowQuota(kernel.objects, share=config.maps.flow_share, sweep_seconds=sweep_seconds)
-        self.gc = Conntrack(kernel.objects, self.quota, config.timeouts, sweep_seconds, self.clock.now)
+        self.quota = self.own(FlowQuota(kernel.objects, share=config.maps.flow_share, sweep_seconds=sweep_seconds))
+        self.gc = self.own(Conntrack(kernel.objects, self.quota, config.timeouts, sweep_seconds, self.clock.now))
 
     def loops(self) -> dict[str, Loop]:
         """Return the garbage collection loop."""
@@ -68,8 +68,3 @@ class ConntrackSubsystem(Subsystem):
             maps.EXTERNAL.name: lambda: self.gc.external.found[maps.EXTERNAL.name],
             maps.EXTERNAL_KEYS.name: lambda: self.gc.external.found[maps.EXTERNAL_KEYS.name],
         }
-
-    def close(self) -> None:
-        """Close the maps."""
-        self.gc.close()
-        self.quota.close()

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Signal
 from cilia.contracts.drift import ForeignChange
 from cilia.contracts.ids import NodeName
 from cilia.diagnostics.metrics import counter
@@ -67,7 +68,7 @@ class DriftReporter:
         self.last = ""
         """Description of the latest difference; empty if there was none."""
         self.counters = DriftCounters()
-        self.listeners: list[Callable[[Drift], None]] = []
+        self.repaired = Signal[Drift]()
 
     def report(self, drift: Drift) -> None:
         """Report differences that were repaired; nothing if there are none."""
@@ -77,8 +78,7 @@ class DriftReporter:
         self.counters.foreign += drift.total
         self.last = f"{part}: {found[0]}"
         log.error("repaired an external change to the %s: %s", part, "; ".join(found[:MAX_REPORTED]))
-        for listener in self.listeners:
-            listener(drift)
+        self.repaired.emit(drift)
         if not self._unpublished.full():
             change = ForeignChange(self._node, self._unix_ns(), part, found[:MAX_REPORTED], drift.total)
             self._unpublished.put_nowait(change)

@@ -3,12 +3,14 @@ maps, programs, links and routes.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import NamedTuple
 
+from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
+from services.agent.config import Config
 from services.agent.datapath.drift.loop import DriftLoop, Look, Sleep
 from services.agent.datapath.drift.reporter import DriftReporter
 from services.agent.subsystem import Subsystem
@@ -17,25 +19,40 @@ from services.agent.subsystem import Subsystem
 class LookGroup(NamedTuple):
     """Drift checks that run in sequence, keyed by the name of the state that each reads."""
 
-    looks: Mapping[str, Look]
-    seconds: float
-    """Interval between two rounds of the group."""
+    looks: dict[str, Look]
+    seconds: float = 0
+    """Interval between two rounds of the group; 0 selects ``drift_seconds``."""
     sleep: Sleep = asyncio.sleep
     """Waits between rounds. It may return early when the kernel reports a change."""
+
+
+class DriftChecks:
+    """The drift checks that the subsystems register while they are opened."""
+
+    def __init__(self) -> None:
+        self.groups = {"address": LookGroup({})}
+
+    def add(self, name: str, check: Look) -> None:
+        """Add a check to the loop that most maps share."""
+        self.groups["address"].looks[name] = check
+
+    def add_loop(self, name: str, checks: dict[str, Look], sleep: Sleep = asyncio.sleep, seconds: float = 0) -> None:
+        """Add checks that need a loop of their own. See :class:`LookGroup` for the arguments."""
+        self.groups[name] = LookGroup(checks, seconds, sleep)
 
 
 class DriftSubsystem(Subsystem):
     """Runs one loop for each group of checks, so that a slow check does not delay other groups."""
 
-    def __init__(self, reporter: DriftReporter, groups: Mapping[str, LookGroup]) -> None:
-        self.reporter = reporter
-        self._loops = {
-            name: DriftLoop(group.looks, reporter, seconds=group.seconds, sleep=group.sleep)
-            for name, group in groups.items()
-        }
+    def __init__(self, config: Config, bus: Bus, checks: DriftChecks) -> None:
+        self.reporter = DriftReporter(bus, config.node)
+        self._checks, self._seconds = checks, config.drift_seconds
+        self._loops: dict[str, DriftLoop] = {}
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that check for drift, and the loop that publishes reports."""
+        for name, (checks, seconds, sleep) in self._checks.groups.items():
+            self._loops[name] = DriftLoop(checks, self.reporter, seconds=seconds or self._seconds, sleep=sleep)
         loops: dict[str, Loop] = {f"{group} drift": loop.run for group, loop in self._loops.items()}
         return loops | {"drift reports": self.reporter.run}
 

@@ -7,10 +7,10 @@ change.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Sequence, Set
 from typing import Final
 
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Signal, Wakeup
 from cilia.datapath.errors import DatapathError
 from cilia.netlink.tc import TcBlocks
 from services.agent.config import Config
@@ -35,7 +35,7 @@ class HostWatch:
 
     Attributes:
         gateways: Addresses that ``cilia_host`` must keep.
-        listeners: Called after each update. The kernel may have deleted routes meanwhile, even if
+        updated: Emitted after each update. The kernel may have deleted routes meanwhile, even if
             the devices look the same.
     """
 
@@ -44,7 +44,7 @@ class HostWatch:
     ) -> None:
         self.devices = devices
         self.gateways: Sequence[str] = ()
-        self.listeners: list[Callable[[], None]] = []
+        self.updated = Signal[[]]()
         self._config, self._blocks, self._programs, self._links = config, blocks, programs, links
         self._wakeup = Wakeup()
         self._has_changed = False
@@ -130,5 +130,4 @@ class HostWatch:
             )
         if self.gateways:
             await self._links.run(set_gateways, devices.host, self.gateways)
-        for listener in self.listeners:
-            listener()
+        self.updated.emit()

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from cilia.concurrency.notify import Signal
 from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Backend, BackendKey, Service, is_whole
 from services.agent.lb.balancer.packing import deflate, inflate
@@ -32,10 +33,6 @@ class ServiceView(NamedTuple):
     host_addresses: tuple[str, ...] = ()
     """For the pseudo-Service of a pod's host ports: the node address of each port."""
     redirects: tuple[LocalRedirect, ...] = ()
-
-
-Listener = Callable[[str, ServiceView | None, ServiceView | None], None]
-"""Called with a Service's name, old view and new view. None means that it does not exist."""
 
 
 _decode = msgspec.msgpack.Decoder(tuple[Service | None, dict[BackendKey, Backend]]).decode
@@ -106,7 +103,8 @@ class ServiceDirectory:
 
     def __init__(self) -> None:
         self.views = ServiceViews()
-        self.listeners: list[Listener] = []
+        self.service_changed = Signal[str, ServiceView | None, ServiceView | None]()
+        """Emits a Service's name, old view and new view. None means that it does not exist."""
         self.changed: dict[str, None] = {}
         self.torn: set[str] = set()
         self.find_redirects: Callable[[Service], tuple[LocalRedirect, ...]] = lambda _: ()
@@ -188,5 +186,4 @@ class ServiceDirectory:
 
     def _publish(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         self.views.put(name, after)
-        for listener in self.listeners:
-            listener(name, before, after)
+        self.service_changed.emit(name, before, after)

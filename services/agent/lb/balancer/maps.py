@@ -11,6 +11,7 @@ from typing import Final
 from cilia.abi import structs
 from cilia.abi.codec import U32
 from cilia.abi.enums import BackendFlag
+from cilia.concurrency.notify import Signal
 from cilia.concurrency.pace import Steps
 from cilia.contracts.services import AGENT_IDS
 from cilia.datapath.errors import MapError
@@ -33,7 +34,8 @@ from services.agent.lb.balancer.entries import (
 )
 
 ENDED: Final = (U32.pack(0), U32.pack(BackendFlag.SKIPS_REDIRECT))
-"""Flags of a backend whose flows must end."""
+"""Flags of a backend whose flows
+            must end."""
 
 
 class ServiceMaps:
@@ -43,13 +45,14 @@ class ServiceMaps:
         held: Service ID -> its entries in the kernel, excluding retired entries.
         counts: Number of entries in each map, including retired entries.
         is_stale: The kernel may differ from ``held``; :meth:`adopt` must precede the next write.
-        listeners: Called after a write, even if it failed, with the backends whose flows must end.
+        backends_ended: Emitted after a write, even if it failed, with the backends whose flows
+            must end.
     """
 
     def __init__(self, objects: LoadedObject, *, adopts: bool = True) -> None:
         """Open the maps. Without ``adopts``, the caller runs :meth:`adopt` at its own pace."""
         self.maps = [objects.map(layout) for layout in LAYOUTS]
-        self.listeners: list[Callable[[list[structs.Backend]], None]] = []
+        self.backends_ended = Signal[list[structs.Backend]]()
         self._change = ChangeWord(objects)
         self._retired: list[dict[bytes, int]] = [{} for _ in PARTS]
         """Key -> number of the sweep that removes it."""
@@ -108,8 +111,7 @@ class ServiceMaps:
             self._change.note()
             ended = [key for key, flags in updates[BACKENDS].items() if flags in ENDED]
             if gone := list(map(structs.Backend.unpack, (*removals[BACKENDS], *ended))):
-                for listener in self.listeners:
-                    listener(gone)
+                self.backends_ended.emit(gone)
         return WriteResult(refused)
 
     @property

@@ -72,7 +72,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
             wait_complete=self._wait_whole,
             describe=lambda service: self.names.get(service, str(service)),
         )
-        directory.listeners.append(self._follow)
+        directory.service_changed.subscribe(self._follow)
 
     @property
     def services(self) -> int:

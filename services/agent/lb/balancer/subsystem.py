@@ -6,13 +6,14 @@ extra messages.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Self
 
 from cilia.abi.structs import FrontendKey
+from cilia.concurrency.notify import AsyncSignal
 from cilia.concurrency.pace import in_steps
 from cilia.contracts import loadbalancer
 from cilia.contracts.agent import LoopName, LoopStatus
@@ -26,7 +27,6 @@ from cilia.rpc.calls import Calls
 from cilia.table.shard import Change
 from cilia.table.stream import TableStream
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.kernel import Kernel
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.lb.balancer.drift import ServiceDrift
@@ -62,16 +62,17 @@ class BalancerSubsystem(Subsystem):
         self._services = TableStream(node.bus, SERVICES, SHARDS)
         self._backends = TableStream(node.bus, BACKENDS, SHARDS)
         self.directory = ServiceDirectory()
-        self.barriers: list[Callable[[], Awaitable[None]]] = []
+        self.before_acknowledgement = AsyncSignal[[]]()
         """Hooks of other subsystems that are awaited after a write, before it is acknowledged."""
-        self.maps = maps
+        self.maps = self.own(maps)
         self.reconciler = ServiceReconciler(self.directory, self.maps, here, self.wait_tables)
         self._feeds: Mapping[TableStream[Any, Any], Callable[..., None]] = {
             self._services: self.reconciler.intake.put_services,
             self._backends: self.reconciler.intake.put_backends,
         }
-        self._frontends = FrontendLookup(kernel.objects, self._is_node)
+        self._frontends = self.own(FrontendLookup(kernel.objects, self._is_node))
         self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
+        kernel.drift_checks.add("services", ServiceDrift(self.maps, self.reconciler).look)
 
     @classmethod
     async def open(
@@ -118,10 +119,6 @@ class BalancerSubsystem(Subsystem):
             **loadbalancer.AGENT_SERVICES_TRACE.handled_by(self._trace),
         }
 
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of the Service maps."""
-        return {"services": ServiceDrift(self.maps, self.reconciler).look}
-
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of the maps."""
         each = self.reconciler
@@ -141,11 +138,6 @@ class BalancerSubsystem(Subsystem):
     def map_entries(self) -> Entries:
         """Return the number of entries in each Service map."""
         return {layout.name: partial(self._count_entries, part) for part, layout in enumerate(LAYOUTS)}
-
-    def close(self) -> None:
-        """Close the maps."""
-        self.maps.close()
-        self._frontends.close()
 
     async def _trace(self, flow: TraceService) -> ServiceTraced:
         return await self._tracer.trace(flow)
@@ -194,5 +186,4 @@ class BalancerSubsystem(Subsystem):
                 await table.wait_sequence(shard, sequence)
         await self.wait_tables()
         await self.reconciler.wait_realised({*wanted.services, *wanted.backends})
-        for barrier in self.barriers:
-            await barrier()
+        await self.before_acknowledgement.emit()

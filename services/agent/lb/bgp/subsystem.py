@@ -11,7 +11,6 @@ from typing import Final
 
 from cilia.bird.config import Session
 from cilia.bird.control import CommandRefused
-from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.announcements import Announcements, Peering
 from cilia.contracts.bgp import AGENT_BGP_PEERS, AGENT_BGP_ROUTES, Passwords
@@ -21,6 +20,7 @@ from cilia.reconcile.plan import Status
 from cilia.rpc.calls import Calls
 from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
+from services.agent.lb.announced_addresses import AnnouncementsSubsystem
 from services.agent.lb.balancer.directory import ServiceView
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
 from services.agent.lb.bgp.desired import Drain, network_wishes
@@ -45,8 +45,10 @@ DRAIN_SECONDS: Final = 10.0
 class BgpSubsystem(Subsystem):
     """Reconciles BIRD's sessions and routes with the node's row in the announcements table."""
 
-    def __init__(self, config: Config, kernel: Kernel, bus: Bus, balancer: BalancerSubsystem) -> None:
-        self._config, self._kernel, self._bus, self._balancer = config, kernel, bus, balancer
+    def __init__(
+        self, config: Config, kernel: Kernel, announced: AnnouncementsSubsystem, balancer: BalancerSubsystem
+    ) -> None:
+        self._config, self._kernel, self._bus, self._balancer = config, kernel, announced.bus, balancer
         self._speaker = Speaker(config.state_directory)
         self._monitor = Monitor(config.node, self._speaker.directory)
         self._routes = RouteReconciler(config.node, self._speaker, kernel.links.run, self._is_programmed)
@@ -58,9 +60,10 @@ class BgpSubsystem(Subsystem):
         self._poll_at = self._passwords_at = self._refresh_at = -math.inf
         self._drained_at = -math.inf  # an agent that starts on a drained node does not warn again
         self._error = ""
-        balancer.directory.listeners.append(self._follow_service)
+        balancer.directory.service_changed.subscribe(self._follow_service)
+        announced.changed.subscribe(self._follow_row)
 
-    def follow(self, row: Announcements) -> None:
+    def _follow_row(self, row: Announcements) -> None:
         """Apply the node's new row of the announcements table."""
         if row.peerings or self._speaker.was_used or self._row:
             self._row, self._poll_at = row, -math.inf

@@ -8,7 +8,6 @@ from functools import partial
 from itertools import islice
 from typing import Final, TypeVar
 
-from cilia.bus import Bus
 from cilia.concurrency.notify import Wakeup
 from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.announcements import Announcements, L2Rule
@@ -19,6 +18,7 @@ from services.agent.base.keyed_loops import KeyedLoops
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.netlink.notices import Subject
 from services.agent.datapath.netlink.queries import device_name, read_carrier
+from services.agent.lb.announced_addresses import AnnouncementsSubsystem
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.lb.l2.candidacy import Candidacy, applies_to
 from services.agent.lb.l2.neighbours import solicited_group
@@ -40,8 +40,15 @@ MAX_NOTED: Final = 64
 class AnnouncerSubsystem(Subsystem):
     """Answers ARP and neighbour discovery for the addresses of Services."""
 
-    def __init__(self, cluster: str, kernel: Kernel, bus: Bus, directory: ServiceDirectory, events: EventLog) -> None:
-        self._cluster, self._kernel, self._bus, self._events = cluster, kernel, bus, events
+    def __init__(
+        self,
+        cluster: str,
+        kernel: Kernel,
+        announced: AnnouncementsSubsystem,
+        directory: ServiceDirectory,
+        log: EventLog,
+    ) -> None:
+        self._cluster, self._kernel, self._bus, self._events = cluster, kernel, announced.bus, log
         self._directory, self._contact = directory, Contact()
         self._rules: tuple[L2Rule, ...] = ()
         self._applied: dict[int, tuple[str, tuple[L2Rule, ...]]] = {}
@@ -51,8 +58,9 @@ class AnnouncerSubsystem(Subsystem):
         self._speakers: dict[int, Speaker] = {}
         self._errors: dict[int, str] = {}
         self._attended: tuple[int, ...] = ()
-        directory.listeners.append(self._follow_service)
-        kernel.host.listeners.append(self._apply_rules)
+        directory.service_changed.subscribe(self._follow_service)
+        announced.changed.subscribe(self._follow_rules)
+        kernel.host.updated.subscribe(self._apply_rules)
         self._apply_rules()
 
     def loops(self) -> dict[str, Loop]:
@@ -81,7 +89,7 @@ class AnnouncerSubsystem(Subsystem):
                     "change it, or add the interface to the agent's setting 'uplinks'"
                 )
 
-    def follow(self, row: Announcements) -> None:
+    def _follow_rules(self, row: Announcements) -> None:
         """Apply the node's new L2 announcement rules."""
         self._rules = row.l2
         self._apply_rules()

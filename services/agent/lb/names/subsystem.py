@@ -56,8 +56,8 @@ class NamesSubsystem(Subsystem):
         self._addresses: tuple[str, ...] = ()
         self._clients: tuple[str, ...] = ()
         self._store_error = ""
-        balancer.directory.listeners.append(self._follow_service)
-        node.registered.append(self._registered)
+        balancer.directory.service_changed.subscribe(self._follow_service)
+        node.registered.subscribe(self._registered)
         with suppress(OSError, ValueError):  # the port's redirect must not wait for a registration
             previous = msgspec.json.decode((self._directory / NAMES_FILE).read_bytes(), type=ResolverSettings)
             self._redirect(previous)

@@ -30,8 +30,9 @@ class CheckSubsystem(Subsystem):
         self._config, self._nodes, self._events = config, node.tables.nodes, events
         send = partial(node.bus.call, LOADBALANCER_HEALTH)
         self._checker = Checker(events.node, partial(probe, is_alive=self._is_alive), send, self._note_finding)
-        self._ports = HealthPorts(events.node, self._note_port)
-        directory.listeners += [self._checker.follow, self._ports.follow]
+        self._ports = self.own(HealthPorts(events.node, self._note_port))
+        directory.service_changed.subscribe(self._checker.follow)
+        directory.service_changed.subscribe(self._ports.follow)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that check, report and listen."""
@@ -48,10 +49,6 @@ class CheckSubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Register the counters."""
         metrics.count("backend_checks", self._checker.counters)
-
-    def close(self) -> None:
-        """Close the connections of external load balancers."""
-        self._ports.close()
 
     async def _is_alive(self, node: str) -> bool:
         if (row := self._nodes.rows(ONE_SHARD).get(NodeName(node))) is None:

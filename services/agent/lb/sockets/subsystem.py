@@ -10,7 +10,6 @@ from cilia.abi.structs import Backend
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.process.lifecycle import Loop
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.kernel import Kernel
 from services.agent.lb.balancer.settings import SocketScope
 from services.agent.lb.balancer.subsystem import BalancerSubsystem
@@ -31,33 +30,26 @@ class SocketSubsystem(Subsystem):
         self._kernel, self._balancer, self._endpoints = kernel, balancer, endpoints
         self._pins = Path(config.pin_directory)
         self._hooked = asyncio.Event()
-        self._termination = Termination(kernel.objects, self._destroy)
+        self._termination = self.own(Termination(kernel.objects, self._destroy))
         has_pods = config.balancer.sockets is SocketScope.PODS
-        self._pods = SocketPods(kernel.objects, endpoints if has_pods else ())
+        self._pods = self.own(SocketPods(kernel.objects, endpoints if has_pods else ()))
         if has_pods:
-            endpoints.listeners.append(self._pods.follow)
-        balancer.maps.listeners.append(self._termination.note)
+            endpoints.changing.subscribe(self._pods.follow)
+        balancer.maps.backends_ended.subscribe(self._termination.note)
         if config.balancer.sockets is not SocketScope.OFF:
-            balancer.barriers += [self._wait_hooked, self._termination.wait_done]
+            balancer.before_acknowledgement.subscribe(self._wait_hooked)
+            balancer.before_acknowledgement.subscribe(self._termination.wait_done)
+        kernel.drift_checks.add("pods of sockets", self._pods.look)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that waits for the first Service, and those that end sockets."""
         return {"socket hooks": self._hook, "sockets": self._termination.run, "late sockets": self._termination.recheck}
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of cilia_socket_pods."""
-        return {"pods of sockets": self._pods.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return how many sockets were destroyed, once there has been a Service."""
         if self._hooked.is_set():
             each = self._termination
             yield LoopStatus(LoopName.SOCKETS, each.destroyed, each.pending, each.failures, each.last_error)
-
-    def close(self) -> None:
-        """Close the maps."""
-        self._termination.close()
-        self._pods.close()
 
     async def _hook(self) -> None:
         await self._balancer.reconciler.written.wait_until(lambda: self._balancer.maps.services > 0)

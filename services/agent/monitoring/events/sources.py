@@ -1,14 +1,23 @@
 """Converts notifications from the other subsystems into entries of the event log."""
 
 from collections.abc import Mapping
+from functools import partial
 
 from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.node_health import PeerHealth
 from cilia.contracts.policy_edits import MAX_IDENTITIES
-from services.agent.datapath.drift.reporter import Drift
+from services.agent.datapath.drift.reporter import Drift, DriftReporter
 from services.agent.monitoring.events.log import EventLog
-from services.agent.pods.endpoint.store import Pod
+from services.agent.pods.endpoint.store import Endpoints, Pod
+from services.agent.security.policy.subsystem import PolicySubsystem
+
+
+def record_events(log: EventLog, endpoints: Endpoints, policy: PolicySubsystem, drift: DriftReporter) -> None:
+    """Subscribe the log to the changes of endpoints and policies, and to repairs."""
+    endpoints.changing.subscribe(partial(note_endpoint, log))
+    policy.acknowledgements.realised.subscribe(partial(note_policy, log))
+    drift.repaired.subscribe(partial(note_drift, log))
 
 
 def note_endpoint(log: EventLog, before: Pod | None, pod: Pod) -> None:

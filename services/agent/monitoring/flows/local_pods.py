@@ -40,7 +40,7 @@ class LocalPods:
         self.version = 0
         for pod in endpoints:
             self._update(_Life(pod, set(), -inf), pod)
-        endpoints.listeners.append(self._note)
+        endpoints.changing.subscribe(self._note)
 
     def with_id(self, endpoint: int, time_ns: int) -> Pod | None:
         """Return the pod that an endpoint ID meant at a time."""

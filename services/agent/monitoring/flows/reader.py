@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from cilia.abi.structs import EVENT, Event
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Signal, Wakeup
 from cilia.concurrency.pace import in_steps
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
@@ -64,8 +64,8 @@ PILE_BYTES: Final = 1 << 15
 _TIME: Final = Struct("=Q")
 _NOTHING: Final = Drained(memoryview(b""), 0, 0, 0, 0)
 
-Sink = Callable[[Sequence[Event], Sequence[Flow]], None]
-"""Receiver of flows, each with its event. Similar flows share an event, so only the flow has the
+FlowSignal = Signal[Sequence[Event], Sequence[Flow]]
+"""Emits flows, each with its event. Similar flows share an event, so only the flow has the
 right time, ports, TCP flags and length.
 """
 RequestSink = Callable[[Event, Flow, int], None]
@@ -157,7 +157,7 @@ class EventReader:
         self._share = share
         self._publishes_all = publishes_all
         self._reported = (unreported.lost(), unreported.limited()) if publishes_all else (0, 0)
-        self.sinks: list[Sink] = []
+        self.sinks = FlowSignal()
         self.observers = Observers(bus, node, self._unshown, clock)
         self.observers.on_new_stream = self._wakeup.set
         self._queue: deque[tuple[bytes, bytes]] = deque()
@@ -275,8 +275,7 @@ class EventReader:
                 self._queue.popleft()
             if self._http:
                 events, flows = self._merge_http(events, flows)
-            for sink in self.sinks:
-                sink(events, flows)
+            self.sinks.emit(events, flows)
             if self._publishes_all:
                 await self._publish_all([flow for flow in flows if not flow.is_layer7])
             await in_steps(self.observers.offer(flows))

@@ -50,14 +50,13 @@ class FlowSubsystem(Subsystem):
         node: NodeSubsystem,
         endpoints: Endpoints,
         policy: PolicyReconciler,
-        *,
         conntrack: ConntrackSubsystem,
         balancer: BalancerSubsystem,
     ) -> None:
-        self._ring = kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN)
-        self._dns_ring = kernel.objects.ring(DNS_EVENTS, record_size=DNS_EVENT.size, limit=DRAIN)
-        self._dns_caches = DnsCaches(kernel.objects)
-        self._dns_counters = kernel.objects.per_cpu_map(DNS_METRICS)
+        self._ring = self.own(kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN))
+        self._dns_ring = self.own(kernel.objects.ring(DNS_EVENTS, record_size=DNS_EVENT.size, limit=DRAIN))
+        self._dns_caches = self.own(DnsCaches(kernel.objects))
+        self._dns_counters = self.own(kernel.objects.per_cpu_map(DNS_METRICS))
         self._endpoints = endpoints
         self._node = node
         lookup = Lookup(
@@ -86,24 +85,24 @@ class FlowSubsystem(Subsystem):
         )
         self._reader.on_events = conntrack.gc.check_pressure
         self.sinks = self._reader.sinks
-        self.request_sinks: list[RequestSink] = [self._distinct.add_request] if self._records else []
+        self._request_sinks: list[RequestSink] = [self._distinct.add_request] if self._records else []
         self.observers = self._reader.observers
         self.observers.recent, self.observers.agent_run = self._recent.flows, run
         self._exporter = RecordExporter(
             self._reader.observers, self._reader.name, batches=conntrack.gc.batches, clock_ticks=conntrack.clock.now
         )
         if config.distinct_flows or config.recent_flows:
-            self._reader.sinks.append(self._keep)
+            self._reader.sinks.subscribe(self._keep)
         self._metrics = FlowMetrics(
             config.flow_metrics, lambda: (Peer(pod.full_name, pod.owner) for pod in endpoints), node.directory.pods_at
         )
         self._has_metrics = config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint)
         if self._has_metrics:
-            self._reader.sinks.append(self._metrics.add)
+            self._reader.sinks.subscribe(self._metrics.add)
 
     def request_consumers(self) -> Consumers:
         """Return the consumers of the requests in Envoy's access log."""
-        return Consumers(self._reader, self.request_sinks, self._metrics if self._has_metrics else None)
+        return Consumers(self._reader, self._request_sinks, self._metrics if self._has_metrics else None)
 
     def node_labels(self) -> tuple[str, ...]:
         """Return this node's labels, as the relay adds them to flows."""
@@ -123,7 +122,7 @@ class FlowSubsystem(Subsystem):
         self._recent.add(flows)
         if self._records:
             for event, flow in zip(events, flows, strict=True):
-                if flow.http is None:  # requests are counted through request_sinks
+                if flow.http is None:  # requests are counted through _request_sinks
                     self._distinct.add(event, flow)
 
     def calls(self) -> Calls:
@@ -167,8 +166,3 @@ class FlowSubsystem(Subsystem):
         metrics.count("distinct_flows", self._distinct.counters)
         text = "aggregated flows that the agent tracks for the recorder component"
         metrics.gauge("distinct_flows", text, lambda: len(self._distinct))
-
-    def close(self) -> None:
-        """Close the rings and maps."""
-        for each in (self._ring, self._dns_ring, self._dns_caches, self._dns_counters):
-            each.close()

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -12,10 +13,18 @@ from cilia.contracts.tables import Node
 from cilia.diagnostics.metrics import Metrics, Series
 from cilia.process.lifecycle import Loop
 from services.agent.config import Config
+from services.agent.datapath.kernel import Kernel
+from services.agent.lb.balancer.subsystem import BalancerSubsystem
+from services.agent.monitoring.events.log import EventLog
+from services.agent.monitoring.events.sources import note_peer
 from services.agent.monitoring.node_health.endpoint import HealthEndpoint
+from services.agent.monitoring.node_health.link import HealthLink
+from services.agent.monitoring.node_health.node_port import HealthPort
 from services.agent.monitoring.node_health.peers import Peers
 from services.agent.monitoring.node_health.prober import Prober, Sender
 from services.agent.monitoring.node_health.sockets import ProbeSockets
+from services.agent.network.node.subsystem import NodeSubsystem
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.subsystem import Subsystem
 
 
@@ -47,6 +56,10 @@ class HealthSubsystem(Subsystem):
             return None
         return replace(self._peers.summarize(self._prober.all_peers_seconds), endpoint_error=self._endpoint.error)
 
+    def status_fields(self) -> dict[str, object]:
+        """Return the probe results."""
+        return {"health": self.summarize()}
+
     def loops(self) -> dict[str, Loop]:
         """Return the loops that probe, and the loop that keeps the health endpoint."""
         loops: dict[str, Loop] = {"peer rounds": self._prober.run_rounds, "peer rechecks": self._prober.run_rechecks}
@@ -68,3 +81,18 @@ class HealthSubsystem(Subsystem):
         row = self.summarize()
         for state, number in row.counts.items() if row else ():
             yield {"type": "node", "status": state.replace("pending", "unknown")}, number
+
+
+def open_node_health(
+    config: Config, kernel: Kernel, node: NodeSubsystem, pods: EndpointSubsystem, lb: BalancerSubsystem, log: EventLog
+) -> HealthSubsystem:
+    """Return the subsystem with a real health endpoint, subscribed to the node's changes."""
+    link = HealthLink(kernel, pods.links, pods.table)
+    endpoint = HealthEndpoint(config, link, HealthPort(config, lb.reconciler.keep_unlisted, pods.endpoints).keep)
+    subsystem = HealthSubsystem(config, partial(note_peer, log), endpoint)
+    kernel.check_programs_on(link.devices)
+    kernel.host.updated.subscribe(endpoint.check_soon)
+    pods.endpoints.changing.subscribe(lambda _, pod: endpoint.check_soon() if pod.host_ports else None)
+    node.registered.subscribe(endpoint.registered)
+    node.nodes_changed.subscribe(subsystem.feed)
+    return subsystem

@@ -6,12 +6,12 @@ from typing import Final, Self
 from cilia.abi import maps
 from cilia.abi.enums import HostAddressKind
 from cilia.abi.structs import HostAddressKey
+from cilia.concurrency.notify import Signal
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.diagnostics.metrics import Metrics
 from cilia.netlink.rtnetlink import RtNetlink
 from cilia.process.lifecycle import Loop
 from services.agent.base.address import Prefix, packed, unpacked
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import HOST
 from services.agent.datapath.maptable import MapTable
@@ -21,7 +21,7 @@ from services.agent.datapath.netlink.queries import ifindex
 from services.agent.network.host.addresses import HostAddresses
 from services.agent.network.host.publication import AddressPublication
 from services.agent.network.host.reconciler import HostAddressReconciler
-from services.agent.network.node.pool import Addresses
+from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Entries, Subsystem
 
@@ -41,39 +41,33 @@ class HostSubsystem(Subsystem):
 
     def __init__(self, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> None:
         self.addresses = HostAddresses()
-        self._listeners: list[Callable[[], None]] = []
-        self._notices = kernel.notices(Subject.ADDRESSES)
-        self._table = host_address_table(kernel, renew)
+        self._changed = Signal[[]]()
+        self._notices = self.own(kernel.notices(Subject.ADDRESSES))
+        self._table = self.own(host_address_table(kernel, renew))
         registration = node.registration
         self.publication = AddressPublication(
             node.bus, registration.node, registration.incarnation, lambda: self.addresses.published
         )
-        self.tell(self.publication.renew)
-        self.reconciler = HostAddressReconciler(self.addresses, self._table, read_devices, kernel.links.run, self._tell)
+        self.publication.renew()
+        self._changed.subscribe(self.publication.renew)
+        node.registered.subscribe(lambda _: self.publication.renew())  # the cluster may have lost the addresses
+        self.reconciler = HostAddressReconciler(
+            self.addresses, self._table, read_devices, kernel.links.run, self._changed.emit
+        )
+        kernel.drift_checks.add("host addresses", self.reconciler.look)
 
     @classmethod
-    async def open(cls, kernel: Kernel, node: NodeSubsystem, renew: Callable[[Prefix], None]) -> Self:
-        """Open the map, and write the current addresses to it.
-
-        Args:
-            renew: Makes the data plane re-evaluate the flows of an address.
-        """
-        subsystem = cls(kernel, node, renew)
+    async def open(cls, kernel: Kernel, node: NodeSubsystem, ipcache: IpcacheSubsystem) -> Self:
+        """Open the map, and write the current addresses to it and to the ipcache."""
+        subsystem = cls(kernel, node, ipcache.revisions.renew)
         await subsystem.reconciler.read()
+        subsystem.follow(ipcache.reconciler.set_host_addresses)
         return subsystem
 
-    def registered(self, _: Addresses) -> None:
-        """Publish the addresses after a registration, because the cluster may have lost them."""
-        self.publication.renew()
-
-    def tell(self, listener: Callable[[], None]) -> None:
-        """Call ``listener`` now, and after each change of the addresses."""
-        self._listeners.append(listener)
-        listener()
-
-    def _tell(self) -> None:
-        for listener in self._listeners:
-            listener()
+    def follow(self, apply: Callable[[frozenset[int]], None]) -> None:
+        """Pass the node's addresses to ``apply`` now, and after each change."""
+        self._changed.subscribe(lambda: apply(self.addresses.own))
+        apply(self.addresses.own)
 
     def is_published(self) -> bool:
         """Return True if ipam has the node's current addresses."""
@@ -82,18 +76,11 @@ class HostSubsystem(Subsystem):
     def loops(self) -> dict[str, Loop]:
         """Return the loops that watch, read, write and publish the addresses."""
         return {
-            "host address notices": self._watch,
+            "host address notices": lambda: self._notices.watch(self.reconciler.notice),
             "host address reading": self.reconciler.follow,
             "host addresses": self.reconciler.run,
             "host address publication": self.publication.run,
         }
-
-    async def _watch(self) -> None:
-        await self._notices.watch(self.reconciler.notice)
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of cilia_host_addresses."""
-        return {"host addresses": self.reconciler.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of cilia_host_addresses."""
@@ -111,11 +98,6 @@ class HostSubsystem(Subsystem):
     def map_entries(self) -> Entries:
         """Return a function that counts the entries of cilia_host_addresses."""
         return {maps.HOST_ADDRESSES.name: lambda: self.reconciler.desired}
-
-    def close(self) -> None:
-        """Close the map and the netlink socket."""
-        self._table.close()
-        self._notices.close()
 
 
 def host_address_table(

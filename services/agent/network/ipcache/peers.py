@@ -20,7 +20,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Final, Generic, Protocol, TypeVar
 
-from cilia.concurrency.notify import Wakeup
+from cilia.concurrency.notify import Signal, Wakeup
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PodAddresses, PodKey
 from cilia.table.subscriber import TableSubscriber
@@ -112,7 +112,7 @@ class PeerAddresses:
         became_known: Called when addresses have arrived that a policy may be waiting for.
 
     Attributes:
-        listeners: Called with the identities that are newly subscribed to.
+        requested: Emitted with the identities that are newly subscribed to.
         has_nodes: Returns False while a subject's next policy needs the nodes of a remote cluster.
     """
 
@@ -130,7 +130,7 @@ class PeerAddresses:
         self._is_applying = False
         self.has_nodes: Callable[[Identity], bool] = lambda _: True
         self._unused = Later[Identity](UNUSED_SECONDS)
-        self.listeners: list[Callable[[Iterable[Identity]], None]] = []
+        self.requested = Signal[Iterable[Identity]]()
 
     def __iter__(self) -> Iterator[Identity]:
         return iter(self._states)
@@ -209,8 +209,7 @@ class PeerAddresses:
     def _ask(self, identity: Identity) -> None:
         self._states[identity] = State.ASKED
         self._table.add_shard(str(identity))
-        for listener in self.listeners:
-            listener([identity])
+        self.requested.emit([identity])
 
     # loops
 

@@ -1,16 +1,16 @@
 """Ipcache subsystem: maintains the identity and node of each address in cilia_ipcache."""
 
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Iterable
 
 from cilia.abi import maps
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.tables import ONE_SHARD, Node
+from cilia.contracts.ids import Revision
+from cilia.contracts.tables import ONE_SHARD
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from services.agent.base.address import Prefix, number
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.conntrack.gc import Conntrack
 from services.agent.datapath.drift.rationed import ration
 from services.agent.datapath.kernel import Kernel
 from services.agent.network.ipcache.desired import Ipcache
@@ -23,7 +23,7 @@ from services.agent.network.ipcache.reconciler import IpcacheReconciler, Ipcache
 from services.agent.network.ipcache.revisions import AddressRevisions
 from services.agent.network.node.pool import Addresses
 from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.security.policy.reconciler import PolicyReconciler
+from services.agent.security.policy.subsystem import PolicySubsystem
 from services.agent.subsystem import Entries, Subsystem
 
 
@@ -35,37 +35,34 @@ class IpcacheSubsystem(Subsystem):
         config: Config,
         kernel: Kernel,
         node: NodeSubsystem,
-        policy: PolicyReconciler,
-        flow_peers: Callable[[], Set[int]],
-        *,
+        policy: PolicySubsystem,
+        conntrack: Conntrack,
         inherited: dict[Prefix, Location],
     ) -> None:
-        """Open the maps.
-
-        Args:
-            flow_peers: Returns the addresses of remote pods in this node's flows.
-            inherited: Entries that the previous agent left.
-        """
+        """Open the maps, in which the previous agent left the entries ``inherited``."""
         tables = node.tables
         own = filter(None, (config.ipv4, config.ipv6))
         self.desired = Ipcache(config.node, *own, tunnels=config.has_tunnel or bool(kernel.devices.encryption.port))
         for address in config.barred:
             self.desired.bar(number(address))
-        self.revisions = AddressRevisions(kernel.objects)
-        self._map = IpcacheMap(kernel.objects, self.revisions, inherited)
+        self.revisions = self.own(AddressRevisions(kernel.objects))
+        self._map = self.own(IpcacheMap(kernel.objects, self.revisions, inherited))
         self.reconciler = IpcacheReconciler(
             self.desired,
             self._map,
             IpcacheSources(tables.nodes, tables.prefixes, tables.node_feed),
-            PolicyInForce(policy.wait_reached, policy.inherit),
+            PolicyInForce(policy.reconciler.wait_reached, policy.reconciler.inherit),
         )
         self._drift = IpcacheDrift(self.reconciler, self._map, kernel.readers.run, self.revisions.renew_all)
         self._owners = FlowOwners(
-            node.bus, flow_peers, self.reconciler.set_owners, lambda: tables.nodes.sequence(ONE_SHARD)
+            node.bus, lambda: conntrack.peers, self.reconciler.set_owners, lambda: tables.nodes.sequence(ONE_SHARD)
         )
         self._owners.restore(self._map.entries)
-        self.peers = PeerAddresses(tables.addresses, self.reconciler, policy.peers_known)
-        node.pool_listeners.append(self.reconciler.set_pools)
+        self.peers = policy.peers = PeerAddresses(tables.addresses, self.reconciler, policy.reconciler.peers_known)
+        node.pools_changed.subscribe(self.reconciler.set_pools)
+        kernel.drift_checks.add("ipcache", ration(self._drift.look, lambda: self.reconciler.desired))
+        node.nodes_changed.subscribe(self.reconciler.feed_nodes)
+        node.registered.subscribe(self._set_gateways)
 
     async def catch_up(self, revision: Revision) -> None:
         """Wait until the kernel has the policies and addresses of a revision, and no older ones."""
@@ -73,11 +70,7 @@ class IpcacheSubsystem(Subsystem):
         await self.peers.catch_up(revision)
         await self.reconciler.wait_pruned()
 
-    def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
-        """Apply changes of the nodes table."""
-        self.reconciler.feed_nodes(upserts, removes)
-
-    def registered(self, gateways: Addresses) -> None:
+    def _set_gateways(self, gateways: Addresses) -> None:
         """Add the pods' gateways to the ipcache as addresses of this node."""
         self.reconciler.set_hosts(number(gateway) for gateway in gateways if gateway)
 
@@ -92,10 +85,6 @@ class IpcacheSubsystem(Subsystem):
             "ipcache": self.reconciler.run,
             "ipcache prune": self.reconciler.prune,
         }
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of cilia_ipcache."""
-        return {"ipcache": ration(self._drift.look, lambda: self.reconciler.desired)}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of cilia_ipcache."""
@@ -117,8 +106,3 @@ class IpcacheSubsystem(Subsystem):
     def map_entries(self) -> Entries:
         """Return a function that counts the entries of cilia_ipcache."""
         return {maps.IPCACHE.name: lambda: self.reconciler.desired}
-
-    def close(self) -> None:
-        """Close the maps."""
-        self._map.close()
-        self.revisions.close()

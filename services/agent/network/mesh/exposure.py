@@ -95,8 +95,8 @@ class Exposure:
         """The keys of ``_clusters`` with a cluster whose nodes are missing, or may be dropped."""
         self._safe: dict[str, Mapping[SubjectKey, PolicyEntry]] = {}
         """The rows of each shard that was found to need none of those nodes."""
-        follower.listeners.append(self._check_networks)
-        follower.node_listeners.append(self._check_nodes)
+        follower.clusters_changed.subscribe(self._check_networks)
+        follower.nodes_changed.subscribe(self._check_nodes)
 
     def has_nodes(self, subject: Identity) -> bool:
         """Subscribe to the nodes that a subject's policy needs; return True if they are known."""

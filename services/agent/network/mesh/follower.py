@@ -10,13 +10,13 @@ traffic, and allow rules for an earlier cluster with the same ID would match it.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
 from cilia.abi.enums import IpcacheFlag
 from cilia.abi.structs import Numbering
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Signal, Wakeup
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import ONE_SHARD, Node
@@ -51,8 +51,8 @@ class Follower:
 
     Attributes:
         pinned: The previous agent's remote-cluster entries, kept until the tables are complete.
-        listeners: Called after each change of the clusters table.
-        node_listeners: Called after each change of the remote nodes, or of ``pinned``.
+        clusters_changed: Emitted after each change of the clusters table.
+        nodes_changed: Emitted after each change of the remote nodes, or of ``pinned``.
     """
 
     def __init__(
@@ -80,8 +80,8 @@ class Follower:
         self._has_clusters = False
         self._advanced = Broadcast()
         self._left = Wakeup()
-        self.listeners: list[Callable[[], None]] = []
-        self.node_listeners: list[Callable[[], None]] = []
+        self.clusters_changed = Signal[[]]()
+        self.nodes_changed = Signal[[]]()
         self.departures = Departures(
             routes, ipcache.plan.applied.get, lambda gone: ipcache.set_foreign(gone, word.written.shift)
         )
@@ -152,8 +152,7 @@ class Follower:
                     self._claims = Claims()
                     self._claims.feed_nodes(self._tables.nodes.rows(ONE_SHARD), ())
             self._claim_clusters()
-            for listener in self.listeners:
-                listener()
+            self.clusters_changed.emit()
             self.follow_hearing()
             self._has_clusters = True
             self._advanced.notify()
@@ -186,11 +185,7 @@ class Follower:
                 (self._fed.add if is_whole else self._fed.discard)(change.shard)
                 await asyncio.sleep(0)
             self._advanced.notify()
-            self._notify_node_listeners()
-
-    def _notify_node_listeners(self) -> None:
-        for listener in self.node_listeners:
-            listener()
+            self.nodes_changed.emit()
 
     async def run_remote_nodes(self) -> None:
         """Run the subscription to remote nodes, once there is a mesh."""
@@ -202,7 +197,7 @@ class Follower:
         await self._advanced.wait_until(lambda: self._has_clusters and not self.awaited)
         previous, self.pinned = self.pinned, {}
         self._hand_on(previous)
-        self._notify_node_listeners()
+        self.nodes_changed.emit()
         await self._routes.release()
         await asyncio.Event().wait()
 

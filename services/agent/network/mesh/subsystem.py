@@ -10,10 +10,9 @@ from cilia.process.lifecycle import Loop
 from services.agent.base.address import unpacked
 from services.agent.config import Config, RoutingMode
 from services.agent.datapath.conntrack.gc import Conntrack
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.kernel import Kernel
 from services.agent.lb.balancer.directory import ServiceDirectory
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
 from services.agent.network.mesh.exposure import Exposure
 from services.agent.network.mesh.follower import Follower, MeshTables
@@ -35,10 +34,9 @@ class MeshSubsystem(Subsystem):
         node: NodeSubsystem,
         ipcache: IpcacheSubsystem,
         routes: RouteSubsystem,
-        *,
         conntrack: Conntrack,
         services: ServiceDirectory,
-        sinks: list[Sink],
+        sinks: FlowSignal,
     ) -> None:
         """Open the map, and keep the previous agent's remote-cluster entries.
 
@@ -53,16 +51,18 @@ class MeshSubsystem(Subsystem):
         tunnels = config.routing is RoutingMode.OVERLAY
         # Without tunnels, a node of an unsubscribed cluster is indistinguishable from the world.
         self._hearing = Hearing(config.mesh_nodes if tunnels else math.inf)
-        self._word = NumberingWord(kernel.objects, ipcache.revisions.renew_all)
+        self._word = self.own(NumberingWord(kernel.objects, ipcache.revisions.renew_all))
         self.follower = Follower(
             self._tables, self._hearing, self._word, ipcache.reconciler, routes.reconciler, tunnels=tunnels
         )
-        node.feeds.append(self.follower.feed_nodes)
+        # Remote claims go first, because the ipcache writes a removed node's blocks at once.
+        node.nodes_changed.subscribe(self.follower.feed_nodes, first=True)
         self._uses = Uses(self._hearing, self.follower, Users(ipcache.peers, services, sinks, ends))
         self._exposure = Exposure(
             self._hearing, self.follower, node.tables.resolved, node.tables.prefixes, ipcache.peers.became_known
         )
         ipcache.peers.has_nodes = self._exposure.has_nodes
+        kernel.drift_checks.add("numbering", self._word.look)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables, and those that follow them."""
@@ -78,10 +78,6 @@ class MeshSubsystem(Subsystem):
             "mesh prefixes": self._exposure.watch_prefixes,
             "numbering": self.follower.forget_numbering,
         }
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of cilia_numbering."""
-        return {"numbering": self._word.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Report the number of subscribed clusters, and any entries kept from the previous
@@ -105,7 +101,3 @@ class MeshSubsystem(Subsystem):
         )
         metrics.count("table", self._tables.clusters.counters, table=CLUSTERS.name)
         metrics.count("table", self._tables.remote_nodes.counters, table=REMOTE_NODES.name)
-
-    def close(self) -> None:
-        """Close the map."""
-        self._word.close()

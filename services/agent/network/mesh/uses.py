@@ -19,7 +19,7 @@ from cilia.contracts.ids import Identity
 from cilia.datapath.errors import MapError
 from services.agent.base.address import unpacked
 from services.agent.lb.balancer.directory import ServiceDirectory, ServiceView
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.network.ipcache.peers import PeerAddresses
 from services.agent.network.mesh.follower import Follower
 from services.agent.network.mesh.hearing import Hearing
@@ -35,7 +35,7 @@ class Users:
 
     peers: PeerAddresses
     services: ServiceDirectory
-    sinks: list[Sink]
+    sinks: FlowSignal
     """The consumers of the node's flow events."""
     ends: Callable[[], Awaitable[Set[int]]]
     """Returns the addresses in pods' flows, and the peers of the node's own sockets."""
@@ -53,7 +53,7 @@ class Uses:
         self._users = users
         self._listens = False
         self._grown = Wakeup()
-        follower.listeners.append(self._look_at_size)
+        follower.clusters_changed.subscribe(self._look_at_size)
 
     async def run(self) -> None:
         """Unsubscribe from unused clusters whenever the mesh becomes large, until cancelled."""
@@ -80,9 +80,9 @@ class Uses:
         if self._listens:
             return
         self._listens = True
-        self._users.peers.listeners.append(self._note_peers)
-        self._users.services.listeners.append(self._note_service)
-        self._users.sinks.append(self._note_events)
+        self._users.peers.requested.subscribe(self._note_peers)
+        self._users.services.service_changed.subscribe(self._note_service)
+        self._users.sinks.subscribe(self._note_events)
         self._note_peers(self._users.peers)
         for name in self._users.services.views.remote:
             self._note_service(name, None, self._users.services.views[name])

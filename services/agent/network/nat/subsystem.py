@@ -10,7 +10,6 @@ from cilia.process.lifecycle import Loop
 from cilia.rpc.settings import Live
 from services.agent.base.address import cidr_of
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.drift.rationed import DECODED_PER_LOOK, ration
 from services.agent.datapath.drift.reconciled import ReconciledDrift
 from services.agent.datapath.kernel import Kernel
@@ -20,20 +19,20 @@ from services.agent.network.nat.gc import NatGc
 from services.agent.network.nat.maps import NonMasqueradeMap
 from services.agent.network.nat.ports import NatPortRange
 from services.agent.network.nat.reconciler import NonMasqueradeReconciler
-from services.agent.network.node.tables import Tables
+from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Entries, Subsystem
 
 
 class NatSubsystem(Subsystem):
     """Maintains cilia_nat, cilia_nat_ports and cilia_non_masquerade."""
 
-    def __init__(self, config: Config, kernel: Kernel, tables: Tables) -> None:
+    def __init__(self, config: Config, kernel: Kernel, node: NodeSubsystem) -> None:
         clock = CoarseClock(kernel.objects.program("read_clock"))
-        self._gc = NatGc(kernel.objects, config.conntrack_sweep_seconds, clock.now)
-        self._ports = NatPortRange(NatPortsWord(kernel.objects), config.drift_seconds)
-        self._map = NonMasqueradeMap(kernel.objects)
+        self._gc = self.own(NatGc(kernel.objects, config.conntrack_sweep_seconds, clock.now))
+        self._ports = self.own(NatPortRange(NatPortsWord(kernel.objects), config.drift_seconds))
+        self._map = self.own(NonMasqueradeMap(kernel.objects))
         cidrs = NonMasqueradeCidrs(config.masquerade_exclude)
-        self.reconciler = NonMasqueradeReconciler(cidrs, self._map, tables.node_feed.wait_complete)
+        self.reconciler = NonMasqueradeReconciler(cidrs, self._map, node.tables.node_feed.wait_complete)
         self._drift = ReconciledDrift(
             "non-masquerade CIDRs",
             self.reconciler,
@@ -42,6 +41,9 @@ class NatSubsystem(Subsystem):
             describe=cidr_of,
             state=lambda _: "present",
         )
+        check = ration(self._drift.look, lambda: self.reconciler.desired, DECODED_PER_LOOK)
+        kernel.drift_checks.add("non-masquerade CIDRs", check)
+        node.nodes_changed.subscribe(self.reconciler.feed)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of these maps."""
@@ -58,10 +60,6 @@ class NatSubsystem(Subsystem):
 
     async def _reconfigure(self, config: Config) -> None:
         self._gc.sweep_seconds = config.conntrack_sweep_seconds
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of cilia_non_masquerade."""
-        return {"non-masquerade CIDRs": ration(self._drift.look, lambda: self.reconciler.desired, DECODED_PER_LOOK)}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of cilia_non_masquerade."""
@@ -84,9 +82,3 @@ class NatSubsystem(Subsystem):
     def map_entries(self) -> Entries:
         """Return the entries that the latest sweep found."""
         return {maps.NAT.name: lambda: self._gc.entries, maps.NAT_TURNS.name: lambda: self._gc.mappings}
-
-    def close(self) -> None:
-        """Close the maps."""
-        self._gc.close()
-        self._ports.close()
-        self._map.close()

@@ -4,7 +4,7 @@ This keeps a large change from blocking the event loop.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from cilia.concurrency.notify import Broadcast
@@ -29,15 +29,14 @@ class NodeFeed:
         self._has_begun = False
         self._finished = Broadcast()
 
-    async def deliver(self, change: Change[NodeName, Node], feeds: Sequence[FeedNodes]) -> None:
+    async def deliver(self, change: Change[NodeName, Node], feed: FeedNodes) -> None:
         """Pass on a change. Removals come last, so that a block that moves keeps its route."""
         names, self._has_begun = [*change.upserts, *change.removes], True
         for first in range(0, len(names), SLICE):
             some = names[first : first + SLICE]
             upserts = {name: change.upserts[name] for name in some if name in change.upserts}
             self.has_more = first + SLICE < len(names)
-            for feed in feeds:
-                feed(upserts, change.removes.intersection(some))
+            feed(upserts, change.removes.intersection(some))
             if self.has_more:
                 await asyncio.sleep(0)
         self._finished.notify()

@@ -6,7 +6,7 @@ are not synced, because they protect BPF maps, which a crash of the machine also
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sized
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
@@ -54,22 +54,17 @@ class MemorySubsystem(Subsystem):
     """
 
     def __init__(
-        self,
-        directory: Path,
-        node: NodeSubsystem,
-        *,
-        published: Mapping[str, Callable[[], bool]],
-        has_pods: Callable[[], bool],
+        self, directory: Path, node: NodeSubsystem, pods: Sized, published: Mapping[str, Callable[[], bool]]
     ) -> None:
-        self._has_pods = has_pods
+        self._pods = pods
         self._directory, self._node, self._bus, self._published = directory, node, node.bus, published
         self._bus.checkpoint = self._offered = _read(directory / CHECKPOINT_FILE, Checkpoint)
         self._known = _read(directory / SOURCES_FILE, _Known)
         self._unsaved, self._unverified = Wakeup(), Wakeup()
         self._bus.on_checkpoint = self._note
         self._bus.on_reconnect(self._unverified.set)
-        node.feeds.append(self._feed_nodes)
-        node.comparisons.append(lambda _: self._unverified.set())
+        node.nodes_changed.subscribe(self._feed_nodes)
+        node.comparison_due.subscribe(lambda _: self._unverified.set())
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that verify and save."""
@@ -145,7 +140,7 @@ class MemorySubsystem(Subsystem):
         if registration.is_registered:
             missing = " and ".join(name for name, is_done in self._published.items() if not is_done())
             pending = missing and f"its agent has not published its {missing}"
-        elif self._has_pods() or (known.nodes and not registration.is_of_history(request.history * REVISIONS)):
+        elif len(self._pods) or (known.nodes and not registration.is_of_history(request.history * REVISIONS)):
             pending = f"its agent has not registered: {registration.last_error or 'in progress'}"
         else:
             pending = ""  # a new or rebooted node may need the tables to complete its registration

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import AsyncSignal, Broadcast, Wakeup
 from cilia.contracts import ipam
 from cilia.contracts.encryption import Plan
 from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
@@ -97,7 +97,7 @@ class Registration:
         """Sequence and blocks of the node's latest row in the nodes table."""
         self.pools_heard = Broadcast()
         """Notified whenever ``pool`` has received the cluster's pools."""
-        self.listeners: list[Callable[[Registered], Awaitable[None]]] = []
+        self.accepted = AsyncSignal[Registered]()
         """Awaited with each response to a registration, before pods can be created."""
         self.has_unheld_pods: Callable[[bool], bool] = lambda _: False
         """Called before each registration, with True if the node is known to be deleted."""
@@ -332,8 +332,7 @@ class Registration:
             extra={"incarnation": answer.incarnation, "blocks": ",".join(answer.node.pod_cidrs)},
         )
         await self._registered(answer.revision)
-        for listener in self.listeners:
-            await listener(answer)
+        await self.accepted.emit(answer)
         (sequence, listed), self._listed = self._listed, (0, ())
         if sequence > answer.revision and not set(self._pool.blocks) <= set(listed):
             self._leave()  # ipam has taken a block back since it responded

@@ -4,12 +4,13 @@ subscribes to the control plane's data.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Signal
 from cilia.contracts.agent import LoopName, LoopStatus, TableStatus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import RegisterNode
@@ -21,12 +22,10 @@ from cilia.table.shard import Change
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import number
 from services.agent.config import Config, RoutingMode
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import set_gateways
 from services.agent.network.node.directory import Directory
 from services.agent.network.node.envoy_presence import EnvoyPresence
-from services.agent.network.node.feed import FeedNodes
 from services.agent.network.node.gateways import GatewayMap
 from services.agent.network.node.pool import Addresses, AddressPool
 from services.agent.network.node.registration import MEMBERSHIP_FILE, Registration
@@ -48,10 +47,10 @@ class NodeSubsystem(Subsystem):
         tables: The node's subscriptions to the cluster's tables.
         clusters, remote_nodes: Mesh tables, run by the mesh subsystem; empty without a mesh.
         directory: Looks up the names of remote pods and policies on demand.
-        registered: Called after each registration, in order, with the gateways of pods.
-        comparisons: Called in each registration with its revision, to compare rows with pods.
-        feeds: Called with each change of the nodes table.
-        pool_listeners: Called with all pools after each change.
+        registered: Emitted after each registration, in order, with the gateways of pods.
+        comparison_due: Emitted in each registration with its revision, to compare rows with pods.
+        nodes_changed: Emitted with each change of the nodes table.
+        pools_changed: Emitted with all pools after each change.
     """
 
     def __init__(self, config: Config, kernel: Kernel, bus: Bus) -> None:
@@ -61,16 +60,16 @@ class NodeSubsystem(Subsystem):
         self.clusters = TableSubscriber(bus, CLUSTERS, [ONE_SHARD], is_optional=True)
         self.remote_nodes = TableSubscriber(bus, REMOTE_NODES, is_optional=True)
         self.directory = Directory(bus)
-        self.gateways = GatewayMap(kernel.objects)
+        self.gateways = self.own(GatewayMap(kernel.objects))
         releases = Path(config.state_directory) / RELEASES_FILE
         self.pool = AddressPool(
             config.versions, released=read_releases(releases), save=partial(write_releases, releases)
         )
         self._own_pools = (config.pool, config.pool6)
-        self.registered: list[Callable[[Addresses], None]] = []
-        self.comparisons: list[Callable[[Revision], None]] = []
-        self.feeds: list[FeedNodes] = []
-        self.pool_listeners: list[Callable[[Iterable[Pool]], None]] = []
+        self.registered = Signal[Addresses]()
+        self.comparison_due = Signal[Revision]()
+        self.nodes_changed = Signal[Mapping[NodeName, Node], Iterable[NodeName]]()
+        self.pools_changed = Signal[Iterable[Pool]]()
         routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
         self._envoy = EnvoyPresence(config.proxy.envoy)
         own = RegisterNode(
@@ -84,6 +83,7 @@ class NodeSubsystem(Subsystem):
         )
         file = Path(config.state_directory) / MEMBERSHIP_FILE
         self.registration = Registration(bus, own, self.pool, file, self._on_registered)
+        kernel.drift_checks.add("gateways", lambda: self.gateways.look(kernel.readers.run))
 
     async def _on_registered(self, revision: Revision) -> None:
         await self._await_pools()
@@ -91,10 +91,8 @@ class NodeSubsystem(Subsystem):
         self._kernel.host.gateways = [*filter(None, gateways)]
         await self._kernel.links.run(set_gateways, self._kernel.devices.host, self._kernel.host.gateways)
         self.gateways.write(number(gateway) for gateway in gateways if gateway)
-        for listener in self.registered:
-            listener(gateways)
-        for compare in self.comparisons:
-            compare(revision)
+        self.registered.emit(gateways)
+        self.comparison_due.emit(revision)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables and of the registration."""
@@ -128,8 +126,7 @@ class NodeSubsystem(Subsystem):
     async def _watch_pools(self) -> None:
         async for _ in self.tables.pools.changes():
             self._learn_pools()
-            for listener in self.pool_listeners:
-                listener(self.tables.pools.rows(ONE_SHARD).values())
+            self.pools_changed.emit(self.tables.pools.rows(ONE_SHARD).values())
 
     def _learn_pools(self) -> None:
         self.pool.set_pools(self.tables.pools.rows(ONE_SHARD), self._own_pools)
@@ -139,7 +136,7 @@ class NodeSubsystem(Subsystem):
         async for changes in self.tables.nodes.changes():
             for change in changes:
                 self._check_own_row(change)
-                await self.tables.node_feed.deliver(change, self.feeds)
+                await self.tables.node_feed.deliver(change, self.nodes_changed.emit)
 
     def _check_own_row(self, change: Change[NodeName, Node]) -> None:
         """Register again if the node's row was removed or lost a block, or if etcd was restored."""
@@ -152,14 +149,6 @@ class NodeSubsystem(Subsystem):
         is_as_it_was = own not in change.removes and (row is None or set(self.pool.blocks) <= set(row.pod_cidrs))
         if not is_as_it_was or not self.registration.is_of_history(change.sequence):
             self.registration.row_went()
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of cilia_gateways."""
-        return {"gateways": lambda: self.gateways.look(self._kernel.readers.run)}
-
-    def close(self) -> None:
-        """Close the map of gateways."""
-        self.gateways.close()
 
     def table_statuses(self) -> tuple[TableStatus, ...]:
         """Return the sync status of each table."""

@@ -20,7 +20,6 @@ from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler
 from services.agent.base.address import parse_packed
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.drift.reconciled import ReconciledDrift
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.maptable import MapTable
@@ -90,6 +89,7 @@ class EntryNodeSubsystem(Subsystem):
             pack_value=lambda entry: entry,
             unpack=lambda index, entry: (index, entry),
         )
+        self.own(self._map)
         plan = Plan(
             self._nodes.desired, self._map.read(), new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
         )
@@ -105,23 +105,16 @@ class EntryNodeSubsystem(Subsystem):
         self._drift = ReconciledDrift(
             "entry nodes", self._reconciler, self._map.read, kernel.readers.run, describe="entry {}".format, state=_ipv4
         )
-        node.feeds.append(self._feed)
+        node.nodes_changed.subscribe(self._feed)
+        kernel.drift_checks.add("entry nodes", self._drift.look)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that write and prune."""
         return {"entry nodes": self._reconciler.run, "entry nodes prune": self._reconciler.prune}
 
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of the map."""
-        return {"entry nodes": self._drift.look}
-
     def errors(self) -> Iterable[str]:
         """Return why entries are missing."""
         return (self._reconciler.last_error,)
-
-    def close(self) -> None:
-        """Close the map."""
-        self._map.close()
 
     def _take_changes(self) -> Iterable[int]:
         """Hold back changes during a partial delivery, which would shorten the list on restart."""

@@ -16,8 +16,7 @@ from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.drift.rationed import DECODED_PER_LOOK
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.netlink.notices import Notices, Subject
-from services.agent.network.node.pool import Addresses
-from services.agent.network.node.tables import Tables
+from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.desired import Network
 from services.agent.network.routes.reconciler import RouteReconciler, open_routes
 from services.agent.network.routes.table import RTM_DELROUTE
@@ -34,13 +33,13 @@ class RouteSubsystem(Subsystem):
 
     def __init__(self, reconciler: RouteReconciler, notices: Notices) -> None:
         self.reconciler = reconciler
-        self._notices = notices
+        self._notices = self.own(notices)
         self._gone = Wakeup()
         self._subnets: Mapping[int, Network] | None = None
 
     @classmethod
     async def open(
-        cls, config: Config, kernel: Kernel, tables: Tables, stack: AsyncExitStack, renew_flows: Callable[[], None]
+        cls, config: Config, kernel: Kernel, node: NodeSubsystem, stack: AsyncExitStack, renew_flows: Callable[[], None]
     ) -> Self:
         """Open the table in the thread that writes it.
 
@@ -49,15 +48,20 @@ class RouteSubsystem(Subsystem):
             renew_flows: Makes the data plane evaluate all flows again.
         """
         routes = open_routes(
-            config, lambda: kernel.devices, kernel.links, nodes_complete=tables.node_feed.wait_complete
+            config, lambda: kernel.devices, kernel.links, nodes_complete=node.tables.node_feed.wait_complete
         )
         reconciler = await stack.enter_async_context(routes)
         subsystem = cls(reconciler, kernel.notices(Subject.ROUTES, RTM_DELROUTE, reconciler.is_harmless))
         # The kernel sends no notice for the IPv4 routes of a device that goes down.
-        kernel.host.listeners.append(subsystem._gone.set)
+        kernel.host.updated.subscribe(subsystem._gone.set)
         if config.routing is RoutingMode.NATIVE and (config.has_tunnel or kernel.devices.subnets):
             subsystem._follow_subnets(kernel, renew_flows)
-            kernel.host.listeners.append(lambda: subsystem._follow_subnets(kernel, renew_flows))
+            kernel.host.updated.subscribe(lambda: subsystem._follow_subnets(kernel, renew_flows))
+        node.nodes_changed.subscribe(reconciler.feed)
+        # The pods' gateways are the source addresses of overlay routes.
+        node.registered.subscribe(lambda gateways: reconciler.register({4: gateways.ipv4, 6: gateways.ipv6}))
+        checks: dict[str, Look] = {"routes": reconciler.drift.look}
+        kernel.drift_checks.add_loop("route", checks, subsystem.pause, config.routes_refresh_seconds)
         return subsystem
 
     def _follow_subnets(self, kernel: Kernel, renew_flows: Callable[[], None]) -> None:
@@ -70,10 +74,6 @@ class RouteSubsystem(Subsystem):
             self.reconciler.renew()
             renew_flows()
 
-    def close(self) -> None:
-        """Close the netlink socket."""
-        self._notices.close()
-
     async def pause(self, seconds: float) -> None:
         """Wait for ``seconds``, or until routes are deleted, as by a restart of systemd-networkd.
 
@@ -82,10 +82,6 @@ class RouteSubsystem(Subsystem):
         if await self._gone.wait(seconds * max(1, self.reconciler.desired / DECODED_PER_LOOK)):
             await asyncio.sleep(GATHERING_SECONDS)
 
-    def registered(self, gateways: Addresses) -> None:
-        """Use the pods' gateways as the source addresses of overlay routes."""
-        self.reconciler.register({4: gateways.ipv4, 6: gateways.ipv6})
-
     def loops(self) -> dict[str, Loop]:
         """Return the loops that write routes, prune them, and watch for deletions."""
         return {
@@ -93,10 +89,6 @@ class RouteSubsystem(Subsystem):
             "routes prune": self.reconciler.prune,
             "route notices": lambda: self._notices.watch(self._gone.set),
         }
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of the kernel's routes."""
-        return {"routes": self.reconciler.drift.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of the routes."""

@@ -7,6 +7,7 @@ from typing import Final
 
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
+from services.agent.api.status import MAX_NAMED
 from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.netlink.notices import Subject
@@ -19,7 +20,7 @@ from services.agent.pods.cni.socket import PluginSocket
 from services.agent.pods.cni.unprotected import UnprotectedContainers
 from services.agent.pods.endpoint.store import Pod
 from services.agent.pods.endpoint.subsystem import EndpointSubsystem
-from services.agent.pods.workloads.pods import KubernetesPods
+from services.agent.pods.workloads.subsystem import WorkloadSubsystem
 from services.agent.subsystem import Subsystem
 
 POLL_SECONDS: Final = 0.2
@@ -36,7 +37,7 @@ class CniSubsystem(Subsystem):
         node: NodeSubsystem,
         endpoints: EndpointSubsystem,
         deletions: Deletions,
-        pods: KubernetesPods | None,
+        workloads: WorkloadSubsystem | None,
     ) -> None:
         self._config = config
         self._kernel = kernel
@@ -51,10 +52,11 @@ class CniSubsystem(Subsystem):
             deletions,
             check_link=self._check_link,
             has_process=self._has_process,
-            pods=pods,
+            pods=workloads.pods if workloads else None,
             names=config.names if config.names.enabled else None,
         )
         self._unprotected = UnprotectedContainers(kernel.notices(Subject.LINKS), kernel.readers, kernel.devices.uplinks)
+        self.own(self._unprotected)
         self._socket = PluginSocket(Path(config.cni_socket), self._plugin.answer)
 
     def missing(self) -> str:
@@ -92,21 +94,17 @@ class CniSubsystem(Subsystem):
             }
         return loops
 
-    def unprotected(self) -> tuple[str, ...]:
+    def status_fields(self) -> dict[str, object]:
         """Return the containers of this machine that have no policy, each with its link."""
-        return self._unprotected.descriptions()
+        return {"unprotected_containers": self._unprotected.descriptions()[:MAX_NAMED]}
 
     def measure(self, metrics: Metrics) -> None:
         """Register the gauge of containers without policy."""
         metrics.gauge(
             "unprotected_containers",
             "containers on non-Cilia networks, where no policy is enforced",
-            lambda: len(self.unprotected()),
+            lambda: len(self._unprotected.descriptions()),
         )
-
-    def close(self) -> None:
-        """Close the netlink socket."""
-        self._unprotected.close()
 
     def errors(self) -> Iterable[str]:
         """Yield why the plugin could not be installed.

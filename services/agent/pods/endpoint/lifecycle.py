@@ -7,14 +7,14 @@ and the control plane's data.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.concurrency.keyed_lock import KeyedLock
-from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.notify import AsyncSignal, Broadcast
 from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, RelabelEndpoint
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
@@ -56,8 +56,8 @@ class EndpointLifecycle:
         self._locks = KeyedLock()
         self._forgotten = Broadcast()
         """Notified when a pod's addresses have been released."""
-        self.before_deletion: list[Callable[[Pod], Awaitable[None]]] = []
-        """Called while the pod is still connected."""
+        self.before_deletion = AsyncSignal[Pod]()
+        """Emitted while the pod is still connected."""
 
     async def create(self, request: CreateEndpoint) -> Pod:
         """Connect a pod, and return once its policy is enforced. A failure is rolled back.
@@ -121,8 +121,8 @@ class EndpointLifecycle:
         return pod.id
 
     async def _announce_deletion(self, pod: Pod) -> None:
-        for listener in () if pod.disconnecting else self.before_deletion:
-            await listener(pod)
+        if not pod.disconnecting:
+            await self.before_deletion.emit(pod)
 
     async def finish(self, endpoint: EndpointId) -> None:
         """Complete a removal that :meth:`cut_off` began. The row and addresses are released later.

@@ -1,9 +1,7 @@
 """Detects deleted pod veth devices, from kernel notifications and by a periodic check."""
 
 from cilia.concurrency.notify import Wakeup
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.netlink.notices import Notices
-from services.agent.pods.endpoint.drift import LinkDrift
 
 
 class LinkWatch:
@@ -13,18 +11,13 @@ class LinkWatch:
         notices: Netlink notifications about deleted devices. :meth:`close` closes them.
     """
 
-    def __init__(self, drift: LinkDrift, notices: Notices) -> None:
-        self._drift = drift
+    def __init__(self, notices: Notices) -> None:
         self._notices = notices
         self._gone = Wakeup()
 
     def close(self) -> None:
         """Close the netlink socket."""
         self._notices.close()
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift check of pod links."""
-        return {"links of endpoints": self._drift.look}
 
     async def pause(self, seconds: float) -> None:
         """Wait for ``seconds``, or until a device is deleted."""

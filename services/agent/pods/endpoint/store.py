@@ -5,11 +5,12 @@ cleanup, so that a restarted agent knows every link that may exist. Only the end
 writes the store.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct
 
+from cilia.concurrency.notify import Signal
 from cilia.contracts.agent import EndpointReference, HostPort
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.labels import split_workload
@@ -108,8 +109,8 @@ class Endpoints:
         self._ids = {pod.key: pod.id for pod in self._pods.values()}
         self._last_id = last_id or max(self._pods, default=0)
         self._reserved: set[EndpointId] = set()
-        self.listeners: list[Callable[[Pod | None, Pod], None]] = []
-        """Called by :meth:`put` with the pod's previous and new state."""
+        self.changing = Signal[Pod | None, Pod]()
+        """Emitted by :meth:`put` with the pod's previous and new state."""
 
     def __len__(self) -> int:
         return len(self._pods)
@@ -194,8 +195,7 @@ class Endpoints:
         other = self._ids.get(pod.key)
         if other is not None and other != pod.id:
             raise NameTaken(pod.key, self._pods[other].netns)
-        for listener in self.listeners:
-            listener(self._pods.get(pod.id), pod)
+        self.changing.emit(self._pods.get(pod.id), pod)
         self._pods[pod.id] = pod
         self._ids[pod.key] = pod.id
 

@@ -3,19 +3,19 @@ cluster.
 """
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.ids import Identity, NodeName
 from cilia.diagnostics.metrics import Metrics, Series
 from cilia.netlink.requests import RTM_DELLINK
 from cilia.process.lifecycle import Loop
 from services.agent.base.address import number
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import Look
+from services.agent.datapath.conntrack.gc import Conntrack
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.netlink.notices import Subject
 from services.agent.network.ipcache.subsystem import IpcacheSubsystem
@@ -68,23 +68,21 @@ class EndpointSubsystem(Subsystem):
         links: PodLinks,
         rows: Publication,
         table: EndpointMap,
-        drift: EndpointDrift,
         republication: Republication,
         link_watch: LinkWatch,
         holds: Holds,
     ) -> None:
         self.endpoints = store.endpoints
         self._records = store.records
-        self.table = table
-        self._drift = drift
+        self.table = self.own(table)
         self._policy = policy
-        self.links = links
+        self.links = self.own(links)
         self._rows = rows
         self.lifecycle = lifecycle
         self.removals = Removals(lifecycle.finish)
         self._republication = republication
-        self.link_watch = link_watch
-        self.holds = holds
+        self.link_watch = self.own(link_watch)
+        self.holds = self.own(holds)
 
     @classmethod
     async def open(
@@ -95,13 +93,9 @@ class EndpointSubsystem(Subsystem):
         node: NodeSubsystem,
         policy: PolicyReconciler,
         ipcache: IpcacheSubsystem,
-        purge_flows: Callable[[int], None],
+        conntrack: Conntrack,
     ) -> Self:
-        """Open the subsystem, and restore the recorded endpoints.
-
-        Args:
-            purge_flows: Deletes the conntrack entries of an address.
-        """
+        """Open the subsystem, and restore the recorded endpoints."""
         with ExitStack() as opened:
             links = await kernel.links.run(PodLinks, kernel.blocks)
             opened.callback(links.close)
@@ -130,26 +124,29 @@ class EndpointSubsystem(Subsystem):
                 holds=holds,
                 registrar=node.registration,
                 renew_flows=table.renew,
-                purge_flows=purge_flows,
+                purge_flows=conntrack.purge,
                 mtu_bytes=lambda: kernel.devices.mtu_bytes,
             )
-            drift = EndpointDrift(table, kernel.readers.run)
             lifecycle = EndpointLifecycle(parts)
             own_rows = OwnRows(node.tables.endpoints, config.node)
             republication = Republication(parts, lifecycle, own_rows, config.node, with_names=config.names.enabled)
-            links_gone = kernel.notices(Subject.LINKS, RTM_DELLINK)
-            link_watch = LinkWatch(LinkDrift(store.endpoints, lifecycle.recover, kernel.readers.run), links_gone)
+            link_watch = LinkWatch(kernel.notices(Subject.LINKS, RTM_DELLINK))
             opened.callback(link_watch.close)
-            subsystem = cls(store, policy, lifecycle, links, rows, table, drift, republication, link_watch, holds)
+            subsystem = cls(store, policy, lifecycle, links, rows, table, republication, link_watch, holds)
             node.gateways.write(gateways := store.gateways())
             ipcache.reconciler.set_hosts(gateways)
             await restore(parts, lifecycle)
             opened.pop_all()
+        subsystem._subscribe(kernel, node)
         return subsystem
 
-    def compare(self, revision: Revision) -> None:
-        """Schedule a comparison of the published rows with the pods, after a registration."""
-        self._republication.compare(revision)
+    def _subscribe(self, kernel: Kernel, node: NodeSubsystem) -> None:
+        node.comparison_due.subscribe(self._republication.compare)
+        kernel.check_programs_on(self.endpoints.devices)
+        kernel.drift_checks.add("endpoints", EndpointDrift(self.table, kernel.readers.run).look)
+        kernel.drift_checks.add("holds", self.holds.look)
+        links = LinkDrift(self.endpoints, self.lifecycle.recover, kernel.readers.run)
+        kernel.drift_checks.add_loop("link", {"links of endpoints": links.look}, self.link_watch.pause)
 
     def unaware(self, identity: Identity) -> tuple[NodeName, ...] | None:
         """Return the nodes that did not apply an identity in time; None if all did."""
@@ -174,10 +171,6 @@ class EndpointSubsystem(Subsystem):
             "holds": self.holds.run,
             "records": self._records.run,
         }
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift checks of cilia_endpoints and cilia_holds."""
-        return {"endpoints": self._drift.look, "holds": self.holds.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return how many rows and records there are, and how many are still to be written."""
@@ -208,10 +201,3 @@ class EndpointSubsystem(Subsystem):
         counts = {"ready": self.ready(), "disconnecting": sum(pod.disconnecting for pod in self.endpoints)}
         counts["waiting-to-regenerate"] = len(self.endpoints) - sum(counts.values())
         return (({"endpoint_state": state}, count) for state, count in counts.items())
-
-    def close(self) -> None:
-        """Close the map and the netlink sockets. The pods' links remain."""
-        self.link_watch.close()
-        self.holds.close()
-        self.table.close()
-        self.links.close()

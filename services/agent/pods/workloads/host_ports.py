@@ -76,7 +76,7 @@ class HostPorts:
         self._serve = serve
         self._own: frozenset[int] = frozenset()
         self._served: dict[EndpointId, ServiceView] = {}
-        endpoints.listeners.append(self._follow)
+        endpoints.changing.subscribe(self._follow)
 
     def set_addresses(self, own: frozenset[int]) -> None:
         """Set the node's addresses, as 128-bit integers, and update all host ports."""

@@ -51,7 +51,7 @@ class LabelReconciler:
         self._blocked: dict[EndpointId, str] = {}
         """Why pods are blocked. Their rows count as applied, so that any other row is a change."""
         self._wakeup = Wakeup()
-        endpoints.listeners.append(lambda _, pod: self.look_at([pod]))
+        endpoints.changing.subscribe(lambda _, pod: self.look_at([pod]))
 
     def look_at(self, pods: Iterable[Pod]) -> None:
         """Update the desired state of pods that were added, removed or possibly changed."""

@@ -34,8 +34,8 @@ class Redirects:
         self._pods: dict[EndpointId, Pod] = {}
         self._redirected: set[str] = set()
         self._directory.find_redirects = self._find
-        self._directory.listeners.append(self._note_service)
-        endpoints.listeners.append(self._note_pod)
+        self._directory.service_changed.subscribe(self._note_service)
+        endpoints.changing.subscribe(self._note_pod)
         for pod in endpoints:
             self._note_pod(None, pod)
 

@@ -50,7 +50,7 @@ class WorkloadSubsystem(Subsystem):
         self._redirects = redirects
         self._redirects.is_ready = self.pods.is_ready
         ports = HostPorts(config.node, endpoints.endpoints, balancer.serve_own)
-        host.tell(lambda: ports.set_addresses(host.addresses.own))
+        host.follow(ports.set_addresses)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables and of the labels."""

@@ -31,16 +31,12 @@ class FqdnSubsystem(Subsystem):
 
     def __init__(self, node: str, objects: LoadedObject, endpoints: Endpoints) -> None:
         self._node = node
-        self._caches = DnsCaches(objects)
+        self._caches = self.own(DnsCaches(objects))
         self._endpoints = endpoints
 
     def calls(self) -> Calls:
         """Return the call that lists records."""
         return AGENT_FQDN_LIST.handled_by(self.read_page)
-
-    def close(self) -> None:
-        """Close the maps."""
-        self._caches.close()
 
     async def read_page(self, request: ListFqdns) -> FqdnPage:
         """Return one page of the records that pass the request's filters."""

@@ -7,7 +7,7 @@ while the agent is down.
 
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -25,6 +25,8 @@ from cilia.files.disk import replace_file
 from cilia.process.lifecycle import Loop
 from services.agent.base.helper_process import HelperDown, HelperProcess
 from services.agent.config import Config
+from services.agent.datapath.kernel import Kernel
+from services.agent.security.policy.reconciler import PolicyReconciler
 from services.agent.subsystem import Subsystem
 
 CHECK_SECONDS: Final = 1.0
@@ -37,18 +39,11 @@ _EFFECTS: Final = {PROXY_FILE: "DNS over TCP under DNS rules", NAMES_FILE: "serv
 
 
 class DnsProcessSubsystem(Subsystem):
-    """The agent's side of ``cilia-dns``.
+    """The agent's side of ``cilia-dns``."""
 
-    Args:
-        ports: Returns the TCP ports of the enforced DNS rules.
-        mtu_bytes: Returns the pods' MTU.
-    """
-
-    def __init__(self, config: Config, ports: Callable[[], frozenset[int]], mtu_bytes: Callable[[], int]) -> None:
-        self._config = config
-        self._read_ports = ports
-        self._ports = ports()
-        self._mtu_bytes = mtu_bytes
+    def __init__(self, config: Config, kernel: Kernel, policy: PolicyReconciler) -> None:
+        self._config, self._kernel, self._policy = config, kernel, policy
+        self._ports = policy.dns_ports()
         self._directory = dns_directory(config.state_directory).absolute()
         self._changed = Wakeup()
         self._last_needed: dict[int, float] = {}
@@ -64,10 +59,11 @@ class DnsProcessSubsystem(Subsystem):
         self._write_problem = ""
         self._problem = ""
         self._problem_since = 0.0
+        policy.dns_rules_changed.subscribe(self.policy_changed)
 
     def policy_changed(self) -> None:
         """Read the ports again, and act on a change at once."""
-        if (ports := self._read_ports()) != self._ports:
+        if (ports := self._policy.dns_ports()) != self._ports:
             self._ports = ports
             self._changed.set()
 
@@ -113,7 +109,7 @@ class DnsProcessSubsystem(Subsystem):
             denial_rcode=Rcode[config.dns.denial.name],
             pin_directory=os.path.abspath(config.pin_directory),
             ingress_block=config.block,
-            mtu_bytes=self._mtu_bytes(),
+            mtu_bytes=self._kernel.devices.mtu_bytes,
         )
         encoded = msgspec.json.encode(settings)
         if not path.exists() or path.read_bytes() != encoded:

@@ -37,9 +37,9 @@ class DnsSubsystem(Subsystem):
     """
 
     def __init__(self, kernel: Kernel, pods: Iterable[Pod], conntrack: Conntrack) -> None:
-        conntrack.listeners.append(self._keep_names)
-        self._caches = DnsCaches(kernel.objects)
-        self._counters = kernel.objects.per_cpu_map(maps.DNS_METRICS)
+        conntrack.swept.subscribe(self._keep_names)
+        self._caches = self.own(DnsCaches(kernel.objects))
+        self._counters = self.own(kernel.objects.per_cpu_map(maps.DNS_METRICS))
         self._in_thread = kernel.readers.run
         self._pods = pods
         self._sets: dict[str, int] = {}
@@ -121,8 +121,3 @@ class DnsSubsystem(Subsystem):
 
     def _sets_in(self, name: str) -> int:
         return self._sets.get(name, 0)
-
-    def close(self) -> None:
-        """Close the maps."""
-        self._caches.close()
-        self._counters.close()

@@ -28,14 +28,13 @@ class Datapath:
         self,
         config: Config,
         kernel: Kernel,
-        *,
         ipcache: IpcacheSubsystem,
         routes: RouteReconciler,
         mesh: Follower,
         pods: Endpoints,
     ) -> None:
         self._config, self._kernel = config, kernel
-        self._ipcache, self._routes, self._mesh, self._pods = ipcache, routes, mesh, pods
+        self._ipcache, self._routes, self.mesh, self._pods = ipcache, routes, mesh, pods
         self._is_native = config.routing is RoutingMode.NATIVE
         self._applied: DatapathEncryption | None = None
         loaded = kernel.devices.encryption
@@ -85,7 +84,7 @@ class Datapath:
 
     async def _set_tunnels(self, *, is_on: bool) -> None:
         self._ipcache.desired.set_tunnels(tunnels=is_on or self._config.has_tunnel)
-        self._mesh.set_encrypted(is_on=is_on)
+        self.mesh.set_encrypted(is_on=is_on)
         await self._ipcache.reconciler.write_all()
         self._ipcache.reconciler.wake()
 

@@ -27,9 +27,9 @@ class Sources:
         self._node, self._mesh, self._changed = node, mesh, changed
         self._name = node.registration.node
         self._seen: Mapping[NodeName, Node] = {}
-        node.feeds.append(self._feed)
-        mesh.listeners.append(changed)
-        mesh.node_listeners.append(changed)
+        node.nodes_changed.subscribe(self._feed)
+        mesh.clusters_changed.subscribe(changed)
+        mesh.nodes_changed.subscribe(changed)
 
     @property
     def own_row(self) -> Node | None:

@@ -29,7 +29,6 @@ from services.agent.config import Config
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.encryption import LOST_PLAN, write_plan
 from services.agent.datapath.netlink.notices import Notices, Subject
-from services.agent.network.mesh.follower import Follower
 from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.network.routes.table import RT_TABLE_MAIN
 from services.agent.security.encryption.coverage import read_coverage, write_coverage
@@ -55,13 +54,11 @@ NO_PLAN: Final = (
 class EncryptionSubsystem(Subsystem):
     """Manages encryption on this node. It does no periodic work while encryption is off."""
 
-    def __init__(
-        self, config: Config, kernel: Kernel, *, node: NodeSubsystem, mesh: Follower, datapath: Datapath
-    ) -> None:
+    def __init__(self, config: Config, kernel: Kernel, node: NodeSubsystem, datapath: Datapath) -> None:
         self._config, self._kernel, self._node = config, kernel, node
         self._due, self._passed = Wakeup(), Broadcast()
         self._saved_coverage = read_coverage(config.state_directory)
-        self._sources = Sources(node, mesh, self._wake, self._saved_coverage)
+        self._sources = Sources(node, datapath.mesh, self._wake, self._saved_coverage)
         self._reconciler = EncryptionReconciler(config, kernel, self._sources, datapath)
         self._plan = self._saved = kernel.saved_plan
         self._applied = Plan()
@@ -78,8 +75,8 @@ class EncryptionSubsystem(Subsystem):
         if kernel.devices.wireguard or not (kernel.is_first_run or self._is_active):
             self._may_forward.set()
         node.registration.report_encryption(self._copy)
-        node.registration.listeners.append(self._on_registered)
-        kernel.host.listeners.append(self._wake)
+        node.registration.accepted.subscribe(self._on_registered)
+        kernel.host.updated.subscribe(self._wake)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that applies the plan, and those that wake it."""
@@ -124,9 +121,9 @@ class EncryptionSubsystem(Subsystem):
         """Return True if ipam has the node's keys."""
         return not (self._is_active and self._are_keys_due)
 
-    def summarize(self) -> NodeEncryption | None:
+    def status_fields(self) -> dict[str, object]:
         """Return the node's state, or None while encryption is off."""
-        return self._state() if self._is_active else None
+        return {"encryption": self._state() if self._is_active else None}
 
     @property
     def _copy(self) -> Plan:

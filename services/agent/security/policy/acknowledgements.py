@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from cilia.bus import Bus
+from cilia.concurrency.notify import Signal
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import Acknowledgement
 from cilia.contracts.shared_sets import is_shared_set
@@ -28,13 +29,12 @@ class Acknowledgements:
         self._node = node
         self._count_endpoints = count_endpoints
         self._capacity = capacity
-        self.listeners: list[Callable[[Mapping[Identity, Revision]], None]] = []
+        self.realised = Signal[Mapping[Identity, Revision]]()
 
     async def publish(self, sequences: Mapping[Identity, Revision]) -> None:
         """Publish the policy sequence that is now enforced for each identity."""
         if subjects := {each: sequence for each, sequence in sequences.items() if not is_shared_set(each)}:
-            for listener in self.listeners:
-                listener(subjects)
+            self.realised.emit(subjects)
         if not self._bus.connected:
             return
         concerned = sum(map(self._count_endpoints, sequences))

@@ -27,7 +27,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Signal, Wakeup
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, SubjectKey
@@ -117,8 +117,8 @@ class PolicyReconciler:
         """Identities whose policy is in the kernel, but not yet in Envoy."""
         self.counters = PolicyCounters()
         self.delays = Delays()
-        self.listeners: list[Callable[[], None]] = []
-        """Called after a policy with rules about names has been activated or replaced."""
+        self.dns_rules_changed = Signal[[]]()
+        """Emitted after a policy with rules about names has been activated or replaced."""
 
     # Called by other subsystems
 
@@ -463,8 +463,7 @@ class PolicyReconciler:
             has_names |= any(each.version.has_names or each.version.proxied for each in (before, realised))
         if has_names:
             self._automata.review()
-            for listener in self.listeners:
-                listener()
+            self.dns_rules_changed.emit()
 
     def _give_up(self, identity: Identity) -> None:
         """Empty an identity's slot. The slot is freed once its entries have been deleted."""

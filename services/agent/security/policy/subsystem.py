@@ -4,16 +4,14 @@ from collections.abc import Callable, Iterable
 
 from cilia.abi import maps
 from cilia.abi.enums import AutomatonLimit
-from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.diagnostics.metrics import Metrics
 from cilia.process.lifecycle import Loop
 from services.agent.config import Config
-from services.agent.datapath.drift.loop import Look
 from services.agent.datapath.kernel import Kernel
-from services.agent.network.node.tables import Tables
+from services.agent.network.node.subsystem import NodeSubsystem
 from services.agent.security.policy.acknowledgements import Acknowledgements
 from services.agent.security.policy.automata import Automata
 from services.agent.security.policy.automaton_maps import AutomatonMaps
@@ -28,27 +26,28 @@ class PolicySubsystem(Subsystem):
     """Manages cilia_policy, its slots and the policy epoch.
 
     Attributes:
-        peers: Set after construction, because the ipcache that provides it depends on policy.
+        peers: Set by the ipcache subsystem, which depends on policy and so is opened later.
     """
 
     peers: PeerAddresses
 
     def __init__(
-        self, config: Config, kernel: Kernel, bus: Bus, tables: Tables, count_endpoints: Callable[[Identity], int]
+        self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[Identity], int]
     ) -> None:
-        self._maps = PolicyMaps(kernel.objects)
-        self.acknowledgements = Acknowledgements(bus, config.node, count_endpoints, self._maps.capacity)
-        self._automaton_maps = AutomatonMaps(kernel.objects)
+        self._maps = self.own(PolicyMaps(kernel.objects))
+        self.acknowledgements = Acknowledgements(node.bus, config.node, count_endpoints, self._maps.capacity)
+        self._automaton_maps = self.own(AutomatonMaps(kernel.objects))
         self._automata = Automata(self._automaton_maps, lambda: kernel.readers.run(synchronize_rcu))
         self.reconciler = PolicyReconciler(
             self._maps,
-            tables.resolved,
+            node.tables.resolved,
             automata=self._automata,
             acknowledge=self.acknowledgements.publish,
             synchronize_rcu=lambda: kernel.readers.run(synchronize_rcu),
         )
         self.reconciler.locks_down = config.endpoint_lockdown_on_policy_overflow
         self._drift = PolicyDrift(self._maps, self.reconciler, kernel.readers.run)
+        kernel.drift_checks.add_loop("policy", {"policy maps": self._drift.look, "name patterns": self._automata.look})
 
     def loops(self) -> dict[str, Loop]:
         """Return all loops."""
@@ -58,10 +57,6 @@ class PolicySubsystem(Subsystem):
             "cleanup": self.reconciler.cleanups.run,
             "name patterns": self.reconciler.run_automata,
         }
-
-    def looks(self) -> dict[str, Look]:
-        """Return the drift checks of the policy maps."""
-        return {"policy maps": self._drift.look, "name patterns": self._automata.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the number of local identities whose policy does not fit into the policy map."""
@@ -110,8 +105,3 @@ class PolicySubsystem(Subsystem):
             maps.DNS_STATES.name: self._automaton_maps.pages,
             maps.DNS_PATTERNS.name: self._automaton_maps.patterns,
         }
-
-    def close(self) -> None:
-        """Close the maps."""
-        self._maps.close()
-        self._automaton_maps.close()

@@ -9,7 +9,7 @@ enforced.
 import asyncio
 import os
 import time
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -28,8 +28,11 @@ from cilia.process.lifecycle import Loop
 from cilia.proxy.files import LogSettings, ProxySettings, ProxyState, Secrets
 from cilia.rpc.calls import Calls
 from services.agent.config import Config
+from services.agent.datapath.kernel import Kernel
 from services.agent.errors import PatternsDoNotFit
+from services.agent.pods.endpoint.subsystem import EndpointSubsystem
 from services.agent.security.policy.proxied import Redirects
+from services.agent.security.policy.reconciler import PolicyReconciler
 from services.agent.security.proxy.listeners import ListenerTable, secrets_of
 from services.agent.security.proxy.names import find_combinations, name_lists, protecting_bits
 from services.agent.security.proxy.overlaps import Twins, find_twins, hash_steering
@@ -65,26 +68,12 @@ class _Subject:
 
 
 class ProxySubsystem(Subsystem):
-    """Implements ``ProxyRules`` for the policy reconciler.
-
-    Args:
-        enforced: The subjects whose policy the previous agent left in the kernel.
-        audited: Returns the subjects that have an endpoint in audit mode.
-        mtu_bytes: Returns the pods' MTU.
-        changed: Called when a waiting policy may be ready or confirmed.
-    """
+    """Implements ``ProxyRules`` for the policy reconciler."""
 
     def __init__(
-        self,
-        config: Config,
-        bus: Bus,
-        *,
-        enforced: Iterable[Identity],
-        audited: Callable[[], Container[int]],
-        mtu_bytes: Callable[[], int],
-        changed: Callable[[], None],
+        self, config: Config, kernel: Kernel, bus: Bus, policy: PolicyReconciler, pods: EndpointSubsystem
     ) -> None:
-        self._config, self._audited, self._mtu_bytes, self._changed = config, audited, mtu_bytes, changed
+        self._config, self._kernel, self._pods, self._changed = config, kernel, pods.endpoints, policy.proxy_changed
         self._wakeup, self._synced = Wakeup(), Broadcast()
         self._leaving: set[str] = set()
         self._process = ProxyProcess(config)
@@ -98,9 +87,12 @@ class ProxySubsystem(Subsystem):
         self._failing_since: float | None = None
         self._is_overdue = False
         self._enforced_secrets: Secrets | None = None
-        for subject in self._table.subjects().difference(enforced):
+        for subject in self._table.subjects().difference(policy.owners().values()):  # gone from the kernel
             self.settle(subject)
         self._want_secrets()
+        policy.proxy = self
+        pods.endpoints.changing.subscribe(lambda _, pod: self._wakeup.set() if pod.audit else None)
+        pods.lifecycle.before_deletion.subscribe(lambda pod: self.close_connections(pod.addresses))
 
     def announce(self, subject: Identity, entries: Mapping[PolicyKey, PolicyEntry], /) -> None:
         """Register the entries of a subject's next policy."""
@@ -139,10 +131,6 @@ class ProxySubsystem(Subsystem):
             self._steering.pop(subject, None)
         if self._table.settle(subject, time.monotonic()):
             self._wakeup.set()
-
-    def review(self) -> None:
-        """Update Envoy at once, because an endpoint's audit mode has changed."""
-        self._wakeup.set()
 
     async def close_connections(self, addresses: Iterable[str]) -> None:
         """Close Envoy's connections for a pod, while its packets can still leave the node.
@@ -280,10 +268,10 @@ class ProxySubsystem(Subsystem):
             versions=config.versions,
             pin_directory=os.path.abspath(config.pin_directory),
             ingress_block=config.block,
-            mtu_bytes=self._mtu_bytes(),
+            mtu_bytes=self._kernel.devices.mtu_bytes,
             log=LogSettings(enabled=proxy.flows, query=proxy.flow_query, headers=proxy.flow_headers),
         )
-        listeners = self._table.listeners(self._audited())
+        listeners = self._table.listeners({pod.identity for pod in self._pods if pod.audit})
         return ProxyState(
             generation=0,
             settings=settings,

@@ -8,6 +8,7 @@ from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from services.agent.api.monitor import MAX_UNREAD_BYTES
 from services.agent.api.socket import Socket
+from services.agent.monitoring.flows.reader import FlowSignal
 from tests.unit.agent.api.test_socket import caller
 from tests.unit.agent.loops import running, until
 
@@ -18,7 +19,7 @@ def flow(kind, endpoint):
 
 @pytest.fixture
 async def agent(tmp_path):
-    path, sinks = tmp_path / "agent.sock", []
+    path, sinks = tmp_path / "agent.sock", FlowSignal()
     async with running(Socket(path, {}, sinks).run):
         await until(path.exists)
         yield path, sinks
@@ -29,7 +30,7 @@ async def test_only_matching_flows_are_streamed_until_the_caller_leaves(agent):
     async with caller(path) as (reader, writer):
         writer.write(b'{"call": "monitor", "arguments": {"kinds": ["drop"], "endpoint": "shop/web"}}\n')
         await until(lambda: bool(sinks))
-        sinks[0]((), [flow(FlowKind.TRACE, "shop/web"), flow(FlowKind.DROP, "a/b"), flow(FlowKind.DROP, "shop/web")])
+        sinks.emit((), [flow(FlowKind.TRACE, "shop/web"), flow(FlowKind.DROP, "a/b"), flow(FlowKind.DROP, "shop/web")])
         first = json.loads(await reader.readline())
         assert (first["kind"], first["source_endpoint"], first["time_ns"]) == ("drop", "shop/web", 1)
     await until(lambda: not sinks)
@@ -41,7 +42,7 @@ async def test_a_caller_that_does_not_read_misses_flows(agent):
         writer.write(b'{"call": "monitor"}\n')
         await until(lambda: bool(sinks))
         for _ in range(100):
-            sinks[0]((), [flow(FlowKind.DROP, "x" * (MAX_UNREAD_BYTES // 10))])
+            sinks.emit((), [flow(FlowKind.DROP, "x" * (MAX_UNREAD_BYTES // 10))])
         writer.write_eof()
         assert 10 <= (await reader.read()).count(b"\n") < 50
 

@@ -13,6 +13,7 @@ from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.errors import Refused, Unavailable
 from services.agent.api import socket as module
 from services.agent.api.socket import LINE_LIMIT, Socket
+from services.agent.monitoring.flows.reader import FlowSignal
 from tests.unit.agent.loops import running, until
 
 
@@ -52,7 +53,7 @@ class Service:
 async def served(directory: Path) -> AsyncIterator[Path]:
     """Serve the calls; give the socket's path."""
     path = directory / "run" / "agent.sock"
-    async with running(Socket(path, Service().calls(), []).run):
+    async with running(Socket(path, Service().calls(), FlowSignal()).run):
         await until(path.exists)
         yield path
 
@@ -151,7 +152,7 @@ async def test_one_caller_too_many_hears_that_the_agent_is_busy(tmp_path: Path, 
 async def test_only_root_may_open_it_and_a_former_agents_socket_is_replaced(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "agent.sock").write_text("left by a former agent")
-    async with running(Socket(tmp_path / "run" / "agent.sock", Service().calls(), []).run):
+    async with running(Socket(tmp_path / "run" / "agent.sock", Service().calls(), FlowSignal()).run):
         path = tmp_path / "run" / "agent.sock"
         await until(path.is_socket)
         await until(lambda: stat.S_IMODE(path.stat().st_mode) == 0o600)

@@ -42,6 +42,9 @@ class FakeNode(FakeSubsystem):
         self.connected = True
         self._complete = complete
 
+    def status_fields(self) -> dict[str, object]:
+        return {"missing_features": ("tcx",)}
+
     def table_statuses(self) -> tuple[TableStatus, ...]:
         return (table("nodes"), table("endpoints", complete=self._complete))
 
@@ -69,7 +72,6 @@ def status(*subsystems: Subsystem, age: float = 60.0, complete: bool = True) -> 
         cast(EndpointSubsystem, endpoints),
         [node, endpoints, *subsystems],
         RunningSettings("node1", config),
-        missing_features=("tcx",),
         clock=lambda: next(times),
     )
 

@@ -111,7 +111,9 @@ async def test_it_is_given_back_also_when_the_agent_fails(setting: Setting) -> N
 
 async def test_its_look_repairs_the_programs_at_the_pods_devices(setting: Setting) -> None:
     async with open_kernel(config()) as kernel:
-        (look,) = kernel.looks(lambda: {7: "lxc1"}).values()
+        kernel.check_programs_on(lambda: {7: "lxc1"})
+        kernel.check_programs_on(lambda: {8: "lxc0"})
+        (look,) = kernel.drift_checks.groups["program"].looks.values()
         (drift,) = await look()
-    assert setting.repaired == [{7: "lxc1"}]
+    assert setting.repaired == [{7: "lxc1", 8: "lxc0"}]
     assert (drift.part, tuple(drift.differences)) == ("programs", ("lxc1 was bound to none",))

@@ -2,6 +2,7 @@
 
 import socket
 import time
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -24,7 +25,9 @@ def subsystem(tmp_path, ports):
     config = Config(
         node="node1", ipv4="192.0.2.1", state_directory=str(tmp_path), pin_directory=str(tmp_path), dns=settings
     )
-    return process.DnsProcessSubsystem(config, lambda: frozenset(ports), lambda: 1450)
+    return process.DnsProcessSubsystem(
+        config, Mock(devices=Mock(mtu_bytes=1450)), Mock(dns_ports=lambda: frozenset(ports))
+    )
 
 
 async def test_the_file_exists_until_shortly_after_the_last_rule(subsystem, ports, tmp_path):

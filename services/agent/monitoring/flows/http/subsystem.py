@@ -22,7 +22,8 @@ class HttpFlowSubsystem(Subsystem):
     """The reader of Envoy's access log."""
 
     def __init__(self, config: Config, kernel: Kernel, flows: FlowSubsystem) -> None:
-        self._ct4, self._ct6 = kernel.objects.map(CT4), kernel.objects.map(CT6)
+        self._ct4 = self.own(kernel.objects.map(CT4))
+        self._ct6 = self.own(kernel.objects.map(CT6))
         budget, consumers = RequestBudget(config.event_limit, config.node_event_limit), flows.request_consumers()
         self._requests = RequestFlows(Connections(self._lookup), budget, consumers)
         self._log = LogReader(proxy_directory(config.state_directory), self._requests, share=config.event_share)
@@ -44,8 +45,3 @@ class HttpFlowSubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Register the counters of the log."""
         metrics.count("access_log", self._requests.counters)
-
-    def close(self) -> None:
-        """Close the conntrack tables."""
-        self._ct4.close()
-        self._ct6.close()

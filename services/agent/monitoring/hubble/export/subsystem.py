@@ -16,7 +16,7 @@ from cilia.hubble.schema import Proto
 from cilia.process.lifecycle import Loop
 from cilia.relay.notices import Loss, LossCause
 from services.agent.config import Config
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.subsystem import FlowSubsystem
 from services.agent.monitoring.hubble.export.files import RotatingFile, append_to_stdout
 from services.agent.monitoring.hubble.export.writer import ExportWriter
 from services.agent.subsystem import Subsystem
@@ -31,14 +31,7 @@ class ExportSubsystem(Subsystem):
         BadConfig: A filter or the field mask is invalid.
     """
 
-    def __init__(
-        self,
-        config: Config,
-        sinks: list[Sink],
-        *,
-        unshown: Callable[[], tuple[int, int]],
-        node_labels: Callable[[], Sequence[str]],
-    ) -> None:
+    def __init__(self, config: Config, flows: FlowSubsystem) -> None:
         self._config = config
         own = config.hubble_export
         path = Path(config.state_directory, own.file_path)
@@ -49,12 +42,12 @@ class ExportSubsystem(Subsystem):
         self._writer = ExportWriter(
             name,
             append,
-            encode=_build_encoder(config, node_labels).encode,
+            encode=_build_encoder(config, flows.node_labels).encode,
             encode_loss=self._encode_loss,
-            unshown=unshown,
+            unshown=flows.observers.unshown_with_layer7,
             share=config.event_share,
         )
-        sinks.append(self._writer.add)
+        flows.sinks.subscribe(self._writer.add)
         log.info("exporting flows to %s", name)
 
     def _encode_loss(self, cause: LossCause, count: int) -> bytes:

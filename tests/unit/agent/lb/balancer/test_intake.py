@@ -25,7 +25,7 @@ class Tables:
         self.backends = TablePublisher(bus, BACKENDS, clock=now)
         self.streams = TableStream(bus, SERVICES, SHARDS, clock=now), TableStream(bus, BACKENDS, SHARDS, clock=now)
         self.directory, self.notified = ServiceDirectory(), list[str]()
-        self.directory.listeners.append(lambda name, *_: self.notified.append(name))
+        self.directory.service_changed.subscribe(lambda name, *_: self.notified.append(name))
 
     def reset(self, views: dict[str, ServiceView], epoch: int) -> None:
         self.services.reset({name: view.service for name, view in views.items()}, 5, epoch)

@@ -139,7 +139,7 @@ async def test_a_set_that_was_in_use_again_waits_for_another_grace_period() -> N
 @in_fake_time
 async def test_flows_end_with_their_backend_and_those_of_udp_with_its_health() -> None:
     rig, gone = Rig(), list[structs.Backend]()
-    rig.maps.listeners.append(gone.extend)
+    rig.maps.backends_ended.subscribe(gone.extend)
     await rig.apply(service_view(PODS))
     word = rig.objects.array(maps.CHANGE).load_u32(0)
     states = dict(zip(BackendState, PODS, strict=False))
@@ -246,7 +246,7 @@ async def test_flows_that_a_broken_off_write_has_ended_are_told_of(monkeypatch: 
         raise MapError("cilia_frontends", "update", errno.ENOMEM)
 
     rig, gone = Rig(), list[structs.Backend]()
-    rig.maps.listeners.append(gone.extend)
+    rig.maps.backends_ended.subscribe(gone.extend)
     await rig.apply(service_view(PODS[:2]))
     monkeypatch.setattr(rig.objects.map(maps.FRONTENDS), "update_packed", refuse)
     await rig.apply(service_view({PODS[0]: Backend(1, BackendState.QUARANTINED)}))

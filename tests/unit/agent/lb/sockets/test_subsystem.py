@@ -10,10 +10,11 @@ from typing import Any, cast
 import pytest
 
 from cilia.abi import maps
-from cilia.concurrency.notify import Broadcast
+from cilia.concurrency.notify import AsyncSignal, Broadcast, Signal
 from cilia.contracts.ids import NodeName
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.config import Config
+from services.agent.datapath.drift.subsystem import DriftChecks
 from services.agent.lb.sockets.subsystem import SocketSubsystem
 from services.agent.pods.endpoint.store import Endpoints
 from tests.unit.agent.lb.sockets.test_termination import ONE
@@ -25,10 +26,15 @@ class Agent:
     def __init__(self) -> None:
         self.free = asyncio.Event()
         self.kernel = SimpleNamespace(
-            objects=MemoryObjects().loaded, hook_sockets=self._work, readers=SimpleNamespace(run=self._work)
+            drift_checks=DriftChecks(),
+            objects=MemoryObjects().loaded,
+            hook_sockets=self._work,
+            readers=SimpleNamespace(run=self._work),
         )
         self.balancer = SimpleNamespace(
-            barriers=[], maps=SimpleNamespace(services=0, listeners=[]), reconciler=SimpleNamespace(written=Broadcast())
+            before_acknowledgement=AsyncSignal(),
+            maps=SimpleNamespace(services=0, backends_ended=Signal()),
+            reconciler=SimpleNamespace(written=Broadcast()),
         )
         self.subsystem = SocketSubsystem(
             Config(node=NodeName("here"), ipv4="192.0.2.1"),
@@ -43,10 +49,10 @@ class Agent:
 
     async def acknowledges(self) -> bool:
         self.balancer.reconciler.written.notify()
-        waits = [asyncio.create_task(barrier()) for barrier in self.balancer.barriers]
+        waiting = asyncio.create_task(self.balancer.before_acknowledgement.emit())
         for _ in range(20):
             await asyncio.sleep(0)
-        return not sum(wait.cancel() for wait in waits)
+        return not waiting.cancel()
 
 
 @pytest.fixture
@@ -69,7 +75,7 @@ async def test_the_first_service_waits_for_the_hooks_and_a_removal_for_its_socke
     agent.kernel.objects.map(maps.CONNECTED).update(ONE, 1)
     for gone in ([], [ONE]):
         agent.free.clear()
-        agent.balancer.maps.listeners[0](gone)
+        agent.balancer.maps.backends_ended.emit(gone)
         assert not await agent.acknowledges()
         agent.free.set()
         assert await agent.acknowledges()

@@ -34,7 +34,7 @@ GOING = replace(CONNECTED, disconnecting=True)
 )
 def test_records_of_a_pod_tell_its_life(restored: tuple[Pod, ...], records: tuple[Pod, ...], kinds: list[str]) -> None:
     log, endpoints = EventLog(NODE), Endpoints(restored)
-    endpoints.listeners.append(partial(note_endpoint, log))
+    endpoints.changing.subscribe(partial(note_endpoint, log))
     for pod in records:
         endpoints.put(pod)
     told = [(event.kind, event.subject, event.number) for event in log.after(0)]
@@ -45,14 +45,14 @@ async def test_policy_that_is_realised_without_the_bus_is_an_event_all_the_same(
     log, bus = EventLog(NODE), Broker().bus()
     bus.disconnect()
     acknowledgements = Acknowledgements(bus, NODE, lambda _: 1, 0)
-    acknowledgements.listeners.append(partial(note_policy, log))
+    acknowledgements.realised.subscribe(partial(note_policy, log))
     await acknowledgements.publish({Identity(300): Revision(9), Identity(301): Revision(8)})
     assert [(event.number, event.detail) for event in log.after(0)] == [(9, "revision 9 for 2 identities")]
 
 
 def test_only_a_look_that_finds_something_is_an_event() -> None:
     log, reporter = EventLog(NODE), DriftReporter(Broker().bus(), NODE)
-    reporter.listeners.append(partial(note_drift, log))
+    reporter.repaired.subscribe(partial(note_drift, log))
     reporter.report(Drift("gateways", ()))
     reporter.report(Drift("routes", ("one was gone", "another"), untold=3))
     assert [(event.subject, event.detail) for event in log.after(0)] == [("routes", "one was gone (and 4 more)")]

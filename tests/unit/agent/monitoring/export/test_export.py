@@ -4,7 +4,10 @@ import asyncio
 import json
 import threading
 from collections import deque
+from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -18,17 +21,20 @@ from cilia.hubble.json_lines import LineEncoder, line_of
 from cilia.hubble.masks import read_mask
 from laboratory.wait import wait_until
 from services.agent.config import Config
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.monitoring.hubble.export.subsystem import ExportSubsystem
 from services.agent.monitoring.hubble.export.writer import QUEUE_FLOWS, WARNING_SECONDS, ExportWriter
 from tests.fakes.clock import end
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, TRACED
 
 
-def open_export(path: object, **settings: str) -> tuple[ExportSubsystem, Sink]:
+def open_export(path: object, **settings: str) -> tuple[ExportSubsystem, Callable[..., None]]:
     given = {f"CILIA_HUBBLE_EXPORT_{name.upper()}": text for name, text in {"file_path": str(path), **settings}.items()}
-    config, sinks = load(Config, ["--node=n1", "--ipv4=192.0.2.1"], given), list[Sink]()
-    return ExportSubsystem(config, sinks, unshown=lambda: (5, 7), node_labels=tuple), sinks[0]
+    config, sinks = load(Config, ["--node=n1", "--ipv4=192.0.2.1"], given), FlowSignal()
+    flows: Any = SimpleNamespace(
+        sinks=sinks, observers=SimpleNamespace(unshown_with_layer7=lambda: (5, 7)), node_labels=tuple
+    )
+    return ExportSubsystem(config, flows), sinks.emit
 
 
 @pytest.mark.parametrize("paths", ["", "verdict", "time l4.TCP.destination_port l7.dns.query source.pod_name"])

@@ -30,7 +30,8 @@ class Pipeline:
         self.node, none = Node(*context, options=options), Unreported(int, int)
         parts = None, ScriptedBus().as_bus(), NodeName("node1"), _Names(), none
         self.reader = EventReader(*parts, share=1, dns=DnsSource(None, list, none))
-        self.reader.sinks += [lambda _, flows: self.flows.extend(flows), self.node.flows.add]
+        self.reader.sinks.subscribe(lambda _, flows: self.flows.extend(flows))
+        self.reader.sinks.subscribe(self.node.flows.add)
         sinks = [lambda _, flow, count: self.summaries.append((flow.http.path, count))]
         consumers = Consumers(self.reader, sinks, self.node.flows)
         self.requests = RequestFlows(

@@ -27,7 +27,14 @@ from services.agent.monitoring.flows.aggregation import DistinctFlows
 from services.agent.monitoring.flows.dns_messages import read_messages
 from services.agent.monitoring.flows.export import FlowExport
 from services.agent.monitoring.flows.naming import Peer
-from services.agent.monitoring.flows.reader import DNS_QUEUE_EVENTS, DRAIN, DnsSource, EventReader, Unreported
+from services.agent.monitoring.flows.reader import (
+    DNS_QUEUE_EVENTS,
+    DRAIN,
+    DnsSource,
+    EventReader,
+    FlowSignal,
+    Unreported,
+)
 from tests.unit.agent.monitoring.flows.test_metrics import FLOW, shown
 from tests.unit.agent.monitoring.flows.test_naming import PlainNames, event
 from tests.unit.agent.monitoring.flows.test_reader import FakeRing
@@ -100,7 +107,8 @@ class Agent:
 
     async def see(self, *events: Event | DnsEvent) -> list[Flow]:
         seen: list[tuple[Event, Flow]] = []
-        self.reader.sinks[:] = [lambda *both: seen.extend(zip(*both, strict=True))]
+        self.reader.sinks = FlowSignal()
+        self.reader.sinks.subscribe(lambda *both: seen.extend(zip(*both, strict=True)))
         for each in events:
             self.rings[type(each)].events.append(each)
         while self.reader.drain():

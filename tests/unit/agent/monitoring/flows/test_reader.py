@@ -94,7 +94,8 @@ class Setting:
             for pair in zip(events, flows, strict=True):
                 aggregate(*pair)
 
-        reader.sinks += [sink] if aggregate else []
+        if aggregate:
+            reader.sinks.subscribe(sink)
         if observed:
             reader.observers.hear(EVERYTHING)
         return reader

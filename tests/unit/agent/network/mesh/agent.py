@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from cilia.abi import maps
+from cilia.concurrency.notify import Signal
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster
 from cilia.contracts.tables import ADDRESSES, ONE_SHARD, Node, PolicyEntry, PrefixRow, SubjectKey
@@ -16,8 +17,9 @@ from cilia.table.publisher import TablePublisher
 from cilia.table.subscriber import TableSubscriber
 from services.agent.base.address import Prefix, number, parse_packed, prefix
 from services.agent.config import Config, RoutingMode
+from services.agent.datapath.drift.subsystem import DriftChecks
 from services.agent.lb.balancer.directory import ServiceDirectory
-from services.agent.monitoring.flows.reader import Sink
+from services.agent.monitoring.flows.reader import FlowSignal
 from services.agent.network.ipcache.desired import Ipcache
 from services.agent.network.ipcache.location import Location
 from services.agent.network.ipcache.peers import PeerAddresses
@@ -126,18 +128,25 @@ class Agent:
             routes, sources, machine.routes, machine.routes.read(), _at_once, nodes_complete=self.nodes.wait_complete
         )
         self.peers = PeerAddresses(TableSubscriber(bus, ADDRESSES), self.ipcache, lambda: None)
-        self.feeds = [self.ipcache.feed_nodes, self.routes.feed]
-        self.services, self.sinks, self.renewals = ServiceDirectory(), list[Sink](), list[None]()
+        self.nodes_changed, self.drift_checks = Signal[...](), DriftChecks()
+        self.nodes_changed.subscribe(self.ipcache.feed_nodes)
+        self.nodes_changed.subscribe(self.routes.feed)
+        self.services, self.sinks, self.renewals = ServiceDirectory(), FlowSignal(), list[None]()
         node = SimpleNamespace(
             clusters=TableSubscriber(bus, CLUSTERS, [ONE_SHARD], is_optional=True, clock=now),
             remote_nodes=TableSubscriber(bus, REMOTE_NODES, is_optional=True, clock=now),
             tables=SimpleNamespace(nodes=self.nodes, resolved=self.resolved, prefixes=self.prefixes),
-            feeds=self.feeds,
+            nodes_changed=self.nodes_changed,
         )
         revisions = SimpleNamespace(renew_all=lambda: self.renewals.append(None))
         self.subsystem = MeshSubsystem(
             Config(node=ME.name, ipv4=ME.ipv4, routing=machine.routing, mesh_nodes=mesh_nodes),
-            cast(Any, SimpleNamespace(objects=machine.objects.loaded, socket_peers=machine.socket_peers)),
+            cast(
+                Any,
+                SimpleNamespace(
+                    objects=machine.objects.loaded, drift_checks=self.drift_checks, socket_peers=machine.socket_peers
+                ),
+            ),
             cast(Any, node),
             cast(Any, SimpleNamespace(reconciler=self.ipcache, peers=self.peers, revisions=revisions)),
             cast(Any, SimpleNamespace(reconciler=self.routes)),
@@ -149,8 +158,7 @@ class Agent:
     def feed(self, upserts: Mapping[NodeName, Node]) -> None:
         """Have rows of our own nodes arrive."""
         self.nodes.commit(upserts)
-        for feed in self.feeds:
-            feed(upserts, ())
+        self.nodes_changed.emit(upserts, ())
 
 
 @asynccontextmanager

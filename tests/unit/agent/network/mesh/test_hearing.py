@@ -32,8 +32,7 @@ def heard(machine: Machine) -> list[str]:
 def drop(ours: Agent, reason: int, hook: Hook, source: str, destination: str) -> None:
     ends = {"source": packed(number(source)), "destination": packed(number(destination))}
     event = Event.unpack(bytes(EVENT.size))._replace(reason=reason, hook=hook, **ends)  # type: ignore[arg-type]
-    for sink in ours.sinks:
-        sink([event], [])
+    ours.sinks.emit([event], [])
 
 
 def serve_by_b(ours: Agent) -> None:
@@ -85,7 +84,7 @@ async def test_a_use_counts_that_came_before_the_mesh(use: Callable[[Agent], Non
 async def test_all_are_heard_of_a_small_mesh_and_under_native_routing(routing: RoutingMode, most: int) -> None:
     machine = Machine(routing)
     async with mesh_service(machine, (B, C), B1, C1), agent(machine, mesh_nodes=most) as ours:
-        assert (heard(machine), ours.sinks, ours.services.listeners) == (["b", "c"], [], [])
+        assert (heard(machine), len(ours.sinks), len(ours.services.service_changed)) == (["b", "c"], 0, 0)
 
 
 @in_fake_time

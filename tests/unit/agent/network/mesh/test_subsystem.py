@@ -175,7 +175,7 @@ async def test_a_block_that_one_of_our_nodes_gets_is_ours_in_entries_and_routes(
 async def test_a_word_that_somebody_changed_is_mended_and_told() -> None:
     machine = Machine()
     async with mesh_service(machine, (B,), B1), agent(machine) as ours:
-        look = ours.subsystem.looks()["numbering"]
+        look = ours.drift_checks.groups["address"].looks["numbering"]
         assert await look() == []
         machine.objects.loaded.array(maps.NUMBERING).store_u32(0, 0)
         assert (len(list(await look())), machine.word, len(ours.renewals)) == (1, WORD, 2)

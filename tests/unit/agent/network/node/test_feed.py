@@ -13,6 +13,6 @@ async def test_the_table_is_complete_only_after_its_last_slice() -> None:
     feed, seen = NodeFeed(), list[tuple[int, list[NodeName], bool]]()
     complete = asyncio.create_task(feed.wait_complete())
     change = Change(ONE_SHARD, 1, rows, frozenset([NodeName("gone")]))
-    await feed.deliver(change, [lambda upserts, removes: seen.append((len(upserts), [*removes], complete.done()))])
+    await feed.deliver(change, lambda upserts, removes: seen.append((len(upserts), [*removes], complete.done())))
     await complete
     assert seen == [(SLICE, [], False), (SLICE, [], False), (1, [NodeName("gone")], False)]

@@ -15,6 +15,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import Node, Pool
 from services.agent.base.address import number, packed
 from services.agent.config import Config
+from services.agent.datapath.drift.subsystem import DriftChecks
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.loader.devices import NodeDevices
 from services.agent.network.node import subsystem as module
@@ -38,6 +39,7 @@ class FakeKernel:
         self.fake_objects = FakeObjects()
         self.objects = self.fake_objects.loaded
         self.links = self.readers = self.host = self
+        self.drift_checks = DriftChecks()
 
     async def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         return function(*arguments)
@@ -95,7 +97,8 @@ async def test_the_device_and_the_programs_know_the_gateway_before_the_subsystem
     def hear(name: str) -> Callable[[Addresses], None]:
         return lambda heard: setting.told.append(f"{name}: {heard.ipv4}, {len(gateways.held)} in the map")
 
-    setting.subsystem.registered += [hear("first"), hear("second")]
+    setting.subsystem.registered.subscribe(hear("first"))
+    setting.subsystem.registered.subscribe(hear("second"))
     async with running(setting.subsystem.registration.run):
         await until(lambda: len(setting.told) == 3)
     assert setting.told == [
@@ -127,7 +130,8 @@ async def test_changes_of_nodes_reach_every_feed_in_order(setting: Setting) -> N
     def feed(name: str) -> Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]:
         return lambda upserts, removes: heard.append((name, list(upserts), list(removes)))
 
-    setting.subsystem.feeds += [feed("ipcache"), feed("routes")]
+    setting.subsystem.nodes_changed.subscribe(feed("ipcache"))
+    setting.subsystem.nodes_changed.subscribe(feed("routes"))
     async with running(setting.subsystem.loops()["nodes"]):
         setting.tables["nodes"].commit({N2: NODE2})
         setting.tables["nodes"].commit({}, [N2], sequence=2)
@@ -149,7 +153,7 @@ def test_every_table_has_a_loop_of_its_own(setting: Setting) -> None:
 
 async def test_the_look_compares_the_programs_gateways(setting: Setting) -> None:
     setting.subsystem.gateways.write({number("10.1.0.1")})
-    (look,) = setting.subsystem.looks().values()
+    (look,) = setting.kernel.drift_checks.groups["address"].looks.values()
     assert [drift.differences for drift in await look()] == [()]
     setting.kernel.fake_objects.map(maps.GATEWAYS).held[GatewayFamily.IPV4] = packed(number("10.9.9.9"))
     (drift,) = await look()
@@ -174,7 +178,7 @@ async def test_a_node_whose_row_is_not_as_it_was_registers_again(setting: Settin
 async def test_rows_are_compared_as_of_the_registration_before_pods_hear_of_it(setting: Setting) -> None:
     heard: list[tuple[int, bool]] = []
     subsystem = setting.subsystem
-    subsystem.comparisons.append(lambda revision: heard.append((revision, subsystem.registration.is_registered)))
+    subsystem.comparison_due.subscribe(lambda revision: heard.append((revision, subsystem.registration.is_registered)))
     async with running(subsystem.registration.run):
         await subsystem.registration.incarnation()
     assert heard == [(answer().revision, False)]

@@ -59,11 +59,11 @@ class Setting:
         self.links, self.table, self.watch = Closable(), Closable(), FakeWatch()
         node = self.node
         store = cast(PodStore, node)  # only its endpoints are asked for
-        kernel, rest = cast(Any, self.node.kernel), cast(Any, None)
+        kernel = cast(Any, self.node.kernel)
         links, rows, table = cast(Any, self.links), cast(Any, self.rows), cast(Any, self.table)
         watch = cast(Any, self.watch)
         self.subsystem = EndpointSubsystem(
-            store, kernel, node.lifecycle, links, rows, table, rest, node.republication, watch, node.holds
+            store, kernel, node.lifecycle, links, rows, table, node.republication, watch, node.holds
         )
 
 
@@ -89,7 +89,7 @@ async def test_a_registration_has_rows_that_are_missing_written_again() -> None:
     setting = Setting()
     await setting.subsystem.lifecycle.create(request("web"))
     setting.node.services.rows.clear()
-    setting.subsystem.compare(Revision(2))
+    setting.node.republication.compare(Revision(2))
     before, _ = setting.subsystem.statuses()
     publishing = asyncio.create_task(setting.subsystem.loops()["publications"]())
     await settle()
@@ -139,6 +139,8 @@ class FailingNode:
 
     def write(self, _gateways: set[int]) -> None: ...
 
+    def purge(self, _address: int) -> None: ...
+
     def set_hosts(self, _gateways: set[int]) -> None: ...
 
     def claim(self, _addresses: Addresses) -> None:
@@ -150,7 +152,7 @@ async def test_links_and_map_are_given_back_where_a_pod_can_t_be_brought_back(tm
     PodStore(config).records.save(pod(7))
     store, rest = PodStore(config), cast(Any, node)
     with pytest.raises(OSError, match="no room"):
-        await EndpointSubsystem.open(config, cast(Any, node.kernel), store, rest, rest, rest, lambda _: None)
+        await EndpointSubsystem.open(config, cast(Any, node.kernel), store, rest, rest, rest, rest)
     assert node.opened.closed
     assert node.objects.map(maps.ENDPOINTS).closed == 2
 

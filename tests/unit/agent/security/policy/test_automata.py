@@ -32,7 +32,7 @@ async def enforce(agent, sequence, **policies):
 
 async def test_automata_are_shared_written_first_and_deleted_after_a_grace_period():
     agent, present = Agent(), []
-    agent.reconciler.listeners.append(lambda: present.append(agent.automaton_maps.ids()))
+    agent.reconciler.dns_rules_changed.subscribe(lambda: present.append(agent.automaton_maps.ids()))
     async with running(*agent.loops):
         await enforce(agent, 1, web={HTTPS: ONE, DNS: ONE}, db={HTTPS: ONE})
         assert (present, agent.reconciler.dns_ports()) == ([ids(ONE)], {53})

@@ -1,6 +1,7 @@
 """Follows a change of both peers and HTTP rules through each step of the kernel and of Envoy."""
 
 from itertools import permutations
+from unittest.mock import Mock
 
 import pytest
 
@@ -8,6 +9,7 @@ from cilia.abi.enums import PolicyPrecedence, ProxyRule
 from cilia.contracts.layer7 import HeaderMatch, HeaderMismatch, HttpRule, Layer7, Layer7Rule, Unmatched
 from cilia.contracts.tables import PROXY_PROTOCOL, PolicyEntry, PolicyKey
 from services.agent.config import Config
+from services.agent.pods.endpoint.store import Endpoints
 from services.agent.security.proxy import subsystem
 from services.agent.security.proxy.listener_ids import without_version
 from services.agent.security.proxy.listeners import LINGER_SECONDS, ListenerTable
@@ -53,7 +55,7 @@ class Node:
     def restart(self):
         config = Config(node="node1", ipv4="192.0.2.1")
         self.proxy = subsystem.ProxySubsystem(
-            config, None, enforced=[WEB], audited=set, mtu_bytes=lambda: 1500, changed=lambda: None
+            config, Mock(devices=Mock(mtu_bytes=1500)), None, Mock(owners=lambda: {0: WEB}), Mock(endpoints=Endpoints())
         )
 
     async def sync(self, state):
