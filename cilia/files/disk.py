@@ -2,10 +2,12 @@
 
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import TypeVar
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 
 
 def replace_file(path: Path, data: bytes) -> None:
@@ -44,6 +46,17 @@ def sync_files(paths: Iterable[Path]) -> None:
             os.fsync(opened)
         finally:
             os.close(opened)
+
+
+def read_or_set_aside(path: Path, decode: Callable[[bytes], T]) -> T | None:
+    """Return a decoded file; None if it is missing, unreadable, or ``decode`` raises ValueError."""
+    try:
+        return decode(path.read_bytes())
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        set_aside(path, error)
+        return None
 
 
 def set_aside(path: Path, error: Exception) -> None:

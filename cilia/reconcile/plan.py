@@ -83,7 +83,7 @@ class Plan(Generic[K, V]):
         desired: Mapping[K, V],
         applied: dict[K, V],
         *,
-        new_backoff: Callable[[], Backoff],
+        new_backoff: Callable[[], Backoff] = lambda: Backoff(1.0, 5.0),
         matches: Callable[[V, V], bool] = operator.eq,
     ) -> None:
         self._desired = desired

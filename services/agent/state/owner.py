@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from cilia.contracts.ids import NodeName
-from cilia.files.disk import replace_file, set_aside
+from cilia.files.disk import read_or_set_aside, replace_file
 from cilia.files.formats import FORMAT_VERSION, UNVERSIONED, check_json_format
 from services.agent.config import Config
 from services.agent.errors import ForeignState
@@ -73,12 +73,9 @@ def read_owner(path: Path) -> StateOwner | None:
     Raises:
         UnsupportedFormat: A newer release wrote the file.
     """
-    try:
-        data = path.read_bytes()
+
+    def decode(data: bytes) -> StateOwner:
         check_json_format(f"the state directory {path.parent}", data)
         return msgspec.json.decode(data, type=StateOwner)
-    except FileNotFoundError:
-        return None
-    except (OSError, msgspec.DecodeError) as error:
-        set_aside(path, error)
-        return None
+
+    return read_or_set_aside(path, decode)

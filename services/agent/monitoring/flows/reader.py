@@ -16,7 +16,6 @@ import select
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from struct import Struct
@@ -27,7 +26,7 @@ from msgspec.structs import replace
 
 from cilia.abi.structs import EVENT, Event
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Signal, Wakeup
+from cilia.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
 from cilia.concurrency.pace import in_steps
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowVerdict
@@ -223,9 +222,7 @@ class EventReader:
             await self.wait_for_http()
         if self.drain():
             self._wakeup.set()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(2 * PUBLISH_SECONDS):
-                await self._handed_on.wait_until(lambda: not (self._queue or self._http))
+        await finishes_within(2 * PUBLISH_SECONDS, self._handed_on.wait_until(lambda: not (self._queue or self._http)))
 
     @property
     def is_wanted(self) -> bool:

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, Protocol
 
 from cilia.abi.enums import HostAddressKind
-from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Wakeup
 from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler, Target
@@ -24,8 +23,6 @@ from services.agent.network.host.addresses import HostAddresses
 log = logging.getLogger(__name__)
 
 BATCH: Final = 4096
-FIRST_RETRY_SECONDS: Final = 1.0
-MAX_RETRY_SECONDS: Final = 5.0
 GATHER_SECONDS: Final = 0.05
 """Delay after a read, to batch the addresses that a new device gets one by one."""
 
@@ -58,10 +55,9 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
         changed: Callable[[], None],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        new_backoff = lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)  # noqa: E731
         super().__init__(
             "host address",
-            Plan(addresses.desired, table.read(), new_backoff=new_backoff),
+            Plan(addresses.desired, table.read()),
             table,
             addresses.take_changes,
             batch=BATCH,

@@ -16,11 +16,10 @@ for the nodes table, because the pods of a deleted node may still run (:mod:`~.c
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
-from contextlib import suppress
 from enum import Enum, auto
 from typing import Final, Generic, Protocol, TypeVar
 
-from cilia.concurrency.notify import Signal, Wakeup
+from cilia.concurrency.notify import Signal, Wakeup, finishes_within
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PodAddresses, PodKey
 from cilia.table.subscriber import TableSubscriber
@@ -246,9 +245,7 @@ class PeerAddresses:
         """Forget the pods that left their identity, until cancelled."""
         while True:
             keys = await self._left.take()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(NODES_SECONDS):
-                    await self._entries.wait_nodes(self._left_at)
+            await finishes_within(NODES_SECONDS, self._entries.wait_nodes(self._left_at))
             self._remove_left(keys)
 
     async def forget_unused(self) -> None:

@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from cilia.concurrency.backoff import Backoff
 from cilia.concurrency.notify import Broadcast
 from cilia.contracts.identities import Reserved, is_own_node, is_pod, is_remote_node, is_reserved
 from cilia.contracts.ids import REVISIONS, Identity, NodeName, Revision, history_of
@@ -29,8 +28,6 @@ from services.agent.network.node.feed import NodeFeed
 log = logging.getLogger(__name__)
 
 BATCH: Final = 512
-RETRY_SECONDS: Final = 5.0
-"""Maximum delay before a write to a full map is retried."""
 PREFIXES_SECONDS: Final = 5.0
 """How long a restarted agent waits for the prefixes table before it activates newer policy."""
 
@@ -79,7 +76,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         ipcache.adopt(table.entries)
-        plan = Plan(ipcache.desired, table.entries, new_backoff=lambda: Backoff(1.0, RETRY_SECONDS))
+        plan = Plan(ipcache.desired, table.entries)
         super().__init__(
             "ipcache entry",
             plan,

@@ -7,7 +7,6 @@ full list of nodes has arrived.
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, Protocol
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.reconcile.plan import Plan
@@ -16,8 +15,6 @@ from services.agent.base.address import Prefix, cidr_of
 from services.agent.network.nat.desired import NonMasqueradeCidrs
 
 BATCH: Final = 4096
-FIRST_RETRY_SECONDS: Final = 1.0
-MAX_RETRY_SECONDS: Final = 5.0
 
 
 class NonMasqueradeTable(Target[Prefix, int], Protocol):
@@ -37,12 +34,7 @@ class NonMasqueradeReconciler(Reconciler[Prefix, int]):
     def __init__(
         self, cidrs: NonMasqueradeCidrs, table: NonMasqueradeTable, wait_complete: Callable[[], Awaitable[None]]
     ) -> None:
-        plan = Plan(
-            cidrs.desired,
-            table.read(),
-            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS),
-            matches=lambda present, wanted: True,
-        )
+        plan = Plan(cidrs.desired, table.read(), matches=lambda present, wanted: True)
         super().__init__(
             "non-masquerade CIDR",
             plan,

@@ -24,7 +24,7 @@ from cilia.contracts.policies import POLICY_NAMES, NamePolicies
 from cilia.contracts.recovery import AskRecovery, Checkpoint, ListSources, NodeRecovery, Sources
 from cilia.contracts.tables import ONE_SHARD
 from cilia.errors import Refused, Unavailable
-from cilia.files.disk import replace_file, set_aside
+from cilia.files.disk import read_or_set_aside, replace_file
 from cilia.process.lifecycle import Loop
 from cilia.rpc.calls import Calls
 from services.agent.network.node.subsystem import NodeSubsystem
@@ -164,10 +164,4 @@ class MemorySubsystem(Subsystem):
 
 
 def _read(path: Path, kind: type[T]) -> T:
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=kind)
-    except FileNotFoundError:
-        return kind()
-    except (OSError, ValueError) as error:
-        set_aside(path, error)
-        return kind()
+    return read_or_set_aside(path, msgspec.json.Decoder(kind).decode) or kind()

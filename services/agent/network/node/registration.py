@@ -25,7 +25,7 @@ from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
 from cilia.contracts.ipam import GrowBlocks, Registered, RegisterNode, ShrinkBlocks
 from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
-from cilia.files.disk import replace_file, set_aside, sync_files
+from cilia.files.disk import read_or_set_aside, replace_file, sync_files
 from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
 from services.agent.network.node.membership import MAX_PAUSE_SECONDS, NOT_YET, Action, Membership
 from services.agent.network.node.pool import ANY, Addresses, AddressPool, Wish
@@ -372,13 +372,7 @@ class Registration:
 
 def read_membership(path: Path) -> Kept:
     """Return the saved registration, or an empty one if the file is missing or corrupt."""
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=Kept)
-    except FileNotFoundError:
-        return Kept()
-    except (OSError, msgspec.DecodeError) as error:
-        set_aside(path, error)
-        return Kept()
+    return read_or_set_aside(path, msgspec.json.Decoder(Kept).decode) or Kept()
 
 
 def write_membership(path: Path, kept: Kept) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from cilia.files.disk import replace_file, set_aside
+from cilia.files.disk import read_or_set_aside, replace_file
 from cilia.net.netns import boot_id
 
 log = logging.getLogger(__name__)
@@ -36,15 +36,13 @@ def read_releases(path: Path) -> dict[str, float]:
 
     An address that was freed in an earlier boot counts as freed at the start of this boot.
     """
-    try:
-        stored = msgspec.json.decode(path.read_bytes(), type=Releases)
+
+    def decode(data: bytes) -> dict[str, float]:
+        stored = msgspec.json.decode(data, type=Releases)
         latest = time.monotonic() if stored.boot == boot_id() else 0.0
         return {str(ip_address(address)): min(at, latest) for address, at in stored.addresses.items()}
-    except FileNotFoundError:
-        return {}
-    except (OSError, ValueError, msgspec.DecodeError) as error:
-        set_aside(path, error)
-        return {}
+
+    return read_or_set_aside(path, decode) or {}
 
 
 def write_releases(path: Path, addresses: Mapping[str, float]) -> None:

@@ -12,7 +12,6 @@ from typing import Final
 from cilia.abi import maps
 from cilia.abi.enums import EntryNodeLimit
 from cilia.abi.structs import EntryNode
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.process.lifecycle import Loop
@@ -24,7 +23,6 @@ from services.agent.datapath.drift.reconciled import ReconciledDrift
 from services.agent.datapath.kernel import Kernel
 from services.agent.datapath.maptable import MapTable
 from services.agent.network.node.subsystem import NodeSubsystem
-from services.agent.network.routes.reconciler import FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS
 from services.agent.subsystem import Subsystem
 
 MAX_NODES: Final = int(EntryNodeLimit.MAX_ENTRY_NODES)
@@ -90,9 +88,7 @@ class EntryNodeSubsystem(Subsystem):
             unpack=lambda index, entry: (index, entry),
         )
         self.own(self._map)
-        plan = Plan(
-            self._nodes.desired, self._map.read(), new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
-        )
+        plan = Plan(self._nodes.desired, self._map.read())
         self._progress = node.tables.node_feed
         self._reconciler = Reconciler(
             "entry node",

@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import asynccontextmanager
 from typing import Any, Final, Protocol
 
-from cilia.concurrency.backoff import Backoff
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.reconcile.plan import Plan
@@ -23,8 +22,6 @@ from services.agent.network.routes.desired import Abroad, FallbackWay, NativeWay
 from services.agent.network.routes.table import RouteTable, is_as_wanted, noticed_network
 
 BATCH: Final = 512
-FIRST_RETRY_SECONDS: Final = 1.0
-MAX_RETRY_SECONDS: Final = 5.0
 
 
 class Table(Target[Network, Route], Protocol):
@@ -56,12 +53,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         *,
         nodes_complete: Callable[[], Awaitable[None]],
     ) -> None:
-        plan = Plan(
-            routes.desired,
-            applied,
-            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS),
-            matches=is_as_wanted,
-        )
+        plan = Plan(routes.desired, applied, matches=is_as_wanted)
         super().__init__(
             "route",
             plan,

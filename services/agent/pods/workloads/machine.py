@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.workloads import Machine
-from cilia.files.disk import replace_file, set_aside, sync_files
+from cilia.files.disk import read_or_set_aside, replace_file, sync_files
 from services.agent.config import Config
 from services.agent.network.node.registration import Registration
 from services.agent.pods.workloads.desired import description_of
@@ -50,7 +50,7 @@ class OwnMachine:
         self._is_described = False
         self.last_error = ""
         registration.await_description(f"cilia-kubernetes has not published Node {config.node!r} yet")
-        self._kept = _read(self._file)
+        self._kept = read_or_set_aside(self._file, msgspec.json.Decoder(Machine).decode)
         if self._kept is not None:
             self._apply(self._kept)
 
@@ -83,16 +83,6 @@ class OwnMachine:
         self._registration.describe(description.labels, description.assigned, machine.name)
         self._set_zone(description.zone)
         return True
-
-
-def _read(path: Path) -> Machine | None:
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=Machine)
-    except FileNotFoundError:
-        return None
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
-        set_aside(path, error)
-        return None
 
 
 def _write(path: Path, machine: Machine) -> None:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from cilia.contracts.ids import history_of
-from cilia.files.disk import replace_file, set_aside, sync_files
+from cilia.files.disk import read_or_set_aside, replace_file, sync_files
 from services.agent.base.address import prefix
 
 COVERAGE_FILE: Final = "encrypted-addresses.json"
@@ -54,17 +54,14 @@ class Coverage(msgspec.Struct, frozen=True):
 
 def read_coverage(state_directory: str) -> dict[str, Coverage]:
     """Return the saved coverage by table; nothing if the file is missing or damaged."""
-    path = Path(state_directory) / COVERAGE_FILE
-    try:
-        tables = msgspec.json.decode(path.read_bytes(), type=dict[str, Coverage])
+
+    def decode(data: bytes) -> dict[str, Coverage]:
+        tables = msgspec.json.decode(data, type=dict[str, Coverage])
         for name in (name for each in tables.values() for name in each.entries):
             prefix(name)
-    except FileNotFoundError:
-        return {}
-    except (OSError, ValueError, msgspec.DecodeError) as error:
-        set_aside(path, error)
-        return {}
-    return tables
+        return tables
+
+    return read_or_set_aside(Path(state_directory) / COVERAGE_FILE, decode) or {}
 
 
 def write_coverage(state_directory: str, tables: Mapping[str, Coverage]) -> None:

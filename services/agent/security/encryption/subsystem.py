@@ -7,13 +7,12 @@ acknowledges each step, and publishes the node's WireGuard public keys.
 import asyncio
 import logging
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.concurrency.backoff import Backoff
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.contracts import encryption
 from cilia.contracts.encryption import NodeEncryption, Phase, Plan, PublishKeys, SyncEncryption
 from cilia.contracts.ipam import Registered
@@ -158,9 +157,7 @@ class EncryptionSubsystem(Subsystem):
         if request.version != self._plan.version:
             self._needs_plan = True
             self._due.set()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(SYNC_SECONDS):
-                await self._passed.wait_until(lambda: self._applied.version == request.version)
+        await finishes_within(SYNC_SECONDS, self._passed.wait_until(lambda: self._applied.version == request.version))
         return self._state()
 
     async def _on_registered(self, answer: Registered) -> None:

@@ -17,7 +17,6 @@ policy, all its traffic is denied. A policy that does not fit into the map is re
 entries are freed. With *lockdown*, its identity loses the previous policy in the meantime.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
@@ -27,7 +26,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.concurrency.notify import Broadcast, Signal, Wakeup
+from cilia.concurrency.notify import Broadcast, Signal, Wakeup, finishes_within
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, SubjectKey
@@ -219,9 +218,8 @@ class PolicyReconciler:
         """Wait until the policy of ``revision`` is enforced or refused for every local identity."""
         for identity in tuple(self._wanted):
             while identity in self._wanted and self._resolved.sequence(str(identity)) < revision:
-                with suppress(TimeoutError):  # it may cease to be wanted meanwhile
-                    async with asyncio.timeout(REACH_PAUSE_SECONDS):
-                        await self._resolved.wait_sequence(str(identity), revision)
+                # The identity may cease to be wanted meanwhile.
+                await finishes_within(REACH_PAUSE_SECONDS, self._resolved.wait_sequence(str(identity), revision))
         waited = self._wanted.copy()
         for identity in waited:
             self._touch([identity])

@@ -10,12 +10,11 @@ import asyncio
 import os
 import time
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from cilia.bus import Bus
-from cilia.concurrency.notify import Broadcast, Wakeup
+from cilia.concurrency.notify import Broadcast, Wakeup, finishes_within
 from cilia.contracts.agent import AGENT_SECRETS_WAIT, AwaitSecrets
 from cilia.contracts.ids import Identity
 from cilia.contracts.layer7 import Layer7
@@ -142,9 +141,7 @@ class ProxySubsystem(Subsystem):
         self._leaving |= (leaving := set(filter(None, addresses)))
         self._wakeup.set()
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_SECONDS):
-                    await self._synced.wait_until(lambda: self._leaving.isdisjoint(leaving))
+            await finishes_within(CHECK_SECONDS, self._synced.wait_until(lambda: self._leaving.isdisjoint(leaving)))
         finally:
             self._leaving -= leaving
 

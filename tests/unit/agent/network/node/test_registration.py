@@ -386,3 +386,9 @@ async def test_a_pod_that_needs_a_block_does_not_wait_for_the_background_retry(t
     await setting.registration.addresses()
     assert (now(), setting.pool.blocks[-1]) == (started, "10.2.0.0/26")
     await setting.stop()
+
+
+def test_membership_file_with_invalid_utf8_is_set_aside(tmp_path: Path) -> None:
+    (tmp_path / "membership.json").write_bytes(b'{"incarnation": 1, "blocks": ["\xff"]}')
+    assert read_membership(tmp_path / "membership.json") == Kept()
+    assert (tmp_path / "membership.json.damaged").exists()
