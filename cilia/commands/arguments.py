@@ -121,9 +121,7 @@ def add_listing(verbs: Nouns, run: Run, item: Any, summary: str, examples: str) 
         ("get", "show items by name, or list all if no name is given", item | list[item]),
     ):
         parser = command(verbs, verb, run, text, examples)
-        parser.add_argument(
-            "names", nargs="*", default=[], metavar="NAME", help="name, as shown in the first column of the list"
-        )
+        add_names(parser, "name, as shown in the first column of the list")
         parser.set_defaults(is_get=verb == "get")
         add_output(parser, result, "name")
         parsers.append(parser)
@@ -133,6 +131,16 @@ def add_listing(verbs: Nouns, run: Run, item: Any, summary: str, examples: str) 
 def one_or_all(arguments: argparse.Namespace, items: Sequence[object]) -> object:
     """Return the list of items, or the single item for ``get`` with one name, as kubectl does."""
     return items[0] if arguments.is_get and len(arguments.names) == len(items) == 1 else items
+
+
+def add_names(parser: argparse.ArgumentParser, summary: str) -> None:
+    """Add ``names``, a list of positional arguments that may be empty."""
+    parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=summary)
+
+
+def add_repeatable(parser: argparse.ArgumentParser, *flags: str, **options: Any) -> None:
+    """Add an option that collects its values in a list."""
+    parser.add_argument(*flags, action="append", default=[], **options)
 
 
 def add_selector(parser: argparse.ArgumentParser) -> None:

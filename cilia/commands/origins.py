@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-Row = Sequence[object]
+from cilia.commands.output import Row
 
 
 def with_origins(columns: Sequence[str], rows: Sequence[tuple[Row, bool]]) -> tuple[Sequence[str], list[Row]]:

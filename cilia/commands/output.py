@@ -2,7 +2,7 @@
 
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
@@ -12,6 +12,8 @@ import msgspec
 from cilia.client.data import as_data, dump_yaml
 from cilia.commands.screen.tables import lay_out
 from cilia.commands.screen.terminal import fold, show, width_of
+
+Row = Sequence[object]
 
 SLOW_SECONDS: Final = 1.0
 """Time after which a waiting command prints what it is waiting for."""
@@ -47,9 +49,16 @@ class Output(NamedTuple):
         else:
             print(msgspec.json.encode(as_data(value)).decode(), flush=True)
 
-    def table(
-        self, columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty: str, extra: Sequence[str] = ()
+    def listing(
+        self, value: Any, columns: Sequence[str], rows: Iterable[Row], *, empty: str, extra: Sequence[str] = ()
     ) -> None:
+        """Print ``value`` if the format is machine-readable, and otherwise the :meth:`table`."""
+        if self.is_data:
+            self.data(value)
+        else:
+            self.table(columns, [*rows], empty=empty, extra=extra)
+
+    def table(self, columns: Sequence[str], rows: Sequence[Row], *, empty: str, extra: Sequence[str] = ()) -> None:
         """Print a table. The first cell of each row is its name, which ``-o name`` prints.
 
         Args:

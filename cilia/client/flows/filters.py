@@ -225,6 +225,12 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_peer_filters(add: Callable[..., object]) -> None:
+    def add_sides(subject: str, options: Sequence[str], value: str, summary: str) -> None:
+        *either, source, destination = options
+        add(*either, const=Term(subject, "either", ""), metavar=value, help=summary)
+        for side, option in (("source", source), ("destination", destination)):
+            add(option, const=Term(subject, side, ""), metavar=value, help=f"like {either[-1]}, but only as the {side}")
+
     for subject, short, value, summary in (
         ("pod", (), "NAME", "pods whose [namespace/]name has this prefix"),
         ("namespace", ("-n",), "NAME", "pods in this namespace"),
@@ -236,73 +242,28 @@ def _add_peer_filters(add: Callable[..., object]) -> None:
         ("port", (), "PORT", "a port, such as 80 or 80/TCP"),
         ("identity", (), "ID", f"a numeric identity, or {', '.join(ENTITIES)}"),
     ):
-        add(*short, f"--{subject}", const=Term(subject, "either", ""), metavar=value, help=summary)
-        for side in ("source", "destination"):
-            add(
-                SIDES[side] + subject,
-                const=Term(subject, side, ""),
-                metavar=value,
-                help=f"like --{subject}, but only as the {side}",
-            )
-    for option, side in (("--endpoint", "either"), ("--from", "source"), ("--to", "destination")):
-        summary = (
-            "a pod, workload, address or entity, as shown in the output"
-            if side == "either"
-            else f"like --endpoint, but only as the {side}"
-        )
-        add(option, const=Term("endpoint", side, ""), metavar="NAME", help=summary)
-    for side, option in (("either", "--peer-cluster"), ("source", "--from-cluster"), ("destination", "--to-cluster")):
-        summary = (
-            f"pods of a mesh cluster; '{THIS_CLUSTER}' is the local cluster"
-            if side == "either"
-            else f"like --peer-cluster, but only as the {side}"
-        )
-        add(option, const=Term("cluster", side, ""), metavar="NAME", help=summary)
+        add_sides(subject, (*short, f"--{subject}", f"--from-{subject}", f"--to-{subject}"), value, summary)
+    summary = "a pod, workload, address or entity, as shown in the output"
+    add_sides("endpoint", ("--endpoint", "--from", "--to"), "NAME", summary)
+    summary = f"pods of a mesh cluster; '{THIS_CLUSTER}' is the local cluster"
+    add_sides("cluster", ("--peer-cluster", "--from-cluster", "--to-cluster"), "NAME", summary)
 
 
 def _add_packet_filters(add: Callable[..., object]) -> None:
-    add(
-        "--verdict",
-        const=Term("verdict", "", ""),
-        metavar="VERDICT",
-        help="flows with this verdict: FORWARDED, DROPPED or AUDIT",
-    )
+    def add_filter(subject: str, value: str, summary: str, *short: str) -> None:
+        add(*short, f"--{subject}", const=Term(subject, "", ""), metavar=value, help=summary)
+
+    add_filter("verdict", "VERDICT", "flows with this verdict: FORWARDED, DROPPED or AUDIT")
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
-    add(
-        "-t",
-        "--type",
-        const=Term("type", "", ""),
-        metavar="TYPE",
-        help="event type: policy-verdict, drop, trace, record or l7",
-    )
-    add(
-        "--protocol",
-        const=Term("protocol", "", ""),
-        metavar="NAME",
-        help="protocol, such as tcp, udp, icmp, icmpv6, dns, http or tls",
-    )
+    add_filter("type", "TYPE", "event type: policy-verdict, drop, trace, record or l7", "-t")
+    add_filter("protocol", "NAME", "protocol, such as tcp, udp, icmp, icmpv6, dns, http or tls")
     for subject, value, summary in L7_OPTIONS:
-        add(f"--{subject}", const=Term(subject, "", ""), metavar=value, help=summary)
-    add(
-        "--tcp-flags",
-        const=Term("tcp-flags", "", ""),
-        metavar="FLAGS",
-        help="packets with all of these TCP flags, such as SYN,ACK",
-    )
-    add(
-        "--drop-reason-desc",
-        const=Term("drop-reason-desc", "", ""),
-        metavar="REASON",
-        help="drop reason, such as POLICY_DENIED",
-    )
-    add("--ip-version", const=Term("ip-version", "", ""), metavar="4|6", help="only this IP version")
-    add(
-        "--traffic-direction",
-        const=Term("traffic-direction", "", ""),
-        metavar="SIDE",
-        help="direction: ingress or egress",
-    )
+        add_filter(subject, value, summary)
+    add_filter("tcp-flags", "FLAGS", "packets with all of these TCP flags, such as SYN,ACK")
+    add_filter("drop-reason-desc", "REASON", "drop reason, such as POLICY_DENIED")
+    add_filter("ip-version", "4|6", "only this IP version")
+    add_filter("traffic-direction", "SIDE", "direction: ingress or egress")
     add("--reply", const=Term("reply", "", ""), nargs=0, help="only reply packets")
     add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="flows that this node reported")
 

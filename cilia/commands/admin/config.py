@@ -126,15 +126,13 @@ async def show_differences(arguments: argparse.Namespace, session: Session) -> i
     """Print the settings in which processes differ."""
     answers, code = await _ask(arguments, session, PROCESS_SETTINGS_GET, Empty())
     found = differing(answers)
-    if arguments.output.is_data:
-        arguments.output.data([row for rows in found for row in rows])
-    else:
-        table = [
-            (row.setting.name, row.setting.value, row.setting.source or "default", name_some(row.processes))
-            for rows in found
-            for row in rows
-        ]
-        arguments.output.table(("setting", "value", "from", "on"), table, empty="no differences")
+    table = (
+        (row.setting.name, row.setting.value, row.setting.source or "default", name_some(row.processes))
+        for rows in found
+        for row in rows
+    )
+    columns = ("setting", "value", "from", "on")
+    arguments.output.listing([row for rows in found for row in rows], columns, table, empty="no differences")
     return 1 if found else code
 
 

@@ -228,14 +228,10 @@ def run_status(arguments: argparse.Namespace) -> int:
     states = {name: _life(name, end - now) for name, end in ends.items()}
     behind = _behind(directory, arguments.nats) if ends else {}
     states |= behind
-    if arguments.output.is_data:
-        views = [CertificateView(name, int(end.timestamp()) * 10**9, states[name]) for name, end in ends.items()]
-        arguments.output.data(views)
-    else:
-        rows = [(name, f"{end:%Y-%m-%d}", states[name] or "valid") for name, end in ends.items()]
-        arguments.output.table(
-            ("name", "expires", "state"), rows, empty="no certificates; 'cilia pki init' creates them"
-        )
+    views = [CertificateView(name, int(end.timestamp()) * 10**9, states[name]) for name, end in ends.items()]
+    rows = ((name, f"{end:%Y-%m-%d}", states[name] or "valid") for name, end in ends.items())
+    columns = ("name", "expires", "state")
+    arguments.output.listing(views, columns, rows, empty="no certificates; 'cilia pki init' creates them")
     return int(bool(behind) or any(end - now < SOON for end in ends.values()))
 
 

@@ -13,7 +13,7 @@ from typing import Final, TypedDict
 from cilia.client.explanations import describe_explanation
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, command, noun, parse_count
 from cilia.commands.connectivity.check import Result, destination_name, open_check, remove_remains, source_name
 from cilia.commands.connectivity.encryption import watch_encryption
 from cilia.commands.connectivity.steps import Step
@@ -73,19 +73,16 @@ def add_parser(nouns: Nouns) -> None:
         "test all paths between nodes with temporary pods: without policy, with a policy, and after a policy change",
         "  cilia connectivity test\n  cilia connectivity test --node node1 --node node2 --world 192.0.2.7:443\n",
     )
-    parser.add_argument(
-        "--node", dest="nodes", action="append", default=[], metavar="NAME", help="test this node; repeatable"
-    )
+    add_repeatable(parser, "--node", dest="nodes", metavar="NAME", help="test this node; repeatable")
     parser.add_argument(
         "--most", type=parse_count, default=3, metavar="N", help="test at most N nodes (default %(default)s)"
     )
-    parser.add_argument(
+    add_repeatable(
+        parser,
         "--world",
         type=parse_world,
-        action="append",
-        default=[],
         metavar="ADDRESS[:PORT]",
-        help=("external server to test: ADDRESS is pinged; ADDRESS:PORT must speak HTTP, TLS or SSH; repeatable"),
+        help="external server to test: ADDRESS is pinged; ADDRESS:PORT must speak HTTP, TLS or SSH; repeatable",
     )
     parser.add_argument(
         "--keep", action="store_true", help="keep the test's pods (for two minutes), policies and Services"

@@ -8,9 +8,11 @@ from typing import Final
 from cilia.client.session import Session
 from cilia.commands.arguments import (
     Nouns,
+    add_names,
     add_namespace,
     add_node,
     add_output,
+    add_repeatable,
     add_selector,
     command,
     parse_count,
@@ -99,7 +101,7 @@ def add_verbs(verbs: Nouns) -> None:
     audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
     examples = "  cilia endpoint delete shop/web\n  cilia delete ep -n shop -l app=web\n"
     delete = command(verbs, "delete", with_session(delete_endpoints), "disconnect endpoints", examples)
-    delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    add_names(delete, NAME)
     add_namespace(delete)
     add_selector(delete)
     delete.set_defaults(node=None)
@@ -127,7 +129,7 @@ def _add_create(verbs: Nouns) -> None:
     add_namespace(create)
     _add_labels(create, parse_labels)
     summary = "request this IP address; at most one per family"
-    create.add_argument("--address", dest="addresses", action="append", default=[], metavar="ADDRESS", help=summary)
+    add_repeatable(create, "--address", dest="addresses", metavar="ADDRESS", help=summary)
     summary = "workload to show for this endpoint in flows, such as Deployment/web (default: guessed from the name)"
     create.add_argument("--owner", default="", metavar="KIND/NAME", help=summary)
     add_output(create, LocalEndpoint, "name")

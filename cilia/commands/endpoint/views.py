@@ -13,7 +13,7 @@ from msgspec.structs import asdict
 
 from cilia.client.formatting import name_some
 from cilia.client.session import GLANCE_SECONDS, Session
-from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
+from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.clusters import Clusters, add_clusters
 from cilia.commands.output import Output, say, warn
 from cilia.commands.session import if_known, with_session
@@ -56,7 +56,7 @@ def add_verbs(verbs: Nouns) -> None:
     summary = "show the details of one endpoint, or list several"
     get = command(verbs, "get", with_session(show_one), summary, "  cilia endpoint get shop/web\n")
     for parser, result in ((listing, list[EndpointView]), (get, LocalEndpoint | list[EndpointView])):
-        parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+        add_names(parser, NAME)
         parser.add_argument("--node", metavar="NAME", help="only endpoints on this node")
         add_scope(parser)
         add_selector(parser)

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import cilia
-from cilia.commands.arguments import add_seconds
+from cilia.commands.arguments import add_repeatable, add_seconds
+from cilia.commands.grammar import DRY_RUNS
 from cilia.commands.kubernetes.objects import EndpointSlice, Items, Service, ServiceCidr, api_servers
 from cilia.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.commands.output import note
@@ -38,23 +39,15 @@ def chart() -> str:
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that ``install`` and ``upgrade`` share."""
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a Helm value; repeatable")
-    parser.add_argument(
+    add_repeatable(parser, "--set", metavar="KEY=VALUE", help="set a Helm value; repeatable")
+    add_repeatable(
+        parser,
         "--set-json",
-        action="append",
-        default=[],
         metavar="KEY=JSON",
         help="set a Helm value that has commas, braces or backslashes, which are syntax in --set; repeatable",
     )
-    parser.add_argument(
-        "-f", "--values", action="append", default=[], metavar="FILE", help="file of Helm values; repeatable"
-    )
-    parser.add_argument(
-        "--dry-run",
-        choices=("server", "client", "none"),
-        default="none",
-        help="print the manifests without applying them",
-    )
+    add_repeatable(parser, "-f", "--values", metavar="FILE", help="file of Helm values; repeatable")
+    parser.add_argument("--dry-run", choices=DRY_RUNS, default="none", help="print the manifests without applying them")
     parser.add_argument("--wait", action="store_true", help="also wait until the agents on all nodes are ready")
     add_seconds(parser, "--timeout", 600.0, "total time to wait (default %(default)s)")
 

@@ -171,13 +171,9 @@ def status(arguments: argparse.Namespace) -> int:
             for cluster in map(LocalCluster.open, (named,) if named else cluster_names())
             for process, problem in cluster.problems().items()
         ]
-    if arguments.output.is_data:
-        arguments.output.data(views)
-    else:
-        rows = [(each.cluster, each.process, each.pid, each.state) for each in views]
-        arguments.output.table(
-            ("cluster", "process", "pid", "state"), rows, empty="no cluster is running on this machine"
-        )
+    rows = ((each.cluster, each.process, each.pid, each.state) for each in views)
+    columns = ("cluster", "process", "pid", "state")
+    arguments.output.listing(views, columns, rows, empty="no cluster is running on this machine")
     return int(any(each.state != "healthy" for each in views))
 
 

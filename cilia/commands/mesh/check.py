@@ -62,13 +62,9 @@ async def check(arguments: argparse.Namespace, session: Session) -> int:
     if ours.encryption:  # ipam also knows about the remote clusters that the user cannot reach
         checks += (Check(session.cluster, Level.WARNING, text) for text in ours.encryption.warnings)
     checks.sort(key=lambda each: -list(Level).index(each.level))
-    if arguments.output.is_data:
-        arguments.output.data(checks)
-    else:
-        rows = [(each.part, each.level.upper(), each.detail) for each in checks]
-        arguments.output.table(
-            ("part", "state", "detail"), rows, empty="no remote cluster; 'cilia mesh connect' adds one"
-        )
+    rows = ((each.part, each.level.upper(), each.detail) for each in checks)
+    columns = ("part", "state", "detail")
+    arguments.output.listing(checks, columns, rows, empty="no remote cluster; 'cilia mesh connect' adds one")
     return int(any(each.level is not Level.OK for each in checks))
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.arguments import Nouns, add_output, command, parse_pair
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, command, parse_pair
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.migrate import cluster
@@ -43,25 +43,14 @@ def add_verb(verbs: Nouns) -> None:
     parser = command(
         verbs, "check", check, "report how Cilium's objects and Helm values would work in Cilia", _EXAMPLES
     )
-    for flags, metavar, read, summary in (
-        (
-            ("-f", "--filename"),
-            "PATH",
-            str,
-            "check this file or directory (- for standard input) instead of the cluster",
-        ),
-        (
-            ("--values",),
-            "FILE",
-            str,
-            "file with Cilium's Helm values (default: those found in the cluster or in the -f files)",
-        ),
-        (("--var",), "NAME=VALUE", parse_pair, "value to substitute for ${NAME} in the files"),
-        (("--pod-network",), "CIDR", parse_network, "pod CIDR (default: the one in Cilium's Helm values)"),
-    ):
-        parser.add_argument(
-            *flags, action="append", default=[], type=read, metavar=metavar, help=f"{summary}; repeatable"
-        )
+    summary = "check this file or directory (- for standard input) instead of the cluster; repeatable"
+    add_repeatable(parser, "-f", "--filename", type=str, metavar="PATH", help=summary)
+    summary = "file with Cilium's Helm values (default: those found in the cluster or in the -f files); repeatable"
+    add_repeatable(parser, "--values", type=str, metavar="FILE", help=summary)
+    summary = "value to substitute for ${NAME} in the files; repeatable"
+    add_repeatable(parser, "--var", type=parse_pair, metavar="NAME=VALUE", help=summary)
+    summary = "pod CIDR (default: the one in Cilium's Helm values); repeatable"
+    add_repeatable(parser, "--pod-network", type=parse_network, metavar="CIDR", help=summary)
     parser.add_argument("--write-values", type=Path, metavar="FILE", help="write Cilia's Helm values to a new file")
     parser.add_argument(
         "--strict", action="store_true", help="also exit with code 1 if an object or value works differently in Cilia"

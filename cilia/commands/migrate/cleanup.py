@@ -9,8 +9,9 @@ import msgspec
 
 import cilia
 from cilia.commands.admin.cleanup import NotConfirmed
-from cilia.commands.arguments import Nouns, add_output, add_seconds, command
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, add_seconds, command
 from cilia.commands.full_package import require_agent
+from cilia.commands.grammar import DRY_RUNS
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.migrate.nodes import PROGRAM, clean_nodes
 from cilia.commands.network.node_check import parse_network
@@ -39,10 +40,9 @@ def add_verb(verbs: Nouns) -> None:
         help="Cilia image that runs the cleanup on the nodes (default %(default)s)",
     )
     parser.add_argument("--pull-secret", metavar="NAME", help="Secret in kube-system for pulling the image")
-    parser.add_argument(
+    add_repeatable(
+        parser,
         "--pod-network",
-        action="append",
-        default=[],
         type=parse_network,
         metavar="CIDR",
         help="remove Cilium's direct routes to this pod CIDR; repeatable (default on Kubernetes: "
@@ -54,9 +54,7 @@ def add_verb(verbs: Nouns) -> None:
         ("--cni-directory", "/etc/cni/net.d", "directory of CNI configurations"),
     ):
         parser.add_argument(flag, default=default, metavar="PATH", help=f"the node's {summary} (default %(default)s)")
-    parser.add_argument(
-        "--dry-run", choices=("server", "client", "none"), default="none", help="only list what would be removed"
-    )
+    parser.add_argument("--dry-run", choices=DRY_RUNS, default="none", help="only list what would be removed")
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_seconds(parser, "--timeout", 300.0, "time to wait for the nodes (default %(default)s)")
     add_output(parser, list[CleanupItem])
@@ -85,14 +83,10 @@ def clean(arguments: argparse.Namespace) -> int:
         if not sys.stdin.isatty() or sys.stdin.readline().strip() != "yes":
             raise NotConfirmed
     items = _clean_host(request) if is_local else clean_nodes(arguments, request)
-    if arguments.output.is_data:
-        arguments.output.data(items)
-    else:
-        first = int(is_local)
-        rows = [(at.node, at.outcome, at.kind, ": ".join(filter(None, (at.name, at.reason))))[first:] for at in items]
-        arguments.output.table(
-            ("node", "outcome", "kind", "detail")[first:], rows, empty="Cilium has left nothing to remove"
-        )
+    first = int(is_local)
+    rows = ((at.node, at.outcome, at.kind, ": ".join(filter(None, (at.name, at.reason))))[first:] for at in items)
+    columns = ("node", "outcome", "kind", "detail")[first:]
+    arguments.output.listing(items, columns, rows, empty="Cilium has left nothing to remove")
     return int(any(each.outcome is Outcome.FAILED for each in items))
 
 

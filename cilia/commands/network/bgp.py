@@ -8,7 +8,7 @@ from pathlib import Path
 from cilia.bird.speaker import DEFAULT_DIRECTORY, become_speaker
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, command, noun
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, command, noun
 from cilia.commands.output import note
 from cilia.commands.session import with_session
 from cilia.contracts import bgp
@@ -27,7 +27,7 @@ def add_parser(nouns: Nouns) -> None:
     example = "  cilia bgp routes --node node1 --peer 192.0.2.1\n"
     routes = command(verbs, "routes", with_session(show_routes), "list the routes that the nodes advertise", example)
     for parser, result in ((peers, list[BgpPeer]), (routes, list[BgpRoute])):
-        parser.add_argument("--node", action="append", default=[], help="only this node; may be repeated")
+        add_repeatable(parser, "--node", help="only this node; may be repeated")
         parser.add_argument("--peer", default="", help="only the peer with this name or address")
         add_output(parser, result)
     summary = "run this node's BGP speaker (BIRD 2) in the foreground"
@@ -63,11 +63,8 @@ async def show_routes(arguments: argparse.Namespace, session: Session) -> int:
             routes += await _read_routes(session, peer)
         else:
             note(f"{peer.node}: the session with {peer.name} is {peer.state}; see 'cilia bgp peers'")
-    if arguments.output.is_data:
-        arguments.output.data(routes)
-    else:
-        columns = ("node", "peer", "prefix", "communities", "local pref")
-        arguments.output.table(columns, [*map(_route_row, routes)], empty="no advertised routes")
+    columns = ("node", "peer", "prefix", "communities", "local pref")
+    arguments.output.listing(routes, columns, map(_route_row, routes), empty="no advertised routes")
     return code
 
 

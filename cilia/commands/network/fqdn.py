@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cilia.client.formatting import format_age, format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_scope, command, noun, parse_count, qualify
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, add_scope, command, noun, parse_count, qualify
 from cilia.commands.output import note, warn
 from cilia.commands.session import with_session
 from cilia.contracts.fqdn import AGENT_FQDN_LIST, FqdnPage, FqdnRecord, ListFqdns
@@ -33,7 +33,7 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia fqdn cache list --node node1 -o json\n",
     )
     parser.add_argument("-e", "--pod", "--endpoint", metavar="NAME", help="only this pod: namespace/name, or node/id")
-    parser.add_argument("--node", action="append", default=[], metavar="NAME", help="only this node; may be repeated")
+    add_repeatable(parser, "--node", metavar="NAME", help="only this node; may be repeated")
     add_scope(parser)
     parser.add_argument(
         "-p",
@@ -63,12 +63,9 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     nodes = nodes or [each.name for each in await session.nodes()]
     records, failed = await read_records(session, [(node, request) for node in nodes], limit=arguments.limit)
     shown = sorted(records, key=lambda each: (each.pod, each.name, each.address))[: arguments.limit]
-    if arguments.output.is_data:
-        arguments.output.data(shown)
-    else:
-        columns = ("name", "address", "pod", "node", "ttl", "expires", "for policy")
-        empty = "no names" if arguments.expired else "no names; --expired includes expired addresses"
-        arguments.output.table(columns, [*map(_row, shown)], empty=empty, extra=("ttl", "node"))
+    columns = ("name", "address", "pod", "node", "ttl", "expires", "for policy")
+    empty = "no names" if arguments.expired else "no names; --expired includes expired addresses"
+    arguments.output.listing(shown, columns, map(_row, shown), empty=empty, extra=("ttl", "node"))
     if len(records) > len(shown):
         note(f"showing only {len(shown):,} addresses; add a filter or raise --limit to see others")
     return 3 if failed else 0

@@ -57,11 +57,14 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         endpoints = await session.endpoints(of_mesh=True, namespace=arguments.namespace)
         listed = _in_use(() if arguments.namespace else nodes, endpoints)
         views = [view for view in listed if arguments.clusters.has(cluster_of(view.node), session.cluster)]
-    if arguments.output.is_data:
-        arguments.output.data(one_or_all(arguments, views))
-    else:
-        rows = [[cell or "-" for cell in astuple(view)] for view in views]
-        arguments.output.table(AddressView.__struct_fields__, rows, empty="no addresses in use", extra=("identity",))
+    rows = ([cell or "-" for cell in astuple(view)] for view in views)
+    arguments.output.listing(
+        one_or_all(arguments, views),
+        AddressView.__struct_fields__,
+        rows,
+        empty="no addresses in use",
+        extra=("identity",),
+    )
 
 
 async def _read_remotes(session: Session) -> list[Cluster]:

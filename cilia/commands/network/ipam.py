@@ -51,10 +51,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the pools and their usage."""
     usages = (await session.call(IPAM_USAGE, Empty())).pools
     pods = count_addresses(usages, await session.endpoints())
-    if arguments.output.is_data:
-        arguments.output.data([PoolView(usage, pods[usage.name]) for usage in usages])
-        return
-    rows = [
+    rows = (
         (
             usage.name,
             ",".join(usage.pool.cidrs),
@@ -65,9 +62,11 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
             ",".join(usage.pool.excluded) or "-",
         )
         for usage in usages
-    ]
+    )
     columns = ("pool", "network", "blocks", "pods", "full", "reserved", "excluded")
-    arguments.output.table(columns, rows, empty="no pools", extra=columns[-2:])
+    arguments.output.listing(
+        [PoolView(usage, pods[usage.name]) for usage in usages], columns, rows, empty="no pools", extra=columns[-2:]
+    )
 
 
 def count_addresses(usages: Iterable[PoolUsage], endpoints: Iterable[Endpoint]) -> dict[str, int]:

@@ -49,11 +49,8 @@ def add_parser(nouns: Nouns) -> None:
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print a node's maps."""
     maps = (await session.ask_named_node(arguments.node, AGENT_MAP_LIST, Empty())).maps
-    if arguments.output.is_data:
-        arguments.output.data(maps)
-        return
-    rows = [(each.name, each.kind, *_use(each), format_bytes(each.memory_bytes)) for each in maps]
-    arguments.output.table(("map", "kind", "entries", "max", "full", "memory"), rows, empty="no maps")
+    rows = ((each.name, each.kind, *_use(each), format_bytes(each.memory_bytes)) for each in maps)
+    arguments.output.listing(maps, ("map", "kind", "entries", "max", "full", "memory"), rows, empty="no maps")
 
 
 def _use(summary: MapSummary) -> tuple[object, ...]:

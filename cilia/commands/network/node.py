@@ -38,20 +38,13 @@ def add_parser(nouns: Nouns) -> None:
     delete.add_argument(
         "--force", action="store_true", help="also remove a node whose agent is running; the agent then registers again"
     )
-    drain_node = command(
-        verbs,
-        "drain",
-        with_session(drain),
-        "stop a node from accepting new pods; existing pods keep running",
-        "  cilia node drain node3\n",
-    )
-    drain_node.add_argument("name", metavar="NODE", help="name of the node")
-    undrain_node = command(
-        verbs, "undrain", with_session(drain), "let a node accept new pods again", "  cilia node undrain node3\n"
-    )
-    drain_node.set_defaults(draining=True)
-    undrain_node.set_defaults(draining=False)
-    undrain_node.add_argument("name", metavar="NODE", help="name of the node")
+    for verb, summary in (
+        ("drain", "stop a node from accepting new pods; existing pods keep running"),
+        ("undrain", "let a node accept new pods again"),
+    ):
+        parser = command(verbs, verb, with_session(drain), summary, f"  cilia node {verb} node3\n")
+        parser.add_argument("name", metavar="NODE", help="name of the node")
+        parser.set_defaults(draining=verb == "drain")
     add_check(verbs)
 
 
@@ -62,12 +55,9 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         await session.require_nodes(arguments.names)
         nodes = [node for node in nodes if node.name in arguments.names]
     nodes = [node for node in nodes if arguments.selector.selects(node.labels)]
-    if arguments.output.is_data:
-        since = {name: staleness.since_ns for name, staleness in stale.items()}
-        views = [NodeView(**asdict(node), stale_since_ns=since.get(node.name, 0)) for node in nodes]
-        arguments.output.data(one_or_all(arguments, views))
-        return
-    rows = [
+    since = {name: staleness.since_ns for name, staleness in stale.items()}
+    views = [NodeView(**asdict(node), stale_since_ns=since.get(node.name, 0)) for node in nodes]
+    rows = (
         (
             node.name,
             describe(stale.get(node.name), time.time_ns()) + (", drained" if node.draining else ""),
@@ -76,9 +66,9 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
             ",".join(node.labels) or "-",
         )
         for node in nodes
-    ]
+    )
     columns = ("node", "heartbeat", "address", "pod cidrs", "labels")
-    arguments.output.table(columns, rows, empty="no nodes", extra=("labels",))
+    arguments.output.listing(one_or_all(arguments, views), columns, rows, empty="no nodes", extra=("labels",))
 
 
 def describe(staleness: Staleness | None, now_ns: int) -> str:

@@ -13,7 +13,7 @@ import msgspec
 
 from cilia.client.formatting import count
 from cilia.commands.admin.cleanup import CONFIG
-from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, command
 from cilia.commands.output import note, note_if_slow, say
 from cilia.contracts.host_checks import HostFinding, HostVerdict
 from cilia.contracts.principals import Role
@@ -47,12 +47,11 @@ def add_verb(verbs: Nouns) -> None:
         "  cilia node check --config agent.toml --etcd 10.0.0.1:2379\n",
     )
     parser.add_argument("--config", metavar="FILE", help=f"agent configuration file (default {CONFIG}, if it exists)")
-    parser.add_argument(
+    add_repeatable(
+        parser,
         "--network",
         dest="networks",
         type=parse_network,
-        action="append",
-        default=[],
         metavar="CIDR",
         help="a pod or Service network of the cluster; repeatable",
     )

@@ -7,7 +7,7 @@ from functools import partial
 
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, sole_command
+from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, sole_command
 from cilia.commands.grammar import KINDS, MEANINGS, OBJECT_KINDS
 from cilia.commands.objects.files import read_objects
 from cilia.commands.objects.stored import Row, StoredObject, key_of, select_objects
@@ -31,7 +31,7 @@ def add_parser(nouns: Nouns) -> None:
     )
     parser = sole_command(nouns, "get", get, examples)
     parser.add_argument("kinds", nargs="?", default="", metavar="KINDS", help=f"{_KINDS}; comma-separated")
-    parser.add_argument("names", nargs="*", default=[], metavar="NAME", help="name, or namespace/name")
+    add_names(parser, "name, or namespace/name")
     add_files(parser, required=False, things="Cilia objects")
     add_scope(parser)
     add_selector(parser)

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, parse_since
+from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, command, parse_since
 from cilia.commands.clusters import add_clusters
 from cilia.commands.grammar import NOUNS
 from cilia.commands.network.identity import IdentityView, print_identities
@@ -41,7 +41,7 @@ def add_parser(nouns: Nouns) -> None:
     examples = "  cilia at 2h policy\n  cilia at 2h policy shop/web | cilia policy diff -f -\n"
     summary = "list the policies at that time, or print the named ones as YAML"
     policy = command(verbs, "policy", with_session(show_policies), summary, examples)
-    policy.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    add_names(policy, NAME)
     examples = "  cilia at 2026-01-31T12:00 identities -l app=web\n"
     identities = command(
         verbs, "identities", with_session(show_identities), "list the identities at that time", examples
@@ -111,16 +111,12 @@ async def show_endpoints(arguments: argparse.Namespace, session: Session) -> Non
         if arguments.clusters.has(cluster_of(each.node), session.cluster)
         if arguments.namespace in (None, each.namespace) and arguments.selector.selects(labels.get(each.identity, ()))
     ]
-    if arguments.output.is_data:
-        arguments.output.data(found)
-        return
     names = (in_cluster(cluster_of(pod.node), f"{pod.namespace}/{pod.name}") for pod in found)
-    rows = [
+    rows = (
         (name, pod.ipv4 or "-", pod.ipv6 or "-", pod.identity, pod.node) for name, pod in zip(names, found, strict=True)
-    ]
-    arguments.output.table(
-        ("endpoint", "ipv4", "ipv6", "identity", "node"), rows, empty="no endpoints", extra=("ipv6",)
     )
+    columns = ("endpoint", "ipv4", "ipv6", "identity", "node")
+    arguments.output.listing(found, columns, rows, empty="no endpoints", extra=("ipv6",))
 
 
 async def show_verdict(arguments: argparse.Namespace, session: Session) -> int:

@@ -5,7 +5,7 @@ from functools import partial
 
 from cilia.client.formatting import format_time
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, parse_count, parse_since, sole_command
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, parse_count, parse_since, sole_command
 from cilia.commands.observe.stream import find_agents, print_stream
 from cilia.commands.output import Output, note, say
 from cilia.commands.session import with_session
@@ -19,9 +19,7 @@ def add_parser(nouns: Nouns) -> None:
     """Add the command."""
     examples = "  cilia events --since 10m\n  cilia events --node node1 --last 5 -f -o json\n"
     parser = sole_command(nouns, "events", with_session(show), examples)
-    parser.add_argument(
-        "--node", action="append", default=[], metavar="NAME", help="only events of this node; repeatable"
-    )
+    add_repeatable(parser, "--node", metavar="NAME", help="only events of this node; repeatable")
     parser.add_argument("--last", type=parse_count, default=0, metavar="N", help="show only the last N events")
     parser.add_argument(
         "--since", type=parse_since, default=0, metavar="AGE", help="only events newer than this, such as 10m or 24h"

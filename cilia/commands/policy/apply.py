@@ -12,7 +12,15 @@ from msgspec.structs import replace
 
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, add_output, add_selector, command
+from cilia.commands.arguments import (
+    Nouns,
+    add_allow_unenforced,
+    add_names,
+    add_namespace,
+    add_output,
+    add_selector,
+    command,
+)
 from cilia.commands.output import say, warn
 from cilia.commands.policy.changes import (
     ChangeReport,
@@ -90,7 +98,7 @@ def add_apply_options(parser: argparse.ArgumentParser, things: str) -> None:
 
 def add_delete_options(parser: argparse.ArgumentParser, things: str) -> None:
     """Add the options that ``policy delete`` and ``delete`` share."""
-    parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    add_names(parser, NAME)
     add_files(parser, required=False, things=things)
     add_namespace(parser)
     add_selector(parser)

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import assert_never
 
 from cilia.client.formatting import count, format_time
-from cilia.commands.arguments import Nouns, add_namespace, add_output, command
+from cilia.commands.arguments import Nouns, add_namespace, add_output, add_repeatable, command
 from cilia.commands.output import Output, note
 from cilia.commands.policy.files import add_files, read_given
 from cilia.commands.policy.names import find_named
@@ -62,9 +62,7 @@ def add_verbs(verbs: Nouns) -> None:
     )
     add_files(diff, required=False)
     add_namespace(diff)
-    diff.add_argument(
-        "--delete", action="append", default=[], metavar="NAME", help="simulate the deletion of this policy; repeatable"
-    )
+    add_repeatable(diff, "--delete", metavar="NAME", help="simulate the deletion of this policy; repeatable")
     diff.add_argument(
         "--fail-on",
         type=FailOn,

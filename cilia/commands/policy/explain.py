@@ -5,7 +5,7 @@ import re
 
 from cilia.client.explanations import describe_explanation
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, add_output, command
+from cilia.commands.arguments import Nouns, add_namespace, add_output, add_repeatable, command
 from cilia.commands.output import note, say
 from cilia.commands.policy.frontends import explain_in_cluster
 from cilia.commands.policy.verdicts import add_description, read_cluster
@@ -92,12 +92,8 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
             f"--{side}-namespace", metavar="NAME", help=f"namespace for --{side}-labels (default: the value of -n)"
         )
     parser.add_argument("--port", help="destination port: 80/TCP, a named port such as http/TCP, or 8/ICMP")
-    parser.add_argument(
-        "--fqdn",
-        action="append",
-        default=[],
-        metavar="NAME",
-        help="DNS name by which the source looked up the destination; repeatable",
+    add_repeatable(
+        parser, "--fqdn", metavar="NAME", help="DNS name by which the source looked up the destination; repeatable"
     )
     parser.add_argument(
         "--query",
@@ -108,9 +104,7 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--method", default="", help="method of an HTTP request (default GET)")
     parser.add_argument("--path", default="", help="path of an HTTP request, with its query (default /)")
     parser.add_argument("--host", default="", help="host of an HTTP request, with its port if the client sends one")
-    parser.add_argument(
-        "--header", action="append", default=[], metavar="NAME:VALUE", help="header of an HTTP request; repeatable"
-    )
+    add_repeatable(parser, "--header", metavar="NAME:VALUE", help="header of an HTTP request; repeatable")
     parser.add_argument("--server-name", default="", metavar="NAME", help="server name (SNI) of a TLS connection")
     add_namespace(parser)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from cilia.client.formatting import count
+from cilia.commands.arguments import add_repeatable
 from cilia.commands.grammar import OBJECT_KINDS
 from cilia.commands.output import note, note_if_slow, warn
 from cilia.errors import BadInput, Failure
@@ -29,13 +30,12 @@ class WrongFiles(Failure):
 
 def add_files(parser: argparse.ArgumentParser, *, required: bool, things: str = "policies") -> None:
     """Add ``-f``, ``--recursive`` and ``--strict``."""
-    parser.add_argument(
+    add_repeatable(
+        parser,
         "-f",
         "--file",
         "--filename",
         dest="files",
-        action="append",
-        default=[],
         required=required,
         metavar="FILE",
         help=f"{things}: a file, a directory, or - for standard input; repeatable",

@@ -7,7 +7,7 @@ from dataclasses import replace
 from msgspec import Struct
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, command
+from cilia.commands.arguments import Nouns, add_names, add_namespace, command
 from cilia.commands.policy.changes import ChangeReport, add_change, store
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import with_session
@@ -49,9 +49,7 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy audit on --wait\n  cilia policy audit on shop/web shop/db\n  cilia policy audit off shop/web\n",
     )
     audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
-    audit.add_argument(
-        "names", nargs="*", default=[], metavar="NAME", help=f"policy to change: {NAME} (default: the whole cluster)"
-    )
+    add_names(audit, f"policy to change: {NAME} (default: the whole cluster)")
     add_namespace(audit)
     add_change(mode, ChangeReport | EnforcementView)
     add_change(audit)

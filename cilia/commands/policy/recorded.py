@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 
 from cilia.client.formatting import count
-from cilia.commands.arguments import add_since
+from cilia.commands.arguments import add_repeatable, add_since
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.observe.record import add_addresses, fetch_flows
 from cilia.commands.output import note, note_if_slow, warn
@@ -71,10 +71,9 @@ def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> N
         help="read flows from this file (output of 'cilia flows --dns --requests -o json') instead of a cluster",
     )
     if policies:
-        parser.add_argument(
+        add_repeatable(
+            parser,
             "--policies",
-            action="append",
-            default=[],
             metavar="FILE",
             help="with --flows: the current policies, as a file or directory; repeatable",
         )

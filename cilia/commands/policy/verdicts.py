@@ -4,7 +4,7 @@ import argparse
 
 from msgspec import Struct
 
-from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, command
 from cilia.commands.output import note_if_slow
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.errors import BadInput
@@ -32,12 +32,8 @@ def add_verbs(verbs: Nouns) -> None:
     )
     add_description(judge)
     add_output(judge, Verdicts, default="json")
-    judge.add_argument(
-        "--port",
-        dest="ports",
-        action="append",
-        default=[],
-        help="evaluate this port instead of the ports listed in the -f file; repeatable",
+    add_repeatable(
+        judge, "--port", dest="ports", help="evaluate this port instead of the ports listed in the -f file; repeatable"
     )
 
 
@@ -54,13 +50,7 @@ def add_description(parser: argparse.ArgumentParser, *, required: bool = True) -
 
 def add_policies(parser: argparse.ArgumentParser) -> None:
     """Add ``--policies``, for policy files in addition to the cluster description."""
-    parser.add_argument(
-        "--policies",
-        action="append",
-        default=[],
-        metavar="FILE",
-        help="additional policy file or directory; repeatable",
-    )
+    add_repeatable(parser, "--policies", metavar="FILE", help="additional policy file or directory; repeatable")
 
 
 def read_cluster(arguments: argparse.Namespace) -> DescribedCluster:
@@ -79,11 +69,8 @@ def print_verdicts(arguments: argparse.Namespace) -> None:
         raise BadInput(arguments.file, "no ports to evaluate: list ports in the file, or pass --port 80/TCP")
     with note_if_slow("evaluating all flows"):
         found = [*judge_all(cluster, probes)]
-    if arguments.output.is_data:
-        arguments.output.data(Verdicts(found))
-        return
-    rows = [(each.source, each.destination, f"{each.port}/{each.protocol}", _describe(each)) for each in found]
-    arguments.output.table(("source", "destination", "port", "verdict"), rows, empty="no flows")
+    rows = ((each.source, each.destination, f"{each.port}/{each.protocol}", _describe(each)) for each in found)
+    arguments.output.listing(Verdicts(found), ("source", "destination", "port", "verdict"), rows, empty="no flows")
 
 
 def _describe(row: VerdictRow) -> str:

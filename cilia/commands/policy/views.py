@@ -9,7 +9,7 @@ import msgspec
 
 from cilia.client.formatting import format_age
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
+from cilia.commands.arguments import Nouns, add_names, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.network.map_entries import describe_peer, describe_protocol
 from cilia.commands.origins import with_origins
 from cilia.commands.output import note, warn
@@ -71,7 +71,7 @@ def add_verbs(verbs: Nouns) -> None:
         verbs, "selectors", with_session(show_selectors), summary, "  cilia policy selectors shop/web\n"
     )
     for parser in (listing, get, selectors):
-        parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+        add_names(parser, NAME)
         add_scope(parser)
         add_selector(parser)
     add_output(listing, list[PolicyView], "name")
@@ -129,11 +129,8 @@ async def show_selectors(arguments: argparse.Namespace, session: Session) -> Non
     """Print the selectors of policies."""
     keys = select_keys(arguments, await session.read(POLICIES))
     uses = [use async for some in _inspect(session, inspection.POLICY_SELECTORS, keys) for use in some.selectors]
-    if arguments.output.is_data:
-        arguments.output.data(uses)
-    else:
-        rows = [(policy_name(use.policy), use.field, use.selector, use.identities, use.endpoints) for use in uses]
-        arguments.output.table(SelectorUse.__struct_fields__, rows, empty="no selectors", extra=("identities",))
+    rows = ((policy_name(use.policy), use.field, use.selector, use.identities, use.endpoints) for use in uses)
+    arguments.output.listing(uses, SelectorUse.__struct_fields__, rows, empty="no selectors", extra=("identities",))
 
 
 async def show_one(arguments: argparse.Namespace, session: Session) -> None:

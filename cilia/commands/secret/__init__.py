@@ -34,11 +34,10 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
             raise Unknown("secret", name, known)
     names = names or [name for name in known if arguments.namespace in (None, name.partition("/")[0])]
     shown = [known[name] for name in names]
-    if arguments.output.is_data:
-        arguments.output.data(one_or_all(arguments, shown))
-    else:
-        columns = ("name", "items", "expires", "used by", "author")
-        arguments.output.table(columns, [*map(_row, shown)], empty="no secrets", extra=("author",))
+    columns = ("name", "items", "expires", "used by", "author")
+    arguments.output.listing(
+        one_or_all(arguments, shown), columns, map(_row, shown), empty="no secrets", extra=("author",)
+    )
 
 
 def _row(secret: SecretSummary) -> tuple[str, ...]:

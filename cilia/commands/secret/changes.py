@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, command, qualify
+from cilia.commands.arguments import Nouns, add_namespace, add_output, add_repeatable, add_seconds, command, qualify
 from cilia.commands.output import Output, say, warn
 from cilia.commands.policy.files import add_files, read_files
 from cilia.commands.secret.manifests import SecretManifests
@@ -46,15 +46,10 @@ def add_verbs(verbs: Nouns) -> None:
     parser.add_argument("name", metavar="NAME", help="name, or namespace/name")
     parser.add_argument("--cert", metavar="FILE", help=f"PEM certificate chain, stored as {CERTIFICATE}")
     parser.add_argument("--key", metavar="FILE", help=f"PEM private key, stored as {PRIVATE_KEY}")
-    for option, metavar, summary in (
-        ("--from-file", "[ITEM=]FILE", "add an item from a file; ITEM=- reads standard input; repeatable"),
-        (
-            "--from-literal",
-            "ITEM=VALUE",
-            "add an item with this value, which other users can see in the process list; repeatable",
-        ),
-    ):
-        parser.add_argument(option, action="append", default=[], metavar=metavar, help=summary)
+    summary = "add an item from a file; ITEM=- reads standard input; repeatable"
+    add_repeatable(parser, "--from-file", metavar="[ITEM=]FILE", help=summary)
+    summary = "add an item with this value, which other users can see in the process list; repeatable"
+    add_repeatable(parser, "--from-literal", metavar="ITEM=VALUE", help=summary)
     parser.add_argument("--replace", action="store_true", help="overwrite the secret if it exists")
     _add_common_options(parser)
 

@@ -13,7 +13,7 @@ from cilia.balancing.manifests import ServiceManifests
 from cilia.balancing.warnings import object_warnings
 from cilia.client.formatting import count
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_namespace, command, parse_number, qualify
+from cilia.commands.arguments import Nouns, add_names, add_namespace, add_repeatable, command, parse_number, qualify
 from cilia.commands.output import warn
 from cilia.commands.policy.apply import ValidObject, print_valid
 from cilia.commands.policy.changes import add_change, add_wait, await_realised, conclude, is_dry, print_changes
@@ -53,11 +53,9 @@ def add_verbs(verbs: Nouns) -> None:
     add_change(apply, ServicesReport | list[ValidObject])
     examples = "  cilia service delete shop/catalog --wait\n  cilia service delete -f examples/services\n"
     delete = command(verbs, "delete", delete_objects, "delete Services and related objects atomically", examples)
-    delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    add_names(delete, NAME)
     for thing in ("slice", "pool"):
-        delete.add_argument(
-            f"--{thing}", action="append", default=[], metavar="NAME", help=f"name of a {thing} to delete; repeatable"
-        )
+        add_repeatable(delete, f"--{thing}", metavar="NAME", help=f"name of a {thing} to delete; repeatable")
     add_files(delete, required=False, things="services")
     add_change(delete, ServicesReport)
     examples = (

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.client.session import Session
-from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
+from cilia.commands.arguments import Nouns, add_output, add_repeatable, add_seconds, sole_command
 from cilia.commands.kubernetes.choice import KUBERNETES, cluster_named, is_kubernetes
 from cilia.commands.output import note, note_if_slow
 from cilia.commands.session import open_session
@@ -62,14 +62,7 @@ def add_parser(nouns: Nouns) -> None:
         type=Path,
         help="name of the archive, - for standard output (default: cilia-sysdump-CLUSTER-TIME.tar.gz)",
     )
-    parser.add_argument(
-        "--node",
-        dest="nodes",
-        action="append",
-        default=[],
-        metavar="NAME",
-        help="collect only from this node; repeatable",
-    )
+    add_repeatable(parser, "--node", dest="nodes", metavar="NAME", help="collect only from this node; repeatable")
     add_seconds(parser, "--timeout", 10.0, "timeout for each item collected (default %(default)s)")
     add_output(parser, Archive)
 
