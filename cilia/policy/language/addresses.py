@@ -5,7 +5,6 @@ identity.
 """
 
 import re
-from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -61,7 +60,7 @@ def read_cidr_set(at: Field) -> Selector:
     if len(kinds) != 1:
         at.refuse("needs exactly one of cidr, cidrGroupRef and cidrGroupSelector")
     if "cidr" not in body:
-        excepts = tuple(read_prefix(item, bare=False) for item in _items(body.get("except")))
+        excepts = tuple(read_prefix(item, bare=False) for item in body.listed("except"))
         return _select_group(kinds[0], by_name="cidrGroupRef" in body, holes=excepts)
     cidr = read_prefix(body.require("cidr"), bare=False)
     return select_prefix(cidr, _excepts(body.get("except"), cidr))
@@ -69,10 +68,6 @@ def read_cidr_set(at: Field) -> Selector:
 
 GROUP: Final = "io.cilium.policy.cidrgroup"
 """The label key that the prefixes of every CIDR group have."""
-
-
-def _items(at: Field | None) -> Iterable[Field]:
-    return at.items() if at is not None else ()
 
 
 def _select_group(at: Field, *, by_name: bool, holes: tuple[Prefix, ...]) -> Selector:

@@ -43,8 +43,7 @@ class _Part(NamedTuple):
 def read_specs(body: Mapping, namespace: str) -> tuple[Spec, ...]:
     """Read ``spec`` and ``specs`` of an object."""
     found = [item for item in (body.get("spec"),) if item is not None]
-    specs = body.get("specs")
-    found += specs.items() if specs is not None else []
+    found += body.listed("specs")
     if not found:
         body.at.refuse("the object has neither spec nor specs")
     return tuple(spec for some in read_each(found, lambda at: read_spec(at, namespace)) for spec in some)
@@ -56,7 +55,7 @@ def read_spec(at: Field, namespace: str) -> tuple[Spec, ...]:
         "endpointSelector", "nodeSelector", *SECTIONS, "enableDefaultDeny", "labels", "description", "log"
     )
     _check_texts(body)
-    present = {name: items for name in SECTIONS if (items := _section(body, name))}
+    present = {name: items for name in SECTIONS if (items := body.listed(name))}
     subject, rules = read_both(lambda: _subject(body, namespace), lambda: _rules(present, namespace))
     if not present:
         at.refuse(f"needs at least one rule in {', '.join(SECTIONS)}")
@@ -79,18 +78,10 @@ def _rules(sections: dict[str, list[Field]], namespace: str) -> tuple[Rule, ...]
     return tuple(part for rules in read for rule in rules for part in split_names(rule))
 
 
-def _section(body: Mapping, name: str) -> list[Field]:
-    section = body.get(name)
-    return section.items() if section is not None else []
-
-
 def _check_texts(body: Mapping) -> None:
-    if (description := body.get("description")) is not None:
-        description.text()
-    if (log := body.get("log")) is not None:
-        log.mapping().only("value").read("value", Field.text, "")
-    labels = body.get("labels")
-    for item in labels.items() if labels is not None else ():
+    body.read("description", Field.text, "")
+    body.inner("log").only("value").read("value", Field.text, "")
+    for item in body.listed("labels"):
         label = item.mapping().only("key", "value", "source", "cidr")
         label.require("key").text()
 
@@ -110,12 +101,8 @@ def _subject(body: Mapping, namespace: str) -> Selector | None:
 
 
 def _isolation(body: Mapping) -> tuple[bool, bool]:
-    option = body.get("enableDefaultDeny")
-    if option is None:
-        return True, True
-    fields = option.mapping().only("ingress", "egress")
-    ingress, egress = fields.get("ingress"), fields.get("egress")
-    return ingress is None or ingress.boolean(), egress is None or egress.boolean()
+    option = body.inner("enableDefaultDeny").only("ingress", "egress")
+    return option.read("ingress", Field.boolean, True), option.read("egress", Field.boolean, True)
 
 
 def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
@@ -139,9 +126,9 @@ def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
     peers, parts = read_both(
         lambda: _peers(present, prefix, namespace), lambda: _ports(body, namespace, egress=egress, deny=deny)
     )
-    has_names = bool(_section(body, "toFQDNs")) or any(part.dns for part in parts)
+    has_names = bool(body.listed("toFQDNs")) or any(part.dns for part in parts)
     rule = read_authentication(body, Rule(egress, deny, peers, None, path_in_object(at)), has_names=has_names)
-    if len(present) == 1 and (services := _section(body, "toServices")):
+    if len(present) == 1 and (services := body.listed("toServices")):
         rule = replace(rule, services=tuple(map(read_service, services)))
     elif len(present) == 1 and (fqdns := body.get("toFQDNs")) is not None:
         rule = replace(rule, fqdns=read_patterns(fqdns))
@@ -240,14 +227,12 @@ _READERS: Final[dict[str, PeerReader]] = {
 
 
 def _ports(body: Mapping, namespace: str, *, egress: bool, deny: bool) -> list[_Part]:
-    at, icmps = body.get("toPorts"), body.get("icmps")
-    if icmps is not None and icmps.items() and at is not None and at.items():
-        icmps.refuse("cannot be combined with toPorts; move icmps to a separate rule")
-    read = partial(_port_rule, namespace=namespace, egress=egress, deny=deny, has_fqdns=bool(_section(body, "toFQDNs")))
-    found = read_each(_section(body, "toPorts"), read)
-    for item in icmps.items() if icmps is not None else ():
-        fields = item.mapping().only("fields").get("fields")
-        found.append(_Part(icmp_types(fields) if fields is not None else ()))
+    if body.listed("icmps") and body.listed("toPorts"):
+        body.require("icmps").refuse("cannot be combined with toPorts; move icmps to a separate rule")
+    read = partial(_port_rule, namespace=namespace, egress=egress, deny=deny, has_fqdns=bool(body.listed("toFQDNs")))
+    found = read_each(body.listed("toPorts"), read)
+    for item in body.listed("icmps"):
+        found.append(_Part(item.mapping().only("fields").read("fields", icmp_types, ())))
     plain = tuple(dict.fromkeys(port for ports, dns, proxied in found if not (dns or proxied) for port in ports))
     limited = [part for part in found if part.dns or part.proxied]
     return [_Part(plain), *limited] if plain or not limited else limited
@@ -255,8 +240,7 @@ def _ports(body: Mapping, namespace: str, *, egress: bool, deny: bool) -> list[_
 
 def _port_rule(at: Field, *, namespace: str, egress: bool, deny: bool, has_fqdns: bool) -> _Part:
     body = at.mapping().only("ports", *(() if deny else layer7.FIELDS))
-    ports = body.get("ports")
-    numbers = cilium_ports(ports) if ports is not None else ()
+    numbers = body.read("ports", cilium_ports, ())
     if not any(name in body for name in layer7.FIELDS):
         return _Part(numbers)
     layer7.check_port_rule(body, egress=egress)

@@ -205,6 +205,10 @@ class Mapping:
         item = self._values.get(key)
         return default if item is None else read(self._field(key, item))
 
+    def listed(self, key: str) -> list[Field]:
+        """Return the items of a list, which is empty if the field is absent."""
+        return self.read(key, Field.items, [])
+
     def each(self, key: str, read: Callable[[Field], T]) -> tuple[T, ...]:
         """Read the elements of a list that may be absent, as :func:`read_each` does."""
         found = self.get(key)

@@ -87,8 +87,7 @@ def is_audited(body: Mapping) -> bool:
     Raises:
         BadPolicy: The annotation is neither "true" nor "false".
     """
-    annotations = body.require("metadata").mapping().get("annotations")
-    wanted = annotations.mapping().get(AUDIT) if annotations is not None else None
+    wanted = body.require("metadata").mapping().inner("annotations").get(AUDIT)
     return wanted is not None and wanted.one_of(("true", "false")) == "true"
 
 

@@ -24,7 +24,7 @@ from cilia.policy.language.selectors import (
 def read_spec(at: Field, namespace: str) -> Spec:
     """Read ``spec``. Rules of a direction that ``policyTypes`` leaves out have no effect."""
     body = at.mapping().only("podSelector", "policyTypes", "ingress", "egress")
-    listed = ((item, name == "egress") for name in ("ingress", "egress") for item in _items(body, name))
+    listed = ((item, name == "egress") for name in ("ingress", "egress") for item in body.listed(name))
     subject, rules = read_both(
         lambda: _subject(body, namespace),
         lambda: read_each(listed, lambda each: read_rule(each[0], namespace, egress=each[1])),
@@ -43,19 +43,14 @@ def _subject(body: Mapping, namespace: str) -> Selector:
     return read_subject(at, kubernetes_key, namespace) if at is not None else Selector((in_namespace(namespace),))
 
 
-def _items(body: Mapping, name: str) -> list[Field]:
-    at = body.get(name)
-    return at.items() if at is not None else []
-
-
 def read_types(body: Mapping) -> tuple[bool, bool]:
     """Return whether the policy applies to ingress and to egress.
 
     Without ``policyTypes``, it always applies to ingress, and to egress if it has egress rules.
     """
-    names = [item.one_of(("Ingress", "Egress")) for item in _items(body, "policyTypes")]
+    names = [item.one_of(("Ingress", "Egress")) for item in body.listed("policyTypes")]
     if not names:
-        return True, bool(_items(body, "egress"))
+        return True, bool(body.listed("egress"))
     return "Ingress" in names, "Egress" in names
 
 
@@ -64,8 +59,8 @@ def read_rule(at: Field, namespace: str, *, egress: bool) -> Rule:
     peers_name = "to" if egress else "from"
     body = at.mapping().only(peers_name, "ports")
     listed, peers = read_both(
-        lambda: read_each(_items(body, "ports"), kubernetes_port),
-        lambda: read_each(_items(body, peers_name), lambda item: _peer(item, namespace)),
+        lambda: read_each(body.listed("ports"), kubernetes_port),
+        lambda: read_each(body.listed(peers_name), lambda item: _peer(item, namespace)),
     )
     ports = tuple(port for some in listed for port in some) or None
     return Rule(egress, False, tuple(dict.fromkeys(peers)) or None, ports, path=path_in_object(at))

@@ -30,8 +30,7 @@ def check_port_rule(body: Mapping, *, egress: bool) -> None:
     if names is not None:
         _check_server_names(names, has_rules=has_rules, terminated="terminatingTLS" in body)
     for name in ("terminatingTLS", "originatingTLS"):
-        if (tls := body.get(name)) is not None:
-            _check_tls(tls)
+        body.read(name, _check_tls, None)
     if listener is not None:
         listener.mark_unenforced()
 
@@ -44,9 +43,8 @@ def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
     http, dns = kinds.get("http"), kinds.get("dns")
     if http is not None and dns is not None:
         dns.refuse("cannot be combined with http on the same ports")
-    if http is not None:
-        for item in http.items():
-            _check_http(item)
+    for item in kinds.listed("http"):
+        _check_http(item)
     if dns is not None and dns.items() and not egress:
         dns.refuse("DNS rules are for egress only")
     ports = body.get("ports") if any(each.items() for _, each in kinds) else None  # an empty list is no rule
@@ -69,12 +67,10 @@ def _check_l7_port(port: Mapping, *, is_dns: bool) -> None:
 def _check_http(at: Field) -> None:
     body = at.mapping().only("path", "method", "host", "headers", "headerMatches")
     for name in ("path", "method", "host"):
-        if (item := body.get(name)) is not None:
-            check_syntax(item)
-    headers, matches = body.get("headers"), body.get("headerMatches")
-    for item in headers.items() if headers is not None else ():
+        body.read(name, check_syntax, None)
+    for item in body.listed("headers"):
         item.text()
-    for item in matches.items() if matches is not None else ():
+    for item in body.listed("headerMatches"):
         fields = item.mapping().only("name", "value", "secret", "mismatch")
         fields.require("name").text()
         if (mismatch := fields.get("mismatch")) is not None:

@@ -198,8 +198,7 @@ def is_shadow(body: Mapping) -> bool:
     Raises:
         BadPolicy: The annotation is neither "true" nor "false".
     """
-    annotations = body.require("metadata").mapping().get("annotations")
-    value = annotations.mapping().get(SHADOW) if annotations is not None else None
+    value = body.require("metadata").mapping().inner("annotations").get(SHADOW)
     return value is not None and value.one_of(("true", "false")) == "true"
 
 

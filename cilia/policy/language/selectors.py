@@ -49,14 +49,12 @@ def read_selector(at: Field, read_key: KeyReader, *, without: tuple[str, str] | 
     """
     body = at.mapping().only("matchLabels", "matchExpressions")
     found: list[Requirement] = []
-    if (labels := body.get("matchLabels")) is not None:
-        for text, item in labels.mapping().labels():
-            source, key = read_key(item, text)
-            value = read_label_value(item)
-            if (source, key) != without:
-                found.append(Requirement(source, key, Operator.IN, (value,)))
-    if (expressions := body.get("matchExpressions")) is not None:
-        found += [_expression(item, read_key) for item in expressions.items()]
+    for text, item in body.inner("matchLabels").labels():
+        source, key = read_key(item, text)
+        value = read_label_value(item)
+        if (source, key) != without:
+            found.append(Requirement(source, key, Operator.IN, (value,)))
+    found += [_expression(item, read_key) for item in body.listed("matchExpressions")]
     return _normalise(Selector(tuple(found)))
 
 
