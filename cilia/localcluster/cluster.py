@@ -6,8 +6,7 @@ Every part is named after the cluster, so ``down`` finds it even if the state fi
 import secrets
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from pathlib import Path
+from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -460,11 +459,5 @@ def remove(layout: Layout) -> None:
     detach_below(layout.directory)
     for directory in (layout.pins, layout.directory):
         shutil.rmtree(directory, ignore_errors=True)
-        _remove_if_empty(directory.parent)
-
-
-def _remove_if_empty(directory: Path) -> None:
-    try:
-        directory.rmdir()
-    except OSError:
-        return
+        with suppress(OSError):  # other clusters still use it
+            directory.parent.rmdir()

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from itertools import product
 from pathlib import Path
 from typing import Final
@@ -226,10 +227,8 @@ def _reap(process: StartedProcess) -> None:
 
 def _signal(process: StartedProcess, number: signal.Signals) -> None:
     if is_running(process):
-        try:
+        with suppress(ProcessLookupError):
             os.kill(process.pid, number)
-        except ProcessLookupError:
-            return
 
 
 def _etcd(layout: Layout, pki: PkiDirectory | None) -> tuple[str, ...]:

@@ -39,11 +39,9 @@ def marked_pids(name: str) -> set[int]:
     found = set()
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
-            try:
+            with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
                 if wanted in (entry / "environ").read_bytes().split(b"\0"):
                     found.add(int(entry.name))
-            except (FileNotFoundError, ProcessLookupError, PermissionError):
-                continue
     return found
 
 

@@ -142,10 +142,9 @@ def set_neighbour(ifindex: int, address: str, mac: str) -> Request:
 def set_host_route(ifindex: int, address: str) -> Request:
     """Add or replace a link-scope route to a single address."""
     parsed = ip_address(address)
-    destination = attribute(RTA_DST, parsed.packed)
-    return Request(
-        RTM_NEWROUTE, _REPLACE, _route(parsed, parsed.max_prefixlen, RT_SCOPE_LINK) + destination + _by(ifindex)
-    )
+    family, bits = _family(parsed), parsed.max_prefixlen
+    head = _ROUTE.pack(family, bits, 0, 0, RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_LINK, RTN_UNICAST, 0)
+    return Request(RTM_NEWROUTE, _REPLACE, head + attribute(RTA_DST, parsed.packed) + _by(ifindex))
 
 
 def add_default_route(ifindex: int, gateway: str, table: int = RT_TABLE_MAIN) -> Request:
@@ -207,10 +206,6 @@ def _new_link(kind: str, given: bytes, options: bytes, ifindex: int) -> Request:
 def _named(name: str, mtu_bytes: int, mac: str = "") -> bytes:
     text = attribute(IFLA_IFNAME, name.encode() + b"\0") + attribute(IFLA_MTU, _u32(mtu_bytes))
     return text + (attribute(IFLA_ADDRESS, _bytes_of(mac)) if mac else b"")
-
-
-def _route(address: IPv4Address | IPv6Address, bits: int, scope: int) -> bytes:
-    return _ROUTE.pack(_family(address), bits, 0, 0, RT_TABLE_MAIN, RTPROT_STATIC, scope, RTN_UNICAST, 0)
 
 
 def _by(ifindex: int) -> bytes:

@@ -10,6 +10,7 @@ import errno
 import socket
 import struct
 import sys
+from contextlib import suppress
 from enum import IntEnum
 from typing import Final, NamedTuple, Self
 
@@ -102,10 +103,8 @@ class TrafficControl:
 
     def ensure_clsact(self, ifindex: int) -> None:
         """Give a device a clsact qdisc of its own unless it has one."""
-        try:
+        with suppress(FileExistsError):
             self._netlink.call(*_add_clsact(ifindex))
-        except FileExistsError:
-            return
 
     def replace_block_filter(self, block: int, program_fd: int, name: str) -> None:
         """Atomically set the direct-action program of all devices that are bound to a block.
@@ -131,7 +130,8 @@ class TrafficControl:
         """Return ifindex -> (ingress block, egress block) for each clsact. 0 means no block."""
         found = {}
         for payload in self._netlink.dump(RTM_GETQDISC, _tcmsg(0, 0, 0, 0)):
-            ifindex, given = _device_of(payload), attributes(payload[TCMSG.size :])
+            _, ifindex, *_ = TCMSG.unpack_from(payload)
+            given = attributes(payload[TCMSG.size :])
             if given.get(TCA_KIND) == b"clsact\0":
                 blocks = (given.get(kind, bytes(4)) for kind in (TCA_INGRESS_BLOCK, TCA_EGRESS_BLOCK))
                 ingress, egress = (int.from_bytes(each[:4], sys.byteorder) for each in blocks)
@@ -157,10 +157,8 @@ class TrafficControl:
     def delete_block_filter(self, block: int, found: Filter) -> None:
         """Delete a filter of a block if it still exists. The filter need not be Cilia's."""
         message = _tcmsg(TCM_IFINDEX_MAGIC_BLOCK, found.handle, block, found.info)
-        try:
+        with suppress(FileNotFoundError):
             self._netlink.call(RTM_DELTFILTER, 0, message + attribute(TCA_KIND, found.kind.encode() + b"\0"))
-        except FileNotFoundError:
-            return
 
     def _replace_filter(self, ifindex: int, parent: int, program_fd: int, name: str) -> None:
         options = attribute(TCA_BPF_FD, struct.pack("=I", program_fd))
@@ -191,7 +189,3 @@ def _add_clsact(ifindex: int, sides: bytes = b"") -> Request:
 def _tcmsg(ifindex: int, handle: int, parent: int, info: int) -> bytes:
     """Pack ``struct tcmsg``. For a shared block, ``parent`` is the block's ID."""
     return TCMSG.pack(socket.AF_UNSPEC, ifindex, handle, parent, info)
-
-
-def _device_of(payload: bytes) -> int:
-    return int(TCMSG.unpack_from(payload)[1])
