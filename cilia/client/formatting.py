@@ -13,10 +13,10 @@ def join_addresses(*addresses: str) -> str:
     return ",".join(filter(None, addresses))
 
 
-def name_some(names: Iterable[str]) -> str:
+def name_some(names: Iterable[str], shown: int = NAMED) -> str:
     """Return the first few names, and the number of the others."""
     listed = [*names]
-    return ", ".join(listed[:NAMED]) + (f" and {len(listed) - NAMED} more" if len(listed) > NAMED else "")
+    return ", ".join(listed[:shown]) + (f" and {len(listed) - shown} more" if len(listed) > shown else "")
 
 
 def count(number: int, thing: str) -> str:

@@ -24,11 +24,6 @@ R = TypeVar("R")
 CONNECT_SECONDS = 3.0
 
 
-async def note_listening() -> None:
-    """Print that the live stream has started."""
-    TerminalReporter().listening()
-
-
 async def if_known(what: str, asking: Awaitable[R]) -> R | None:
     """Await an optional lookup. If it fails or is slow, print a warning and return None."""
     try:

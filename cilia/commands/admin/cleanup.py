@@ -31,17 +31,6 @@ class NotConfirmed(Failure):
         super().__init__("nothing was removed: answer 'yes', or pass --yes")
 
 
-class NoConfig(Failure):
-    """The agent's configuration file does not exist."""
-
-    exit_code = 2
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(
-            f"--config {path}: no such file; cleanup needs the agent's configuration to find what to remove"
-        )
-
-
 def add_parser(nouns: Nouns) -> None:
     """Add the command."""
     parser = sole_command(
@@ -58,7 +47,8 @@ def clean(arguments: argparse.Namespace) -> int:
     """Run the agent's teardown program, which refuses to work while an agent is running."""
     require_root("cleanup")
     if not arguments.config.is_file():
-        raise NoConfig(arguments.config)
+        reason = "no such file; cleanup needs the agent's configuration to find what to remove"
+        raise BadInput(f"--config {arguments.config}", reason)
     _refuse_other_cluster(arguments)
     if not arguments.yes:
         note("Pods that still run on this node will lose their network, and the node will be removed from the cluster.")

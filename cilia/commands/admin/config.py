@@ -125,14 +125,12 @@ def _effect(setting: Setting) -> str:
 async def show_differences(arguments: argparse.Namespace, session: Session) -> int:
     """Print the settings in which processes differ."""
     answers, code = await _ask(arguments, session, PROCESS_SETTINGS_GET, Empty())
-    found = differing(answers)
+    found = [row for rows in differing(answers) for row in rows]
     table = (
         (row.setting.name, row.setting.value, row.setting.source or "default", name_some(row.processes))
-        for rows in found
-        for row in rows
+        for row in found
     )
-    columns = ("setting", "value", "from", "on")
-    arguments.output.listing([row for rows in found for row in rows], columns, table, empty="no differences")
+    arguments.output.listing(found, ("setting", "value", "from", "on"), table, empty="no differences")
     return 1 if found else code
 
 

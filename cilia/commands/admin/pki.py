@@ -152,16 +152,12 @@ def _hosts(arguments: argparse.Namespace) -> list[str]:
     return [host for host in arguments.hosts.split(",") if host]
 
 
-def _now() -> datetime:
-    return datetime.now(UTC)
-
-
 def run_init(arguments: argparse.Namespace) -> None:
     """Create the certificate authority and the certificates that do not exist yet."""
     wanted = read_principals(arguments.principals)
     directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
-        made = directory.complete(wanted, _hosts(arguments) or ["127.0.0.1"], _now())
+        made = directory.complete(wanted, _hosts(arguments) or ["127.0.0.1"], datetime.now(UTC))
     note(f"{directory.path}: {_issued(made) if made else 'no certificate was missing'}")
 
 
@@ -170,7 +166,7 @@ def run_issue(arguments: argparse.Namespace) -> None:
     wanted = read_principals(arguments.principals)
     directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
-        directory.issue(wanted, _hosts(arguments), _now())
+        directory.issue(wanted, _hosts(arguments), datetime.now(UTC))
     note(f"{directory.path}: {_issued(wanted)}")
 
 
@@ -188,21 +184,21 @@ def run_rotate(arguments: argparse.Namespace) -> None:
     with brought_into_force(directory, arguments.nats):
         match arguments.authority:
             case "prepare":
-                directory.prepare_authority(_now())
+                directory.prepare_authority(datetime.now(UTC))
                 done = (
                     "a new authority is trusted; run the 'switch' step once 'cilia pki status' "
                     "shows no outdated certificates"
                 )
             case "switch":
                 done = (
-                    f"{_issued(directory.switch_authority(_now()))}, signed by the new authority; "
+                    f"{_issued(directory.switch_authority(datetime.now(UTC)))}, signed by the new authority; "
                     "the 'retire' step removes the old one"
                 )
             case "retire":
-                directory.retire_authority(_now())
+                directory.retire_authority(datetime.now(UTC))
                 done = "the old authority is no longer trusted"
             case _:
-                done = _issued(directory.rotate(_now()))
+                done = _issued(directory.rotate(datetime.now(UTC)))
     note(done)
 
 
@@ -211,7 +207,7 @@ def run_revoke(arguments: argparse.Namespace) -> None:
     wanted = read_principals(arguments.principals)
     directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
-        directory.revoke(wanted, _now())
+        directory.revoke(wanted, datetime.now(UTC))
     note(f"revoked all previous certificates of {', '.join(map(str, wanted))}")
     if renewed := [principal for principal in wanted if principal in directory.holders()]:
         note(_issued(renewed))
@@ -222,7 +218,7 @@ def run_status(arguments: argparse.Namespace) -> int:
 
     The exit code is 1 if a certificate expires within 30 days, or a process uses an outdated one.
     """
-    directory, now = _open(arguments), _now()
+    directory, now = _open(arguments), datetime.now(UTC)
     ends = {f"authority ({phase})": end for phase, end in directory.authorities().items()}
     ends |= {str(principal): holder.expires for principal, holder in (directory.holders() | directory.peers()).items()}
     states = {name: _life(name, end - now) for name, end in ends.items()}

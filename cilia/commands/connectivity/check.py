@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from cilia.client.formatting import name_some
 from cilia.client.session import Session
 from cilia.commands.connectivity.judgement import find_drop, find_problem
-from cilia.commands.connectivity.services import NODE_LABEL, create_services, delete_services, list_services
+from cilia.commands.connectivity.services import NODE_LABEL, create_services, delete_services
 from cilia.commands.connectivity.steps import STEPS, Step
 from cilia.commands.connectivity.ways import Exposure, Party, Role, Way, find_service_ways, find_ways
 from cilia.commands.output import note
@@ -23,6 +23,7 @@ from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFl
 from cilia.contracts.ids import NodeName
 from cilia.contracts.policies import POLICY_APPLY, POLICY_DELETE, ApplyPolicies, DeletePolicies
 from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe
+from cilia.contracts.services import SERVICES
 from cilia.contracts.tables import POLICIES, Node
 from cilia.errors import Failure, Refused, Unavailable
 from cilia.relay.live import meanwhile
@@ -209,8 +210,9 @@ async def open_check(
         exposures: Sequence[Exposure] = ()
         with _noting("Services are not tested"):
             exposures = await _finish(create_services(session, namespace, pods))
-        drops = Drops()
-        async with _collecting(drops, session, namespace):
+        drops, listening = Drops(), asyncio.Event()
+        async with meanwhile(drops.collect(session, namespace, listening)):
+            await listening.wait()
             yield Check(session, namespace, (*pods, *hosts, *world), drops, exposures)
     finally:
         if not keep:
@@ -227,14 +229,6 @@ async def _finish(work: Awaitable[T]) -> T:
     except asyncio.CancelledError:
         await asyncio.gather(working, return_exceptions=True)
         raise
-
-
-@asynccontextmanager
-async def _collecting(drops: Drops, session: Session, namespace: str) -> AsyncIterator[None]:
-    listening = asyncio.Event()
-    async with meanwhile(drops.collect(session, namespace, listening)):
-        await listening.wait()
-        yield
 
 
 async def _open(session: Session, namespace: str, node: Node, role: Role) -> tuple[Party, Probe]:
@@ -259,7 +253,7 @@ async def clean_up(session: Session, namespace: str, nodes: Sequence[NodeName]) 
         await delete_policies(session, {namespace})
     with _noting(f"failed to delete the Services in namespace {namespace}"):
         await delete_services(
-            session, [name for name in await list_services(session) if name.startswith(f"{namespace}/")]
+            session, [name for name in await session.read(SERVICES) if name.startswith(f"{namespace}/")]
         )
 
 
@@ -281,7 +275,7 @@ async def remove_remains(session: Session) -> None:
     found = {key.split("/")[1] for key in await session.read(POLICIES)}
     await delete_policies(session, await abandoned(found))
     with suppress(Unavailable):  # reported when this test creates its own
-        ours = [name for name in await list_services(session) if name.startswith(NAMESPACE)]
+        ours = [name for name in await session.read(SERVICES) if name.startswith(NAMESPACE)]
         gone = await abandoned({name.partition("/")[0] for name in ours})
         await delete_services(session, [name for name in ours if name.partition("/")[0] in gone])
 

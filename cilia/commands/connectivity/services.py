@@ -40,15 +40,6 @@ async def create_services(session: Session, namespace: str, pods: Sequence[Party
     return [Exposure(server, row.cluster_ips, row.ports[0].node_port) for server, row in found]
 
 
-async def list_services(session: Session) -> Collection[str]:
-    """Return all Services as ``namespace/name``.
-
-    Raises:
-        Unavailable: The loadbalancer service does not respond.
-    """
-    return (await session.read(SERVICES)).keys()
-
-
 async def delete_services(session: Session, names: Collection[str]) -> None:
     """Delete Services by ``namespace/name``.
 

@@ -51,7 +51,9 @@ def add_verbs(verbs: Nouns) -> None:
 async def enable(arguments: argparse.Namespace, session: Session) -> None:
     """Encrypt pod traffic, and with ``--nodes`` also node-to-node traffic."""
     before = await _current_target(session)
-    plan = await _store(session, ChangeEncryption(Phase.NODES_STRICT if arguments.nodes else Phase.STRICT))
+    plan = await session.call(
+        IPAM_ENCRYPTION_CHANGE, ChangeEncryption(Phase.NODES_STRICT if arguments.nodes else Phase.STRICT)
+    )
     if before is Phase.NODES_STRICT and not arguments.nodes:
         warn("this turns node-to-node encryption off; 'cilia encrypt enable --nodes' turns it on again")
     await _finish(arguments, session, plan)
@@ -63,19 +65,21 @@ async def disable(arguments: argparse.Namespace, session: Session) -> None:
 
     if await _current_target(session) is not Phase.OFF:
         await check_policies(session, force=arguments.force)
-    await _finish(arguments, session, await _store(session, ChangeEncryption(Phase.OFF)))
+    plan = await session.call(IPAM_ENCRYPTION_CHANGE, ChangeEncryption(Phase.OFF))
+    await _finish(arguments, session, plan)
 
 
 async def rotate(arguments: argparse.Namespace, session: Session) -> None:
     """Replace all keys."""
     await _current_target(session)
-    await _finish(arguments, session, await _store(session, ChangeEncryption(rotate=True)), "keys rotated; ")
+    plan = await session.call(IPAM_ENCRYPTION_CHANGE, ChangeEncryption(rotate=True))
+    await _finish(arguments, session, plan, "keys rotated; ")
 
 
 async def skip(arguments: argparse.Namespace, session: Session) -> None:
     """Stop waiting for some nodes or remote clusters."""
     await _current_target(session)
-    plan = await _store(session, ChangeEncryption(skip=tuple(arguments.names)))
+    plan = await session.call(IPAM_ENCRYPTION_CHANGE, ChangeEncryption(skip=tuple(arguments.names)))
     warn(
         f"skipping {name_some(arguments.names)}: skipped nodes lose connectivity until they apply the encryption change"
     )
@@ -88,10 +92,6 @@ async def _current_target(session: Session) -> Phase | None:
         return (await fetch_status(session)).plan.target.phase
     except Refused:  # the stored plan may be unreadable, and a new target repairs that
         return None
-
-
-async def _store(session: Session, change: ChangeEncryption) -> Plan:
-    return await session.call(IPAM_ENCRYPTION_CHANGE, change)
 
 
 async def _finish(arguments: argparse.Namespace, session: Session, plan: Plan, outcome: str = "") -> None:

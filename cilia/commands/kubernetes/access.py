@@ -5,16 +5,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from msgspec import Struct
-
+from cilia.commands.kubernetes.objects import Secret
 from cilia.commands.kubernetes.programs import ProgramFailed, programs_for
 from cilia.contracts.installation import ADMIN_SECRET, CLUSTER_KEY, URLS_KEY
 from cilia.errors import Unavailable
 from cilia.net.tls import AUTHORITIES, CERTIFICATE, KEY
-
-
-class _Secret(Struct, frozen=True):
-    data: dict[str, bytes]
 
 
 @contextmanager
@@ -25,7 +20,7 @@ def open_access(cluster: str) -> Iterator[tuple[str, tuple[str, ...], Path]]:
         Unavailable: The Secret cannot be read, or does not exist yet.
     """
     try:
-        files = programs_for(cluster).get(_Secret, "secret", ADMIN_SECRET).data
+        files = programs_for(cluster).get(Secret, "secret", ADMIN_SECRET).data
     except ProgramFailed as error:
         raise Unavailable("Cilia in Kubernetes", str(error)) from error
     with TemporaryDirectory(prefix="cilia-") as directory:

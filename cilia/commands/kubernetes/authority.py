@@ -9,11 +9,11 @@ import hashlib
 import json
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
 import msgspec
-from msgspec import Struct
 
+from cilia.commands.kubernetes.objects import Secret
 from cilia.commands.kubernetes.pods import ALL_COMPONENTS, shared_pods
 from cilia.commands.kubernetes.programs import Deadline, ProgramFailed, Programs
 from cilia.commands.output import note, warn
@@ -31,11 +31,6 @@ _DONE: Final = {
 }
 
 
-class _Secret(Struct, frozen=True):
-    metadata: dict[str, Any]
-    data: dict[str, bytes]
-
-
 def rotate_authority(programs: Programs, step: str | None) -> None:
     """Take the step ``prepare``, ``switch`` or ``retire``, or finish it after an interruption.
 
@@ -49,14 +44,14 @@ def rotate_authority(programs: Programs, step: str | None) -> None:
             "required on Kubernetes: certificates are renewed automatically there, "
             "so only the certificate authority can be rotated",
         )
-    secret = programs.get(_Secret, "secret", AUTHORITY_SECRET)
+    secret = programs.get(Secret, "secret", AUTHORITY_SECRET)
     secret = _replace(programs, secret, begin_step(secret.data, step, datetime.now(UTC)))
     trusted = secret.data["cluster.crt"] + also_trusted(secret.data, "cluster")
     components = programs.kubectl("get", "deployments", ALL_COMPONENTS, "--output=name").split()
     try:
         # The issuers are in NATS's pods, and update all other Secrets before they become ready.
         _roll(programs, ["daemonset/cilia-nats"], trusted)
-        if programs.get(_Secret, "secret", TRUST_SECRET).data[AUTHORITIES] != trusted:
+        if programs.get(Secret, "secret", TRUST_SECRET).data[AUTHORITIES] != trusted:
             raise WrongPhase(
                 step,
                 "the certificate issuers in the cilia-nats pods are too old for this step; "
@@ -81,11 +76,11 @@ def _runs_mesh(programs: Programs, deployments: list[str]) -> bool:
     return "deployment.apps/cilia-mesh" in deployments
 
 
-def _replace(programs: Programs, secret: _Secret, data: Mapping[str, bytes]) -> _Secret:
+def _replace(programs: Programs, secret: Secret, data: Mapping[str, bytes]) -> Secret:
     """Write a Secret's data. The API server refuses if the Secret has changed since it was read."""
     body = msgspec.json.encode({"apiVersion": "v1", "kind": "Secret", "metadata": secret.metadata, "data": data})
     written = programs.kubectl("replace", "--filename=-", "--output=json", text=body.decode())
-    return msgspec.json.decode(written, type=_Secret)
+    return msgspec.json.decode(written, type=Secret)
 
 
 def _roll(programs: Programs, workloads: list[str], trusted: bytes) -> None:

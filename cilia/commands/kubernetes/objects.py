@@ -1,7 +1,7 @@
 """Derives installation settings, such as control-plane nodes, from Kubernetes objects. No I/O."""
 
 from collections.abc import Sequence
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -15,22 +15,22 @@ TAINT: Final = "node.cilium.io/agent-not-ready"
 CONDITION: Final = "NetworkUnavailable"
 
 
-class _Part(Struct, frozen=True, rename="camel"):
+class Part(Struct, frozen=True, rename="camel"):
     """Base of objects and their parts, in Kubernetes' spelling."""
 
 
-class Items(_Part, Generic[T], frozen=True):
+class Items(Part, Generic[T], frozen=True):
     """List of objects."""
 
     items: tuple[T, ...] = ()
 
 
-class _Metadata(_Part, frozen=True):
+class _Metadata(Part, frozen=True):
     name: str
     labels: dict[str, str] = {}
 
 
-class _Entry(_Part, frozen=True):
+class _Entry(Part, frozen=True):
     """A taint, an address or a condition."""
 
     key: str = ""
@@ -38,16 +38,16 @@ class _Entry(_Part, frozen=True):
     address: str = ""
 
 
-class _NodeSpec(_Part, frozen=True):
+class _NodeSpec(Part, frozen=True):
     taints: tuple[_Entry, ...] = ()
 
 
-class _NodeStatus(_Part, frozen=True):
+class _NodeStatus(Part, frozen=True):
     addresses: tuple[_Entry, ...] = ()
     conditions: tuple[_Entry, ...] = ()
 
 
-class Node(_Part, frozen=True):
+class Node(Part, frozen=True):
     """A Node."""
 
     metadata: _Metadata
@@ -55,37 +55,44 @@ class Node(_Part, frozen=True):
     status: _NodeStatus = _NodeStatus()
 
 
-class _Endpoint(_Part, frozen=True):
+class Secret(Part, frozen=True):
+    """A Secret."""
+
+    data: dict[str, bytes]
+    metadata: dict[str, Any] = {}
+
+
+class _Endpoint(Part, frozen=True):
     addresses: tuple[str, ...]
 
 
-class _Port(_Part, frozen=True):
+class _Port(Part, frozen=True):
     port: int
 
 
-class EndpointSlice(_Part, frozen=True):
+class EndpointSlice(Part, frozen=True):
     """An EndpointSlice."""
 
     endpoints: tuple[_Endpoint, ...] | None = None
     ports: tuple[_Port, ...] | None = None
 
 
-class _ServiceSpec(_Part, frozen=True, rename={"address": "clusterIP"}):
+class _ServiceSpec(Part, frozen=True, rename={"address": "clusterIP"}):
     address: str
     ports: tuple[_Port, ...]
 
 
-class Service(_Part, frozen=True):
+class Service(Part, frozen=True):
     """A Service."""
 
     spec: _ServiceSpec
 
 
-class _Networks(_Part, frozen=True):
+class _Networks(Part, frozen=True):
     cidrs: tuple[str, ...]
 
 
-class ServiceCidr(_Part, frozen=True):
+class ServiceCidr(Part, frozen=True):
     """A ServiceCIDR."""
 
     spec: _Networks

@@ -2,47 +2,41 @@
 
 from typing import Final
 
-from msgspec import Struct
-
-from cilia.commands.kubernetes.objects import Items
+from cilia.commands.kubernetes.objects import Items, Part
 from cilia.commands.kubernetes.programs import Programs
 
 ALL_COMPONENTS: Final = "--selector=app.kubernetes.io/name=cilia"
 
 
-class _Part(Struct, frozen=True, rename="camel"):
-    """Base of a Pod's parts, in Kubernetes' spelling."""
-
-
-class _Metadata(_Part, frozen=True):
+class _Metadata(Part, frozen=True):
     name: str
     deletion_timestamp: str = ""
 
 
-class _Variable(_Part, frozen=True):
+class _Variable(Part, frozen=True):
     name: str
     value: str = ""
 
 
-class _Container(_Part, frozen=True):
+class _Container(Part, frozen=True):
     env: tuple[_Variable, ...] = ()
 
 
-class _Spec(_Part, frozen=True):
+class _Spec(Part, frozen=True):
     containers: tuple[_Container, ...]
     node_name: str = ""
 
 
-class _Condition(_Part, frozen=True):
+class _Condition(Part, frozen=True):
     type: str
     status: str
 
 
-class _Status(_Part, frozen=True):
+class _Status(Part, frozen=True):
     conditions: tuple[_Condition, ...] = ()
 
 
-class Pod(_Part, frozen=True):
+class Pod(Part, frozen=True):
     """A Pod."""
 
     metadata: _Metadata

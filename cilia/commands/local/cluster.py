@@ -4,6 +4,7 @@ import argparse
 from collections.abc import Collection, Sequence
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from cilia.client.formatting import count, name_some
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
@@ -171,9 +172,8 @@ def status(arguments: argparse.Namespace) -> int:
             for cluster in map(LocalCluster.open, (named,) if named else cluster_names())
             for process, problem in cluster.problems().items()
         ]
-    rows = ((each.cluster, each.process, each.pid, each.state) for each in views)
-    columns = ("cluster", "process", "pid", "state")
-    arguments.output.listing(views, columns, rows, empty="no cluster is running on this machine")
+    columns = ProcessView.__struct_fields__
+    arguments.output.listing(views, columns, map(astuple, views), empty="no cluster is running on this machine")
     return int(any(each.state != "healthy" for each in views))
 
 

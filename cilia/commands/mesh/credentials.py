@@ -6,11 +6,10 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-from msgspec import Struct
-
 from cilia.client.session import Session
 from cilia.commands.admin.pki import find_directory
 from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
+from cilia.commands.kubernetes.objects import Secret
 from cilia.commands.kubernetes.programs import programs_for
 from cilia.commands.output import note, warn
 from cilia.contracts.mesh_service import PeerCredentials
@@ -20,10 +19,6 @@ from cilia.pki.authority import issue
 from cilia.pki.directory import REVOKED, PkiDirectory, read_principals
 from cilia.pki.errors import NotRevocable
 from cilia.pki.secret import also_trusted, newest_authority
-
-
-class _Secret(Struct, frozen=True):
-    data: dict[str, bytes]
 
 
 def add_directory(parser: argparse.ArgumentParser) -> None:
@@ -45,7 +40,7 @@ def hand_over(arguments: argparse.Namespace, session: Session, name: str) -> Ite
     if session.credentials is None:
         yield None
     elif is_kubernetes(arguments):
-        files = programs_for(cluster_named(arguments)).get(_Secret, "secret", "cilia-authority").data
+        files = programs_for(cluster_named(arguments)).get(Secret, "secret", "cilia-authority").data
         issued = issue(newest_authority(files), principal, (), now)
         trusted = files["cluster.crt"] + also_trusted(files, "cluster")
         yield PeerCredentials(trusted.decode(), issued.certificate.decode(), issued.key.decode())

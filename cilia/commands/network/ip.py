@@ -58,13 +58,8 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         listed = _in_use(() if arguments.namespace else nodes, endpoints)
         views = [view for view in listed if arguments.clusters.has(cluster_of(view.node), session.cluster)]
     rows = ([cell or "-" for cell in astuple(view)] for view in views)
-    arguments.output.listing(
-        one_or_all(arguments, views),
-        AddressView.__struct_fields__,
-        rows,
-        empty="no addresses in use",
-        extra=("identity",),
-    )
+    result, columns = one_or_all(arguments, views), AddressView.__struct_fields__
+    arguments.output.listing(result, columns, rows, empty="no addresses in use", extra=("identity",))
 
 
 async def _read_remotes(session: Session) -> list[Cluster]:

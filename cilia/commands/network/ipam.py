@@ -64,9 +64,8 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         for usage in usages
     )
     columns = ("pool", "network", "blocks", "pods", "full", "reserved", "excluded")
-    arguments.output.listing(
-        [PoolView(usage, pods[usage.name]) for usage in usages], columns, rows, empty="no pools", extra=columns[-2:]
-    )
+    views = [PoolView(usage, pods[usage.name]) for usage in usages]
+    arguments.output.listing(views, columns, rows, empty="no pools", extra=columns[-2:])
 
 
 def count_addresses(usages: Iterable[PoolUsage], endpoints: Iterable[Endpoint]) -> dict[str, int]:

@@ -5,12 +5,12 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from cilia.commands.policy.names import is_selected
 from cilia.contracts.kinds import KINDS, kind_of
 from cilia.contracts.names import display_key, suggest
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import BadInput
-from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
 Row = PolicyObject | ServiceObject
 
@@ -57,14 +57,9 @@ def select_objects(arguments: argparse.Namespace, rows: Mapping[str, Row], keys:
         found = [
             each for each in stored.values() if not each.namespace or arguments.namespace in (None, each.namespace)
         ]
-    return [each for each in found if not arguments.selector.terms or arguments.selector.selects(_labels(each))]
+    return [each for each in found if is_selected(arguments, each.document)]
 
 
 def _stored(key: str, row: Row) -> StoredObject:
     namespace, _, name = key.partition("/")[2].partition("/")
     return StoredObject(key, kind_of(key), namespace, name, row.author, row.applied_ns, row.document)
-
-
-def _labels(stored: StoredObject) -> list[str]:
-    labels = lenient_mapping(decode_document(stored.document), "metadata", "labels")
-    return [f"{key}={value}" for key, value in labels.items()]

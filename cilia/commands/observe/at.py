@@ -121,9 +121,8 @@ async def show_endpoints(arguments: argparse.Namespace, session: Session) -> Non
 
 async def show_verdict(arguments: argparse.Namespace, session: Session) -> int:
     """Print the explanation of a flow."""
-    return report(
-        arguments, await _ask(session, timeline.HUBBLE_VERDICT_AT, ExplainAt(arguments.time, flow_request(arguments)))
-    )
+    request = ExplainAt(arguments.time, flow_request(arguments))
+    return report(arguments, await _ask(session, timeline.HUBBLE_VERDICT_AT, request))
 
 
 async def _labels(session: Session, time_ns: int) -> dict[Identity, tuple[str, ...]]:

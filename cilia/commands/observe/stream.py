@@ -7,7 +7,7 @@ from typing import TypeVar
 from cilia.client.formatting import format_time, name_some
 from cilia.client.session import Session
 from cilia.commands.output import note, warn
-from cilia.commands.session import if_known, note_listening
+from cilia.commands.session import if_known
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
 from cilia.contracts.tables import NODES, Node
@@ -61,7 +61,7 @@ async def print_stream(
                         show(each)
                 case Listening():
                     is_live = True
-                    await note_listening()
+                    session.reporter.listening()
                 case NodeNotice(nodes=nodes) if not is_live:
                     missing.update(nodes)
                     warn(f"no response from {name_some(nodes)}: their {noun} are missing")

@@ -203,7 +203,11 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
 
 async def note_realisation(session: Session, realised: Realised) -> None:
     """Print the state of a revision's rollout to the nodes."""
-    note(describe_realisation(realised, {} if realised.complete else await _stale_nodes(session)))
+    try:
+        stale = {} if realised.complete else await session.stale_nodes()
+    except Unavailable:  # the stragglers are still listed, without the reason
+        stale = {}
+    note(describe_realisation(realised, stale))
 
 
 async def await_realised(
@@ -225,13 +229,6 @@ async def await_realised(
             return realised
         late = name_some(name_prefix + node for node in realised.stragglers)
         note(f"waiting for {late or f'the {name_prefix}{owner} component to see the revision'}")
-
-
-async def _stale_nodes(session: Session) -> dict[NodeName, Staleness]:
-    try:
-        return await session.stale_nodes()
-    except Unavailable:  # the stragglers are still listed, without the reason
-        return {}
 
 
 def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness] = MappingProxyType({})) -> str:

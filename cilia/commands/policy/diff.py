@@ -5,12 +5,11 @@ matched.
 """
 
 import argparse
-from collections.abc import Iterable
 from dataclasses import replace
 from enum import StrEnum
 from typing import assert_never
 
-from cilia.client.formatting import count, format_time
+from cilia.client.formatting import count, format_time, name_some
 from cilia.commands.arguments import Nouns, add_namespace, add_output, add_repeatable, command
 from cilia.commands.output import Output, note
 from cilia.commands.policy.files import add_files, read_given
@@ -146,13 +145,8 @@ def _cells(change: FlowChange) -> tuple[object, ...]:
         change.count,
         format_time(change.first_ns),
         format_time(change.last_ns),
-        change.uncertainty or _first(because) or "no longer isolated by any policy",
+        change.uncertainty or name_some(because, shown=1) or "no longer isolated by any policy",
     )
-
-
-def _first(texts: Iterable[str]) -> str:
-    found = list(texts)
-    return f"{found[0]} and {len(found) - 1} more" if len(found) > 1 else "".join(found)
 
 
 def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:

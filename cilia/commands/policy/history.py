@@ -7,7 +7,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from cilia.client.explanations import describe_explanation
-from cilia.client.formatting import format_time
+from cilia.client.formatting import format_time, name_some
 from cilia.client.session import CHANGE_SECONDS, Session
 from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, command, parse_count, qualify
 from cilia.commands.output import say
@@ -209,5 +209,4 @@ def _cells(row: HistoryRow) -> tuple[object, ...]:
 
 
 def _changed(row: HistoryRow) -> str:
-    first, *others = [policy_name(step.key) for step in row.change.steps] or ["-"]
-    return f"{first} and {len(others)} more" if others else first
+    return name_some((policy_name(step.key) for step in row.change.steps), shown=1) or "-"

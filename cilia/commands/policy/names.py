@@ -42,9 +42,12 @@ def select_keys(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]
         for key in sorted(known, key=lambda key: (policy_name(key), key))
         if arguments.namespace in (None, known[key].namespace) and arguments.kind in ("", known[key].kind)
     ]
-    return [key for key in keys if not arguments.selector.terms or arguments.selector.selects(_labels(known[key]))]
+    return [key for key in keys if is_selected(arguments, known[key].document)]
 
 
-def _labels(row: PolicyObject) -> list[str]:
-    labels = lenient_mapping(decode_document(row.document), "metadata", "labels")
-    return [f"{key}={value}" for key, value in labels.items()]
+def is_selected(arguments: argparse.Namespace, document: str) -> bool:
+    """Whether an object's labels match ``-l``."""
+    if not arguments.selector.terms:
+        return True
+    labels = lenient_mapping(decode_document(document), "metadata", "labels")
+    return bool(arguments.selector.selects([f"{key}={value}" for key, value in labels.items()]))

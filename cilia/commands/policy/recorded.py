@@ -94,7 +94,8 @@ def with_recorded(
 
 
 def _from_files(arguments: argparse.Namespace) -> Recorded:
-    flows = [flow for flow in read_flows(read_file(arguments.flows), arguments.flows) if _is_since(arguments, flow)]
+    recorded = read_flows(read_file(arguments.flows), arguments.flows)
+    flows = [flow for flow in recorded if flow.last_ns >= arguments.since]
     files = getattr(arguments, "policies", [])
     parsed = read_manifests(files, PolicyManifests(allow_unenforced=True))
     policies = {key: each.policy for key, each in parsed.items()}
@@ -105,10 +106,6 @@ def _from_files(arguments: argparse.Namespace) -> Recorded:
 def _no_services() -> dict[str, ServicePart]:
     note("the --flows file does not describe Services, so toServices rules match nothing")
     return {}
-
-
-def _is_since(arguments: argparse.Namespace, flow: RecordedFlow) -> bool:
-    return bool(flow.last_ns >= arguments.since)
 
 
 async def _from_cluster(arguments: argparse.Namespace) -> Recorded:

@@ -111,14 +111,7 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
     else:
         columns = ("policy in shadow", "would deny", "times", "would allow", "times")
         rows = [
-            (
-                policy_name(key),
-                len(each.newly_denied),
-                _times(each.newly_denied),
-                len(each.newly_allowed),
-                _times(each.newly_allowed),
-            )
-            for key, each in found.items()
+            (policy_name(key), *_totals(each.newly_denied), *_totals(each.newly_allowed)) for key, each in found.items()
         ]
         arguments.output.table(columns, rows, empty="no shadow policies")
         for key, each in found.items():
@@ -129,8 +122,8 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
                 )
 
 
-def _times(changes: tuple[FlowChange, ...]) -> int:
-    return sum(change.count for change in changes)
+def _totals(changes: tuple[FlowChange, ...]) -> tuple[int, int]:
+    return len(changes), sum(change.count for change in changes)
 
 
 async def follow(arguments: argparse.Namespace, session: Session) -> None:

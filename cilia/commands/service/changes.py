@@ -95,9 +95,8 @@ def apply_objects(arguments: argparse.Namespace) -> int:
         return print_valid(arguments, check_services(objects.values()))
 
     async def store(arguments: argparse.Namespace, session: Session) -> int:
-        return await _change(
-            arguments, session, loadbalancer.LOADBALANCER_APPLY, request_to_apply(arguments, session, objects.values())
-        )
+        request = request_to_apply(arguments, session, objects.values())
+        return await _change(arguments, session, loadbalancer.LOADBALANCER_APPLY, request)
 
     return with_session(store)(arguments)
 

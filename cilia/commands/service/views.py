@@ -110,27 +110,20 @@ def _describe_redirects(view: ServiceView) -> Iterator[str]:
 
 
 def _row(view: ServiceView) -> tuple[object, ...]:
+    name, algorithm = f"{view.namespace}/{view.name}", view.balancing.algorithm
     if policy := _address_redirect(view):
         ports = ",".join(describe_port(ServicePort(each.name, each.protocol, each.port)) for each in policy.ports)
-        return (
-            f"{view.namespace}/{view.name}",
-            LOCAL_REDIRECT,
-            policy.address,
-            "-",
-            ports,
-            "-",
-            view.balancing.algorithm,
-        )
+        return name, LOCAL_REDIRECT, policy.address, "-", ports, "-", algorithm
     external = (*view.balancer_ips, *view.external_ips, *(["<pending>"] if view.pending else []))
     active = sum(each.state is BackendState.ACTIVE for each in view.backends)
     return (
-        f"{view.namespace}/{view.name}",
+        name,
         view.type,
         ",".join(view.cluster_ips) or "None",
         ",".join(external) or "-",
         ",".join(map(describe_port, view.ports)) or "-",
         f"{active}/{len(view.backends)}",
-        view.balancing.algorithm,
+        algorithm,
     )
 
 

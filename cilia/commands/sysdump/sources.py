@@ -20,7 +20,7 @@ from cilia.contracts.agent import AGENT_ENDPOINT_LIST, AGENT_MAP_GET, AGENT_MAP_
 from cilia.contracts.calls import Call, Q, R
 from cilia.contracts.encryption import IPAM_ENCRYPTION_STATUS, EncryptionStatus
 from cilia.contracts.fqdn import AGENT_FQDN_LIST, ListFqdns
-from cilia.contracts.history import POLICY_HISTORY, HistoryQuery, PolicyHistory
+from cilia.contracts.history import POLICY_HISTORY, HistoryQuery
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import REMOTE_NODES
 from cilia.contracts.mesh_service import MESH_SURVEY
@@ -58,7 +58,8 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts = [collection.add(f"tables/{table.name}.json", _rows(session, table)) for table in SHOWN]
     parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
     parts.append(collection.add("tables/policies.json", _policies(session)))
-    parts.append(collection.add("policy-history.json", _history(session)))
+    history = session.call(POLICY_HISTORY, HistoryQuery(limit=HISTORY, brief=True))
+    parts.append(collection.add("policy-history.json", history))
     parts.append(collection.add("encryption.json", _encryption(session)))
     parts.append(_collect_mesh(session, collection))
     parts += [_collect_optional(session, collection, service) for service in OPTIONAL]
@@ -81,10 +82,6 @@ async def _policies(session: Session) -> list[dict[str, Any]]:
         rules: dict[str, Any] = {name: document[name] for name in ("spec", "specs") if name in document}
         found.append({"key": key, "author": policy.author, "applied_ns": policy.applied_ns, **rules})
     return found
-
-
-async def _history(session: Session) -> PolicyHistory:
-    return await session.call(POLICY_HISTORY, HistoryQuery(limit=HISTORY, brief=True))
 
 
 async def _encryption(session: Session) -> EncryptionStatus | None:

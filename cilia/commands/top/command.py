@@ -16,7 +16,7 @@ from cilia.commands.arguments import Nouns, add_output, parse_count, sole_comman
 from cilia.commands.observe.pods import require_pods
 from cilia.commands.output import warn
 from cilia.commands.screen.terminal import clear_screen, show
-from cilia.commands.session import if_known, note_listening, with_session
+from cilia.commands.session import if_known, with_session
 from cilia.commands.top.frames import GROUPS, ORDERS, TrafficFrame, lay_out_frame, rates_of
 from cilia.contracts.flow_events import FlowFilter, FlowKind
 from cilia.flows.traffic import Tally
@@ -61,7 +61,7 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
     wanted = replace(wanted, excluded=excluded, records_seconds=RECORDS_SECONDS, rate=RATE)
     async with observe(session.bus, wanted) as backlog:
         await _collect(backlog, Tally(), 1 + LAG_SECONDS - time.time() % 1)  # discards the first partial second
-        await note_listening()
+        session.reporter.listening()
         began = time.monotonic()
         for _ in itertools.islice(itertools.count(), arguments.count):
             late = (time.time() - LAG_SECONDS + 0.5) % 1 - 0.5

@@ -11,7 +11,7 @@ from cilia.client.formatting import count
 from cilia.client.session import Session
 from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, parse_count, qualify, sole_command
 from cilia.commands.output import note, note_if_slow, say
-from cilia.commands.session import note_listening, with_session
+from cilia.commands.session import with_session
 from cilia.commands.trace.tracer import trace_drops
 from cilia.contracts.kernel_drops import AGENT_ENDPOINT_PLACE, EndpointPlace, KernelDrop
 from cilia.errors import BadInput, Failure
@@ -44,7 +44,7 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
     async with aclosing(trace_drops(await _locate(session, pod))) as looks:
         with note_if_slow("compiling the probe"):
             await anext(looks)
-        await note_listening()
+        session.reporter.listening()
         try:
             async with asyncio.timeout(arguments.timeout):
                 async for drop in (drop async for drops in looks for drop in drops):
