@@ -15,22 +15,22 @@ TAINT: Final = "node.cilium.io/agent-not-ready"
 CONDITION: Final = "NetworkUnavailable"
 
 
-class Part(Struct, frozen=True, rename="camel"):
+class ApiStruct(Struct, frozen=True, rename="camel"):
     """Base of objects and their parts, in Kubernetes' spelling."""
 
 
-class Items(Part, Generic[T], frozen=True):
+class Items(ApiStruct, Generic[T], frozen=True):
     """List of objects."""
 
     items: tuple[T, ...] = ()
 
 
-class _Metadata(Part, frozen=True):
+class _Metadata(ApiStruct, frozen=True):
     name: str
     labels: dict[str, str] = {}
 
 
-class _Entry(Part, frozen=True):
+class _Entry(ApiStruct, frozen=True):
     """A taint, an address or a condition."""
 
     key: str = ""
@@ -38,16 +38,16 @@ class _Entry(Part, frozen=True):
     address: str = ""
 
 
-class _NodeSpec(Part, frozen=True):
+class _NodeSpec(ApiStruct, frozen=True):
     taints: tuple[_Entry, ...] = ()
 
 
-class _NodeStatus(Part, frozen=True):
+class _NodeStatus(ApiStruct, frozen=True):
     addresses: tuple[_Entry, ...] = ()
     conditions: tuple[_Entry, ...] = ()
 
 
-class Node(Part, frozen=True):
+class Node(ApiStruct, frozen=True):
     """A Node."""
 
     metadata: _Metadata
@@ -55,44 +55,44 @@ class Node(Part, frozen=True):
     status: _NodeStatus = _NodeStatus()
 
 
-class Secret(Part, frozen=True):
+class Secret(ApiStruct, frozen=True):
     """A Secret."""
 
     data: dict[str, bytes]
     metadata: dict[str, Any] = {}
 
 
-class _Endpoint(Part, frozen=True):
+class _Endpoint(ApiStruct, frozen=True):
     addresses: tuple[str, ...]
 
 
-class _Port(Part, frozen=True):
+class _Port(ApiStruct, frozen=True):
     port: int
 
 
-class EndpointSlice(Part, frozen=True):
+class EndpointSlice(ApiStruct, frozen=True):
     """An EndpointSlice."""
 
     endpoints: tuple[_Endpoint, ...] | None = None
     ports: tuple[_Port, ...] | None = None
 
 
-class _ServiceSpec(Part, frozen=True, rename={"address": "clusterIP"}):
+class _ServiceSpec(ApiStruct, frozen=True, rename={"address": "clusterIP"}):
     address: str
     ports: tuple[_Port, ...]
 
 
-class Service(Part, frozen=True):
+class Service(ApiStruct, frozen=True):
     """A Service."""
 
     spec: _ServiceSpec
 
 
-class _Networks(Part, frozen=True):
+class _Networks(ApiStruct, frozen=True):
     cidrs: tuple[str, ...]
 
 
-class ServiceCidr(Part, frozen=True):
+class ServiceCidr(ApiStruct, frozen=True):
     """A ServiceCIDR."""
 
     spec: _Networks

@@ -2,41 +2,41 @@
 
 from typing import Final
 
-from cilia.commands.kubernetes.objects import Items, Part
+from cilia.commands.kubernetes.objects import ApiStruct, Items
 from cilia.commands.kubernetes.programs import Programs
 
 ALL_COMPONENTS: Final = "--selector=app.kubernetes.io/name=cilia"
 
 
-class _Metadata(Part, frozen=True):
+class _Metadata(ApiStruct, frozen=True):
     name: str
     deletion_timestamp: str = ""
 
 
-class _Variable(Part, frozen=True):
+class _Variable(ApiStruct, frozen=True):
     name: str
     value: str = ""
 
 
-class _Container(Part, frozen=True):
+class _Container(ApiStruct, frozen=True):
     env: tuple[_Variable, ...] = ()
 
 
-class _Spec(Part, frozen=True):
+class _Spec(ApiStruct, frozen=True):
     containers: tuple[_Container, ...]
     node_name: str = ""
 
 
-class _Condition(Part, frozen=True):
+class _Condition(ApiStruct, frozen=True):
     type: str
     status: str
 
 
-class _Status(Part, frozen=True):
+class _Status(ApiStruct, frozen=True):
     conditions: tuple[_Condition, ...] = ()
 
 
-class Pod(Part, frozen=True):
+class Pod(ApiStruct, frozen=True):
     """A Pod."""
 
     metadata: _Metadata

@@ -240,7 +240,7 @@ def _ports(body: Mapping, namespace: str, *, egress: bool, deny: bool) -> list[_
 
 def _port_rule(at: Field, *, namespace: str, egress: bool, deny: bool, has_fqdns: bool) -> _Part:
     body = at.mapping().only("ports", *(() if deny else layer7.FIELDS))
-    numbers = body.read("ports", cilium_ports, ())
+    numbers: Ports = body.read("ports", cilium_ports, ())
     if not any(name in body for name in layer7.FIELDS):
         return _Part(numbers)
     layer7.check_port_rule(body, egress=egress)

@@ -44,7 +44,7 @@ def read_dns_rule(body: Mapping, ports: Ports, *, has_fqdns: bool) -> tuple[Port
     rules = body.get("rules")
     if rules is None or rules.mapping().read("http", Field.items, None):
         return ports, ()
-    patterns = rules.mapping().read("dns", read_patterns, ())
+    patterns: tuple[str, ...] = rules.mapping().read("dns", read_patterns, ())
     if not ports:
         rules.mark_unenforced('cannot be enforced without ports, such as {port: "53", protocol: ANY}')
     elif not patterns:
