@@ -47,7 +47,7 @@ SPECS = {
     "CiliaEnforcement": "spec: {mode: always, audit: false, peerClusters: all}",
 }
 OBJECTS = {
-    kind: {"apiVersion": KINDS[kind][0], "kind": kind, "metadata": {"name": "cluster"}, **yaml.safe_load(spec)}
+    kind: {"apiVersion": KINDS[kind].versions[0], "kind": kind, "metadata": {"name": "cluster"}, **yaml.safe_load(spec)}
     for kind, spec in SPECS.items()
 } | {body["kind"]: body for text in REFERENCE for body in yaml.safe_load_all(text)}
 ABSENT = object()
