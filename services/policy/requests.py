@@ -3,11 +3,12 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from msgspec import structs
 
 from cilia.contracts.explanations import POLICY_EXPLAIN, Explained, ExplainFlow
-from cilia.contracts.history import POLICY_BLAME, POLICY_HISTORY, POLICY_REVERT, POLICY_ROLLBACK, Blamed
+from cilia.contracts.history import POLICY_BLAME, POLICY_HISTORY, POLICY_REVERT, POLICY_ROLLBACK
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import (
     POLICY_APPLY,
@@ -15,7 +16,6 @@ from cilia.contracts.policies import (
     POLICY_NAMES,
     POLICY_SYNC,
     ApplyPolicies,
-    DeletePolicies,
     NamePolicies,
     PoliciesChanged,
     PoliciesNamed,
@@ -70,11 +70,11 @@ class Requests:
         return {
             **POLICY_APPLY.handled_by(self.apply),
             **POLICY_SYNC.handled_by(self.sync),
-            **POLICY_DELETE.handled_by(self.delete),
+            **POLICY_DELETE.handled_by(self.store.delete),
             **POLICY_HISTORY.handled_by(self.history.list),
             **POLICY_ROLLBACK.handled_by(self.store.rollback),
             **POLICY_REVERT.handled_by(self.store.revert),
-            **POLICY_BLAME.handled_by(self.blame),
+            **POLICY_BLAME.handled_by(partial(blame, self.history, self.explain)),
             **POLICY_EXPLAIN.handled_by(self.explain),
             **POLICY_WAIT.handled_by(self.waiter.wait),
             **POLICY_NAMES.handled_by(self.names),
@@ -133,19 +133,11 @@ class Requests:
         warnings = {key: texts + found.get(key, ()) + more.get(key, ()) for key, texts in read.warnings.items()}
         return replace(read, warnings=warnings)
 
-    async def delete(self, request: DeletePolicies) -> PoliciesChanged:
-        """Remove policies, all or none."""
-        return await self.store.delete(request)
-
     async def names(self, request: NamePolicies) -> PoliciesNamed:
         """Return the policy key for each requested cookie."""
         asked = set(request.cookies)
         found = ((policy_cookie(key), key) for key in self.stored)
         return PoliciesNamed(tuple((cookie, key) for cookie, key in found if cookie in asked))
-
-    async def blame(self, request: ExplainFlow) -> Blamed:
-        """Explain a flow, and return the last change and author of each deciding rule."""
-        return await blame(self.history, self.explain, request)
 
 
 def with_warnings(changed: PoliciesChanged, warnings: Mapping[str, tuple[str, ...]]) -> PoliciesChanged:

@@ -43,15 +43,16 @@ from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.requests import Parse, Requests
 from services.policy.resolution.confirming_nodes import ConfirmingNodeFinder
 from services.policy.resolution.identity_nodes import IdentityNodes
-from services.policy.resolution.informer import PolicyInformer, Resolver
+from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.layout import record_layout
+from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.services import ResolvedServices
 from services.policy.resolution.turns import Turns
 from services.policy.secrets.requests import SecretRequests
 from services.policy.secrets.store import make_vault
 
 
-async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
+async def run(config: Config, resolver: EngineResolver, parse: Parse) -> None:
     """Run the component until it receives a stop signal."""
     keys, metrics, nodes = Keys(config.cluster), Metrics(), IdentityNodes()
     ledger, progressed, turns = RealisationLedger(nodes), Broadcast(), Turns()
@@ -132,7 +133,7 @@ def _make_store(bus: Bus, informer: PolicyInformer, capacities: MapCapacities, s
 
 
 def _publisher_of_resolved(
-    bus: Bus, resolver: Resolver, turns: Turns, nodes: IdentityNodes
+    bus: Bus, resolver: EngineResolver, turns: Turns, nodes: IdentityNodes
 ) -> TablePublisher[SubjectKey, PolicyEntry]:
     def subscribers_of(shard: str) -> Iterable[str] | None:
         subject = Identity(int(shard))

@@ -28,7 +28,8 @@ from cilia.rpc.fanout import Fanout
 from services.policy.changes.errors import TooManyEntries, TooManyHttpRules
 from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodeNames, names_by_node
 from services.policy.resolution.identity_nodes import IdentityNodes
-from services.policy.resolution.trial import DesiredPolicies, Sizes, Trials
+from services.policy.resolution.resolver import EngineResolver
+from services.policy.resolution.trial import DesiredPolicies, Sizes
 from services.policy.resolution.turns import Turns
 
 log = logging.getLogger(__name__)
@@ -130,7 +131,7 @@ class Admission:
         turns: Gives exclusive access to ``trials`` and ``nodes``.
     """
 
-    trials: Trials
+    trials: EngineResolver
     turns: Turns
     nodes: IdentityNodes
     capacities: Callable[[set[NodeName]], Awaitable[Mapping[NodeName, int]]]

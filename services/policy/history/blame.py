@@ -1,9 +1,9 @@
 """Finds the revision that last changed each of the rules that decide a flow."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 
 from cilia.contracts.explanations import Explained, ExplainFlow
-from cilia.contracts.history import Blamed, HistoryRow, Origin
+from cilia.contracts.history import Blamed, Origin
 from cilia.owner.history import History
 from services.policy.history.revisions import find_origin
 
@@ -22,8 +22,5 @@ async def blame(
             *((key, "") for key in side.isolated_by),
         )
     ]
-    return Blamed(explained, tuple(_origins(deciding, rows)))
-
-
-def _origins(deciding: Sequence[tuple[str, str]], rows: Sequence[HistoryRow]) -> list[Origin]:
-    return [Origin(policy, rule, find_origin(rows, policy, rule)) for policy, rule in dict.fromkeys(deciding)]
+    origins = (Origin(policy, rule, find_origin(rows, policy, rule)) for policy, rule in dict.fromkeys(deciding))
+    return Blamed(explained, tuple(origins))

@@ -95,7 +95,7 @@ class Inspector:
 
     async def states(self, request: InspectPolicies) -> PolicyStates:
         """Return the states of the requested policies."""
-        policies, late = await self._read(request), set(await self._stragglers())
+        policies, late = await self._read(request), set(await self._waiter.stragglers(PROOF_SECONDS))
         spreads = await self._spreads(policies, late) if request.counts_nodes else {}
         states, current = await self._states(policies, late), self._informer.resolver.current
         layer7 = await stored_layer7_warnings(self._informer, spreads)
@@ -108,7 +108,9 @@ class Inspector:
         policies = await self._read(InspectPolicies(tuple(self._informer.stored)))
         if ENFORCEMENT_KEY in policies and Condition.UNREADABLE not in policies[ENFORCEMENT_KEY].conditions:
             del policies[ENFORCEMENT_KEY]
-        late, conditions = await asyncio.gather(self._stragglers(), self._count_conditions([*policies.values()]))
+        late, conditions = await asyncio.gather(
+            self._waiter.stragglers(PROOF_SECONDS), self._count_conditions([*policies.values()])
+        )
         cluster = self._enforcement()
         return PolicySummary(
             cluster.mode.value,
@@ -235,9 +237,6 @@ class Inspector:
     def _revision_of(self, key: str) -> Revision:
         stored = self._informer.stored
         return max((stored[each].revision for each in (key, ENFORCEMENT_KEY) if each in stored), default=Revision(0))
-
-    async def _stragglers(self) -> tuple[NodeName, ...]:
-        return await self._waiter.stragglers(PROOF_SECONDS)
 
     def _enforcement(self) -> Enforcement:
         stored = self._informer.stored.get(ENFORCEMENT_KEY)

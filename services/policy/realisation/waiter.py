@@ -19,7 +19,7 @@ from cilia.bus import Bus
 from cilia.concurrency.notify import Broadcast
 from cilia.concurrency.pace import Pace, in_steps
 from cilia.contracts.agent import AGENT_POLICY_WAIT, AwaitPolicy
-from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import Realised, WaitKnown, WaitRealised
 from cilia.errors import Failure
@@ -100,14 +100,14 @@ class RevisionWaiter:
         try:
             async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                 await self.reach(request.revision)
-                while not (progress := await self._progress_of(request.identity)).complete:
+                while not (progress := await in_steps(self.ledger.progress_of_identity(request.identity))).complete:
                     late = list(progress.stragglers)
                     await self._some_progress(late, knows_identity, ASK_AFTER_SECONDS)
                     if holders := self.ledger.set_holders.candidates.intersection(late):
                         self.ledger.set_holders.unknown -= holders  # a silent node delays one wait, not all
                         await self._ask(list(holders), progress.revision)
         except TimeoutError:
-            progress = await self._progress_of(request.identity)
+            progress = await in_steps(self.ledger.progress_of_identity(request.identity))
         return progress
 
     async def progress(self, revision: Revision) -> Realised:
@@ -119,9 +119,6 @@ class RevisionWaiter:
         nodes = tuple(node for node in found.nodes if node.node not in unproven)
         stragglers = tuple(sorted(unproven.union(found.stragglers)))
         return replace(found, complete=False, nodes=nodes, stragglers=stragglers)
-
-    async def _progress_of(self, identity: Identity) -> Realised:
-        return await in_steps(self.ledger.progress_of_identity(identity))
 
     async def _some_progress(
         self, late: list[NodeName], is_done: Callable[[NodeName], bool], timeout_seconds: float | None = None

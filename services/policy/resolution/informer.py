@@ -11,11 +11,11 @@ nodes.
 
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import filterfalse, groupby, islice
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -29,15 +29,12 @@ from cilia.contracts.policy_edits import EditsListed, ListEdits
 from cilia.contracts.principals import Role
 from cilia.contracts.shared_sets import is_shared_set
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
-from cilia.diagnostics.metrics import Counters
 from cilia.kvstore import Changes, Etcd, Reset
 from cilia.owner.informer import BaseInformer
 from cilia.owner.marks import Step
 from cilia.owner.mirror import Mirror
 from cilia.owner.unreadable import Unreadable
-from cilia.policy.engine.engine import Engine
 from cilia.policy.explain.parties import ENTITIES
-from cilia.policy.stored.directory import RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
@@ -57,59 +54,14 @@ from services.policy.resolution.journal import Journal
 from services.policy.resolution.layout import layout_key
 from services.policy.resolution.left_out import with_left_out
 from services.policy.resolution.remotes import RemoteReader
+from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.subject_changes import ResolvedChanges
-from services.policy.resolution.trial import DesiredPolicies, Trials
 from services.policy.resolution.turns import Turns
 
 MAX_REPLACED: Final = 256
 REVISIONS_AT_ONCE: Final = 256
 """Maximum number of revisions that are resolved before the engine is released for other work."""
-
-
-class Resolver(Trials, Protocol):
-    """The engine's interface: it takes one revision's events, and returns the policy map
-    changes.
-    """
-
-    @property
-    def counters(self) -> Counters:
-        """Work done, for the metrics."""
-        ...
-
-    @property
-    def rows(self) -> Mapping[str, Mapping[SubjectKey, PolicyEntry]]:
-        """The current resolved policy, by shard."""
-        ...
-
-    @property
-    def on_trial(self) -> Sequence[DesiredPolicies]:
-        """The changes that the engine includes although they are not stored."""
-        ...
-
-    def current(self) -> Engine:
-        """Return the engine for read-only use."""
-        ...
-
-    def has_api_server(self) -> bool:
-        """Return True if any address belongs to the entity ``kube-apiserver``."""
-        ...
-
-    def load(self, events: Iterable[Event]) -> None:
-        """Load the complete state, after :meth:`clear`."""
-        ...
-
-    def take(self, events: Sequence[Event]) -> ResolvedChanges:
-        """Apply events, and return the changes to resolved policy."""
-        ...
-
-    def clear(self) -> None:
-        """Discard all state, before :meth:`load`."""
-        ...
-
-    def explain(self, request: ExplainFlow, nodes: Sequence[Node], remote: RemoteRows) -> Explained:
-        """Explain why a flow is currently allowed or denied."""
-        ...
 
 
 @dataclass(kw_only=True, eq=False)
@@ -121,7 +73,7 @@ class PolicyInformer(BaseInformer):
     etcd: Etcd
     keys: Keys
     mirror: Mirror
-    resolver: Resolver
+    resolver: EngineResolver
     turns: Turns
     """Gives exclusive access to ``resolver``, ``nodes`` and ``resolved``, which change together."""
     nodes: IdentityNodes

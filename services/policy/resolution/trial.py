@@ -1,9 +1,7 @@
-"""Interface for counting the policy map entries that a change needs, before it is stored."""
+"""A policy change, and the policy map entries that it needs, counted before it is stored."""
 
-from collections import Counter
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
-from typing import Protocol
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyObject
@@ -27,27 +25,3 @@ class Sizes:
     """A changed policy whose HTTP and TLS rules do not fit, and the reason."""
     sets_of: Callable[[Identity], tuple[Identity, ...]] | None = None
     """Returns a subject's shared peer sets after the change; None if no subject has any."""
-
-
-class Trials(Protocol):
-    """The engine's interface for trials: changes that are applied before they are stored."""
-
-    def size(self, subject: Identity) -> int:
-        """Return a subject's number of entries, including all pending trials."""
-        ...
-
-    def names_of(self, subject: Identity) -> NameLists:
-        """Return a subject's lists of name patterns, including all pending trials."""
-        ...
-
-    def try_sizes(self, desired: DesiredPolicies) -> Sizes:
-        """Apply a change on top of the pending trials, and return its effect on map sizes."""
-        ...
-
-    def try_cookies(self, desired: DesiredPolicies, subject: Identity) -> Counter[int]:
-        """Return how many entries of a subject each policy would have, by cookie."""
-        ...
-
-    def drop_trial(self, desired: DesiredPolicies) -> None:
-        """Roll back the trial of a change that will not be stored."""
-        ...

@@ -41,7 +41,7 @@ async def test_policies_of_a_text_are_stored_and_removed_together() -> None:
     assert {each.key: each.action for each in changed.changes} == dict.fromkeys(
         (f"{KEY}a", f"{KEY}b"), ChangeAction.CREATED
     )
-    await calls.delete(DeletePolicies((f"{KEY}a", f"{KEY}b"), author="ann"))
+    await calls.store.delete(DeletePolicies((f"{KEY}a", f"{KEY}b"), author="ann"))
     assert etcd.keys(KEYS.policies) == []
 
 
@@ -133,7 +133,7 @@ async def test_texts_that_people_see_are_one_line(bad: str) -> None:
         calls.apply(ApplyPolicies(text("a"), bad)),
         calls.sync(SyncPolicies(bad, files)),
         calls.sync(SyncPolicies("repo", (PolicyFile(bad, text("a")),))),
-        calls.delete(DeletePolicies((f"{KEY}a",), author=bad)),
+        calls.store.delete(DeletePolicies((f"{KEY}a",), author=bad)),
     ):
         with pytest.raises(Refused, match="one line of at most"):
             await asked
@@ -148,7 +148,7 @@ async def test_a_policy_that_cannot_be_read_is_replaced_and_deleted_by_its_name(
         changed = await calls.sync(SyncPolicies("repo", (PolicyFile("a.yaml", text("a")),), adopt=True))
         assert [each.action for each in changed.changes] == [ChangeAction.CHANGED]
         etcd.set(KEYS.policy(f"{KEY}a"), b"\xff")
-        await calls.delete(DeletePolicies((f"{KEY}a",)))
+        await calls.store.delete(DeletePolicies((f"{KEY}a",)))
     assert etcd.keys(KEYS.policies) == []
 
 
@@ -163,7 +163,7 @@ async def test_the_history_has_cause_and_message_and_takes_only_lines() -> None:
     calls = requests(FakeEtcd())
     await calls.apply(ApplyPolicies(text("a"), cause="promote", message="tried for a week"))
     with pytest.raises(Refused, match="message must be one line"):
-        await calls.delete(DeletePolicies((f"{KEY}a",), message="a\nb"))
+        await calls.store.delete(DeletePolicies((f"{KEY}a",), message="a\nb"))
     (row,) = await calls.history.read()
     assert (row.change.cause, row.change.message) == ("promote", "tried for a week")
 
