@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Final
 
@@ -122,6 +123,15 @@ class Bus:
         """
         await self._opened.wait()
         return await heed(self._client.subscribe(subject, queue=queue, cb=deliver))
+
+    @asynccontextmanager
+    async def subscribed(self, subject: str, deliver: Deliver) -> AsyncIterator[None]:
+        """Like :meth:`subscribe`, but only for the duration of the block."""
+        subscription = await self.subscribe(subject, deliver)
+        try:
+            yield
+        finally:
+            await self.unsubscribe(subscription)
 
     async def subscribe_inline(self, subject: str, deliver: Callable[[Msg], None]) -> Subscription:
         """Like :meth:`subscribe`, but cheaper. ``deliver`` must be quick and must not raise."""

@@ -48,14 +48,11 @@ class Fitness:
             if is_inbox(message.reply) and not self._behind():
                 await bus.publish(message.reply, msgspec.json.encode(Reply(ok=Empty())))
 
-        subscription = await bus.subscribe(subject, answer)
-        try:
+        async with bus.subscribed(subject, answer):
             while True:
                 rounds = rounds + 1 if self._behind() else 0
                 self._is_outdone = rounds > MAX_LAGGING_CHECKS and await _is_answered(bus)
                 await asyncio.sleep(PAUSE_SECONDS)
-        finally:
-            await bus.unsubscribe(subscription)
 
 
 async def _is_answered(bus: Bus) -> bool:

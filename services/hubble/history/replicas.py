@@ -70,14 +70,11 @@ class Replicas:
 
     async def _announce(self) -> None:
         subject = self._bus.subjects.request("history", "coverage")
-        subscription = await self._bus.subscribe(subject, self._hear)
-        try:
+        async with self._bus.subscribed(subject, self._hear):
             while True:
                 with suppress(Unavailable):
                     await self._bus.publish(subject, msgspec.json.encode(await self._survey(self._name)))
                 await self._joined.wait(ANNOUNCE_SECONDS if self._valid().keys() - {self._name} else ALONE_SECONDS)
-        finally:
-            await self._bus.unsubscribe(subscription)
 
     async def _hear(self, message: Msg) -> None:
         with suppress(msgspec.DecodeError):

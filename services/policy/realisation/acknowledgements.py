@@ -44,8 +44,5 @@ async def receive_acknowledgements(
         progressed.notify()
         await pace.keep()  # queued messages are delivered without a pause
 
-    subscription = await bus.subscribe(bus.subjects.ack(), deliver)
-    try:
+    async with bus.subscribed(bus.subjects.ack(), deliver):
         await asyncio.Event().wait()
-    finally:
-        await bus.unsubscribe(subscription)

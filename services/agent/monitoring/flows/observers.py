@@ -80,11 +80,8 @@ class Observers:
                 log.warning("ignoring an invalid request to observe flows: %s", error)
 
         self._bus.on_reconnect(self._report_positions)
-        subscription = await self._bus.subscribe(self._bus.subjects.observe(), deliver)
-        try:
+        async with self._bus.subscribed(self._bus.subjects.observe(), deliver):
             await asyncio.Event().wait()
-        finally:
-            await self._bus.unsubscribe(subscription)
 
     def _report_positions(self) -> None:
         for stream in self._streams.values():

@@ -48,11 +48,8 @@ class Directory:
         """Apply the announcements of changed pods until cancelled."""
         self._bus.on_reconnect(self.pods.suspect_loss)
         await self._bus.wait_connected()
-        subscription = await self._bus.subscribe(self._bus.subjects.pod_changes(), self._on_changes)
-        try:
+        async with self._bus.subscribed(self._bus.subjects.pod_changes(), self._on_changes):
             await asyncio.Event().wait()
-        finally:
-            await self._bus.unsubscribe(subscription)
 
     async def _on_changes(self, message: Msg) -> None:
         try:
