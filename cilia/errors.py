@@ -15,7 +15,7 @@
     +-- LoopFailed         one of the supervised loops ended (cilia.process.lifecycle)
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import ClassVar
 
 from cilia.contracts.ids import Incarnation, NodeName
@@ -40,7 +40,7 @@ class BadConfig(Failure):
 
     exit_code = 2
 
-    def __init__(self, field: str, value: object, *, source: str, reason: str) -> None:
+    def __init__(self, field: str, value: object, *, source: str = "configuration", reason: str) -> None:
         super().__init__(f"setting {field!r} = {value!r} ({source}): {reason}")
         self.field = field
         self.value = value
@@ -118,3 +118,12 @@ class TooContended(Refused):
     def __init__(self, what: str, attempts: int) -> None:
         text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"
         super().__init__(Problem(ProblemCode.BUSY, text))
+
+
+def check_setting(field: str, texts: Iterable[str], parse: Callable[[str], object]) -> None:
+    """Raise BadConfig for the first of a setting's values for which ``parse`` raises ValueError."""
+    for text in texts:
+        try:
+            parse(text)
+        except ValueError as error:
+            raise BadConfig(field, text, reason=str(error)) from error

@@ -41,6 +41,6 @@ class Config(Struct, frozen=True, kw_only=True):
         choices = f"choose from {', '.join(COMPONENTS)}"
         for name in self.components or ("",):
             if name not in COMPONENTS:
-                raise BadConfig("components", name, source="configuration", reason=f"no such component; {choices}")
+                raise BadConfig("components", name, reason=f"no such component; {choices}")
             if self.components.count(name) > 1:
-                raise BadConfig("components", name, source="configuration", reason="is listed twice")
+                raise BadConfig("components", name, reason="is listed twice")

@@ -68,6 +68,6 @@ def api_loops(config: ApiConfig, services: Services, metrics: Metrics) -> dict[s
                 with listen(*config.address) as listening:
                     await server.serve(listening, tls)
         except OSError as error:
-            raise BadConfig("api.listen", config.listen, source="configuration", reason=str(error)) from error
+            raise BadConfig("api.listen", config.listen, reason=str(error)) from error
 
     return {"api": serve} if config.listen else {}

@@ -61,9 +61,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         self.require_positive("gc_seconds", "gc_per_second", "renumber_seconds", "kube_apiserver_linger_seconds")
         for mode in self.policy_cidr_match_mode:
             if mode != "nodes":
-                raise BadConfig(
-                    "policy_cidr_match_mode", mode, source="configuration", reason="must be 'nodes' or empty"
-                )
+                raise BadConfig("policy_cidr_match_mode", mode, reason="must be 'nodes' or empty")
         for address in self.kube_apiserver_addresses:
             _read_server(address)
 
@@ -90,4 +88,4 @@ def _read_server(text: str) -> Criterion:
         if "%" not in text and not is_martian(prefix):
             return Criterion(CriterionKind.CONFIGURED_SERVER, str(prefix))
     reason = "must be a unicast IP address that pods can reach, without a port, a prefix length or a zone"
-    raise BadConfig("kube_apiserver_addresses", text, source="configuration", reason=reason)
+    raise BadConfig("kube_apiserver_addresses", text, reason=reason)

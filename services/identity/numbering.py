@@ -36,7 +36,7 @@ def check_change(stored: Numbering, wanted: Numbering, previous: Numbering, remo
         reason = f"{has}, and all replicas must agree; to change the ID, also set {consent}"
     else:
         return
-    raise BadConfig(field, getattr(wanted, field), source="configuration", reason=reason)
+    raise BadConfig(field, getattr(wanted, field), reason=reason)
 
 
 async def store_if_absent(etcd: Etcd, keys: Keys, numbering: Numbering) -> None:

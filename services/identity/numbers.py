@@ -55,18 +55,18 @@ def number_range(numbering: Numbering, limits: str) -> range:
     cluster_id, bits = numbering.cluster_id, numbering.cluster_id_bits
     if bits not in CLUSTER_ID_BITS:
         reason = f"must be {CLUSTER_ID_BITS[0]} to {CLUSTER_ID_BITS[-1]}"
-        raise BadConfig("cluster_id_bits", bits, source="configuration", reason=reason)
+        raise BadConfig("cluster_id_bits", bits, reason=reason)
     if not 0 <= cluster_id < 1 << bits:
         reason = f"must be 0 to {(1 << bits) - 1}, since cluster_id_bits is {bits}"
-        raise BadConfig("cluster_id", cluster_id, source="configuration", reason=reason)
+        raise BadConfig("cluster_id", cluster_id, reason=reason)
     whole = numbering.numbers
     if not limits:
         return whole
     match = re.fullmatch(r"(\d+)-(\d+)", limits)
     if match is None:
-        raise BadConfig("identities", limits, source="configuration", reason="must be first-last, such as 256-65535")
+        raise BadConfig("identities", limits, reason="must be first-last, such as 256-65535")
     first, last = int(match[1]), int(match[2])
     if first > last or first not in whole or last not in whole:
         reason = f"must lie within {whole[0]}-{whole[-1]}, the range of cluster {cluster_id}"
-        raise BadConfig("identities", limits, source="configuration", reason=reason)
+        raise BadConfig("identities", limits, reason=reason)
     return range(first, last + 1)

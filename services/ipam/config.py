@@ -50,14 +50,9 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         OwnerConfig.__post_init__(self)
         self.require_positive("stale_seconds")
         if not 0 < self.wireguard_port < 0xFFFF:
-            raise BadConfig("wireguard_port", self.wireguard_port, source="configuration", reason="must be 1 to 65534")
+            raise BadConfig("wireguard_port", self.wireguard_port, reason="must be 1 to 65534")
         for port in self.encryption_exempt_ports:
             if not 0 < port <= 0xFFFF:
-                raise BadConfig("encryption_exempt_ports", port, source="configuration", reason="must be 1 to 65535")
+                raise BadConfig("encryption_exempt_ports", port, reason="must be 1 to 65535")
         if 0 < self.dead_seconds <= self.stale_seconds or self.dead_seconds < 0:
-            raise BadConfig(
-                "dead_seconds",
-                self.dead_seconds,
-                source="configuration",
-                reason="must be above stale_seconds, or 0 for never",
-            )
+            raise BadConfig("dead_seconds", self.dead_seconds, reason="must be above stale_seconds, or 0 for never")

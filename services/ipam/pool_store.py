@@ -108,7 +108,7 @@ async def _implicit_pools(etcd: Etcd, keys: Keys, stored: Mapping[str, AddressPo
         f"etcd has lost pool {DEFAULT_NAME!r}, but nodes still have address blocks from it, "
         f"such as {blocks[0]}; add that pool to this setting"
     )
-    raise BadConfig("pools", "", source="configuration", reason=reason)
+    raise BadConfig("pools", "", reason=reason)
 
 
 async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
@@ -143,7 +143,7 @@ async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, A
                 f"this pool overlaps block {cidr} of pool {name!r}; "
                 "keep the old pool's name, or wait until no node uses the old pool"
             )
-            raise BadConfig("pools", str(other), source="configuration", reason=reason)
+            raise BadConfig("pools", str(other), reason=reason)
 
 
 async def _refuse_networks_of_remotes(
@@ -160,7 +160,7 @@ async def _refuse_networks_of_remotes(
             for pool, network in product(pools, (*claims.pod_networks, *claims.node_networks)):
                 if pool.overlaps(network):
                     reason = f"this pool overlaps {network} of the remote cluster {claims.name}; choose another network"
-                    raise BadConfig("pools", str(pool), source="configuration", reason=reason)
+                    raise BadConfig("pools", str(pool), reason=reason)
 
 
 def _read(keys: Keys, key: str, value: bytes) -> AddressPool:

@@ -178,12 +178,12 @@ def parse_pools(texts: Sequence[str], *, field: str = "pools") -> Mapping[str, A
         BadConfig: A pool is malformed, or two pools have the same name or overlap.
     """
     if not texts:
-        raise BadConfig(field, "", source="configuration", reason="at least one pool is required")
+        raise BadConfig(field, "", reason="at least one pool is required")
     pools: dict[str, AddressPool] = {}
     for text in texts:
         pool = _parse_pool(text, field)
         if pool.name in pools:
-            raise BadConfig(field, text, source="configuration", reason=f"pool {pool.name!r} is given twice")
+            raise BadConfig(field, text, reason=f"pool {pool.name!r} is given twice")
         pools[pool.name] = pool
     refuse_overlaps(pools.values(), field=field)
     return pools
@@ -211,13 +211,13 @@ def _by_pool(pools: Mapping[str, AddressPool], field: str, texts: Sequence[str])
         try:
             network = ip_network(text)
         except ValueError as error:
-            raise BadConfig(field, text, source="configuration", reason=str(error)) from error
+            raise BadConfig(field, text, reason=str(error)) from error
         name = next(
             (name for name, pool in pools.items() if any(lies_in(network, each) for each in pool.networks)), None
         )
         if name is None:
             reason = f"is not in any of {', '.join(str(each) for pool in pools.values() for each in pool.networks)}"
-            raise BadConfig(field, text, source="configuration", reason=reason)
+            raise BadConfig(field, text, reason=reason)
         found[name].append(str(network))
     return found
 
@@ -235,7 +235,7 @@ def _parse_pool(text: str, field: str) -> AddressPool:
         first, *further = cidr.split("+")
         return AddressPool.from_row(name, Pool(first, int(length), further=tuple(further)))
     except ValueError as error:
-        raise BadConfig(field, text, source="configuration", reason=str(error)) from error
+        raise BadConfig(field, text, reason=str(error)) from error
 
 
 def refuse_overlaps(pools: Iterable[AddressPool], *, field: str = "pools") -> None:
@@ -248,4 +248,4 @@ def refuse_overlaps(pools: Iterable[AddressPool], *, field: str = "pools") -> No
     for (name, one), (other_name, other) in combinations(networks, 2):
         if one.version == other.version and one.overlaps(other):
             value = f"{name}={one} and {other_name}={other}"
-            raise BadConfig(field, value, source="configuration", reason="the pools overlap")
+            raise BadConfig(field, value, reason="the pools overlap")

@@ -104,7 +104,7 @@ def _refuse_pods(replacement: Replacement, endpoints: Iterable[Endpoint], nodes:
             f"the cluster's pool {old} is in use by pod {users[0].namespace}/{users[0].name}{more}; "
             "a pool in use can only grow, with the same block size; delete its pods to replace it"
         )
-        raise BadConfig("pools", str(new), source="configuration", reason=reason)
+        raise BadConfig("pools", str(new), reason=reason)
 
 
 def _refuse_node_addresses(pool: AddressPool, nodes: Iterable[Node]) -> None:
@@ -112,4 +112,4 @@ def _refuse_node_addresses(pool: AddressPool, nodes: Iterable[Node]) -> None:
         for address in filter(None, (node.ipv4, node.ipv6)):
             if pool.block_of(address) and not pool.excludes(address):
                 reason = f"this pool contains the address {address} of node {node.name}; choose another network"
-                raise BadConfig("pools", str(pool), source="configuration", reason=reason)
+                raise BadConfig("pools", str(pool), reason=reason)

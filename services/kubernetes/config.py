@@ -35,9 +35,9 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         self.require_positive("exports_per_second")
         if not is_label(namespace := self.bgp_secrets_namespace):
             reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
-            raise BadConfig("bgp_secrets_namespace", namespace, source="configuration", reason=reason)
+            raise BadConfig("bgp_secrets_namespace", namespace, reason=reason)
         for each in self.policy_secrets:
             namespace, _, name = each.partition("/")
             if not is_label(namespace) or not (name == "*" or is_subdomain(name)):
                 reason = "must be namespace/name or namespace/*"
-                raise BadConfig("policy_secrets", each, source="configuration", reason=reason)
+                raise BadConfig("policy_secrets", each, reason=reason)

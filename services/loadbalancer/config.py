@@ -2,7 +2,7 @@
 
 from ipaddress import ip_network
 
-from cilia.errors import BadConfig
+from cilia.errors import check_setting
 from cilia.owner.config import OwnerConfig
 
 
@@ -31,8 +31,4 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         super().__post_init__()
         for field in ("cluster_networks", "kubernetes_networks", "external_networks", "redirect_networks"):
-            for cidr in getattr(self, field):
-                try:
-                    ip_network(cidr)
-                except ValueError as error:
-                    raise BadConfig(field, cidr, source="configuration", reason=str(error)) from error
+            check_setting(field, getattr(self, field), ip_network)

@@ -1,11 +1,10 @@
 """Settings of the mesh component."""
 
-from collections.abc import Callable
 from ipaddress import ip_network
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
-from cilia.errors import BadConfig
+from cilia.errors import BadConfig, check_setting
 from cilia.owner.config import OwnerConfig
 from services.mesh.validation import is_endpoint
 
@@ -68,18 +67,10 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         self.require_positive(*(field for field in self.__struct_fields__ if field.startswith("most_")))
         for namespace in self.export_namespaces:
             if not is_label(namespace):
-                raise BadConfig("export_namespaces", namespace, source="configuration", reason=LABEL_IN_WORDS)
-        for network in self.node_networks:
-            _require_readable("node_networks", network, ip_network)
+                raise BadConfig("export_namespaces", namespace, reason=LABEL_IN_WORDS)
+        check_setting("node_networks", self.node_networks, ip_network)
         if self.export_selector:
-            _require_readable("export_selector", self.export_selector, LabelSelector.parse)
+            check_setting("export_selector", [self.export_selector], LabelSelector.parse)
         for endpoint in self.advertise:
             if not is_endpoint(endpoint):
-                raise BadConfig("advertise", endpoint, source="configuration", reason="must be host:port")
-
-
-def _require_readable(field: str, text: str, read: Callable[[str], object]) -> None:
-    try:
-        read(text)
-    except ValueError as error:
-        raise BadConfig(field, text, source="configuration", reason=str(error)) from error
+                raise BadConfig("advertise", endpoint, reason="must be host:port")

@@ -25,6 +25,5 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
             raise BadConfig(
                 "pool_share",
                 self.pool_share,
-                source="configuration",
                 reason="must be a fraction above 0 and at most 1",
             )

@@ -3,7 +3,7 @@
 from ipaddress import ip_address
 
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
-from cilia.errors import BadConfig
+from cilia.errors import BadConfig, check_setting
 from cilia.owner.config import OwnerConfig
 
 
@@ -32,9 +32,5 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         for namespace in self.shared_secret_namespaces:
             if not is_label(namespace):
                 reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
-                raise BadConfig("shared_secret_namespaces", namespace, source="configuration", reason=reason)
-        for address in self.barred:
-            try:
-                ip_address(address)
-            except ValueError as error:
-                raise BadConfig("barred", address, source="configuration", reason=str(error)) from error
+                raise BadConfig("shared_secret_namespaces", namespace, reason=reason)
+        check_setting("barred", self.barred, ip_address)

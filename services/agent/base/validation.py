@@ -15,7 +15,7 @@ MAX_PAUSE_SECONDS = 86_400
 
 def refuse(field: str, value: object, reason: str) -> NoReturn:
     """Raise BadConfig for a setting."""
-    raise BadConfig(field, str(value), source="configuration", reason=reason)
+    raise BadConfig(field, str(value), reason=reason)
 
 
 def check_range(field: str, value: float, low: float, high: float, unit: str = "", *, or_zero: bool = False) -> None:

@@ -5,7 +5,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
-from cilia.errors import BadConfig
+from cilia.errors import check_setting
 
 
 class Retention(NamedTuple):
@@ -40,11 +40,7 @@ class HistoryConfig(Struct, frozen=True, kw_only=True):
     """
 
     def __post_init__(self) -> None:
-        for address in self.barred:
-            try:
-                ip_address(address)
-            except ValueError as error:
-                raise BadConfig("history.barred", address, source="configuration", reason=str(error)) from error
+        check_setting("history.barred", self.barred, ip_address)
 
     def retention(self, mebibytes: int) -> Retention:
         """Return the size and age limits for a database of at most ``mebibytes``."""

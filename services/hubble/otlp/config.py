@@ -75,4 +75,4 @@ def _is_url(text: str) -> bool:
 
 
 def _bad(field: str, value: object, reason: str) -> BadConfig:
-    return BadConfig(f"otlp.{field}", str(value), source="configuration", reason=reason)
+    return BadConfig(f"otlp.{field}", str(value), reason=reason)

@@ -38,7 +38,7 @@ class Settings:
                 f"including those of NATS and etcd; at most {MAX_EXEMPT_PORTS} are allowed"
             )
             value = config.encryption_exempt_ports
-            raise BadConfig("encryption_exempt_ports", value, source="configuration", reason=reason)
+            raise BadConfig("encryption_exempt_ports", value, reason=reason)
         return cls(config.encryption, config.wireguard_port, tuple(ports))
 
     @property

@@ -28,8 +28,8 @@ class ApiConfig(Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         for name in ("request_seconds", "watch_seconds", "page_objects"):
             if not getattr(self, name) > 0:
-                raise BadConfig(f"api.{name}", getattr(self, name), source="configuration", reason="must be above 0")
+                raise BadConfig(f"api.{name}", getattr(self, name), reason="must be above 0")
         for server in self.servers:
             if not server.startswith(("https://", "http://")) or not urlsplit(server).hostname:
                 reason = "must be a URL such as https://192.0.2.1:6443"
-                raise BadConfig("api.servers", server, source="configuration", reason=reason)
+                raise BadConfig("api.servers", server, reason=reason)

@@ -49,7 +49,7 @@ async def read_credentials(config: ApiConfig) -> Credentials:
         tls = _context(found)
     except (ConfigException, OSError, ValueError, TypeError, yaml.YAMLError) as error:
         reason = str(error) if config.kubeconfig else f"set a kubeconfig, or run in a pod: {error}"
-        raise BadConfig("api.kubeconfig", config.kubeconfig, source="configuration", reason=reason) from error
+        raise BadConfig("api.kubeconfig", config.kubeconfig, reason=reason) from error
     token = found.api_key.get("BearerToken")
     return Credentials(
         servers=tuple(server.rstrip("/") for server in config.servers or (found.host or "",)),

@@ -43,7 +43,7 @@ async def run_gateway(config: Config, is_remote: Callable[[str], bool], ready: a
     try:
         listening = listen(host.strip("[]"), int(port))
     except (OSError, ValueError, OverflowError) as error:
-        raise BadConfig("listen", config.listen, source="configuration", reason=str(error)) from error
+        raise BadConfig("listen", config.listen, reason=str(error)) from error
     channel = Channel(config.etcd)
     gateway = Gateway(channel, ExportKeys(config.cluster).root, Peers(is_remote, Revoked(credentials)))
     try:

@@ -34,4 +34,4 @@ class HubbleSubsystem(Subsystem):
         try:
             await self._server.serve_unix(self._path)
         except OSError as error:
-            raise BadConfig("hubble_socket", str(self._path), source="configuration", reason=str(error)) from error
+            raise BadConfig("hubble_socket", str(self._path), reason=str(error)) from error
