@@ -7,13 +7,13 @@ the new ones. The address therefore never loses a label in between, even if this
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
 import msgspec
 
+from cilia.concurrency.notify import finishes_within
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import Criterion, address_keys
@@ -64,10 +64,8 @@ class AddressWriter:
                 await self._write_labels()
             except Refused as error:
                 log.warning("failed to store the labels of node addresses, will retry: %s", error)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ROUND_SECONDS):
-                    if seen == self.cache.address_changes:
-                        await self.cache.addresses_changed.wait()
+            if seen == self.cache.address_changes:
+                await finishes_within(ROUND_SECONDS, self.cache.addresses_changed.wait())
 
     async def is_settled(self) -> bool:
         """Return True if all API servers, nodes and prefixes have their labels and identities."""

@@ -79,9 +79,11 @@ class Allocator:
         Raises:
             IdentitiesExhausted, TooContended, Unavailable: See :meth:`allocate`.
         """
-        return await self._attempt(canonical, None)
+        return await self.allocate(canonical, None)
 
-    async def allocate(self, canonical: str, use: Use, member: Member | None = None) -> tuple[Identity, Revision]:
+    async def allocate(
+        self, canonical: str, use: Use | None, member: Member | None = None
+    ) -> tuple[Identity, Revision]:
         """Find or create the identity of ``canonical``, and write ``use`` in the same transaction.
 
         Args:
@@ -97,7 +99,11 @@ class Allocator:
             TooContended: Every attempt conflicted with another writer.
             Unavailable: etcd does not respond.
         """
-        return await self._attempt(canonical, use, member)
+        while self._number_of(canonical) is None:
+            if canonical not in self._making:
+                return await self._make(canonical, use, member)
+            await asyncio.shield(self._making[canonical])
+        return await self._attempt_until_done(canonical, use, member)
 
     async def reinstate(self, canonical: str, number: Identity) -> str:
         """Give labels the identity that they had before etcd lost data, if that identity is free.
@@ -113,15 +119,6 @@ class Allocator:
             await self.etcd.txn(Txn((absent(master),), (put(master, canonical.encode()), put(value, b"%d" % number))))
         stored = self.cache.labels_of(number)
         return "" if stored == canonical else stored
-
-    async def _attempt(
-        self, canonical: str, use: Use | None, member: Member | None = None
-    ) -> tuple[Identity, Revision]:
-        while self._number_of(canonical) is None:
-            if canonical not in self._making:
-                return await self._make(canonical, use, member)
-            await asyncio.shield(self._making[canonical])
-        return await self._attempt_until_done(canonical, use, member)
 
     async def _make(self, canonical: str, use: Use | None, member: Member | None) -> tuple[Identity, Revision]:
         """Create an identity for all waiting requests. If etcd is down, they all fail together."""

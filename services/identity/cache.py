@@ -6,7 +6,7 @@ The cache may lag behind etcd, so a transaction verifies every decision based on
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from copy import copy
 from itertools import chain
 from typing import Any, Final, Self
@@ -104,10 +104,13 @@ class IdentityCache:
         self._remote = RemoteIdentities()
         self._numbers: dict[str, Identity] = {}
         self._created: dict[Identity, Revision] = {}
-        self._uses: dict[str, Identity] = {}
+        self.uses: dict[str, Identity] = {}
+        """Keys of references -> the identity that each uses."""
         self._users: Counter[Identity] = Counter()
-        self._marks: dict[Identity, Revision] = {}
-        self._canonical: dict[Identity, str] = {}
+        self.marks: dict[Identity, Revision] = {}
+        """Identities marked as unused, and the revision of the mark."""
+        self.identities: dict[Identity, str] = {}
+        """The canonical labels of each identity of the local cluster."""
         self._required_by: dict[str, tuple[str, ...]] = {}
         self._services = ServiceIndex()
         self._required: Counter[str] = Counter()
@@ -134,28 +137,13 @@ class IdentityCache:
         self._notify_addresses()
         return freeing
 
-    @property
-    def identities(self) -> Mapping[Identity, str]:
-        """The canonical labels of each identity of the local cluster."""
-        return self._canonical
-
-    @property
-    def uses(self) -> Mapping[str, Identity]:
-        """Keys of references -> the identity that each uses."""
-        return self._uses
-
-    @property
-    def marks(self) -> Mapping[Identity, Revision]:
-        """Identities marked as unused, and the revision of the mark."""
-        return self._marks
-
     def number_of(self, canonical: str) -> Identity | None:
         """Return the identity of a label set, or None if it has none."""
         return self._numbers.get(canonical)
 
     def labels_of(self, identity: Identity) -> str:
         """Return the canonical labels of a local or remote-cluster identity; empty if unknown."""
-        return self._canonical.get(identity) or self._remote.labels_of(identity)
+        return self.identities.get(identity) or self._remote.labels_of(identity)
 
     def is_stray(self, identity: int) -> bool:
         """Return True for a pod identity outside the cluster's current ID range."""
@@ -176,7 +164,7 @@ class IdentityCache:
             for identity, revision in self._created.items()
             if identity not in self.endpoints.users
             and identity not in self._users
-            and self._canonical[identity] not in self._required
+            and self.identities[identity] not in self._required
         }
 
     def missing(self) -> tuple[str, ...]:
@@ -197,7 +185,7 @@ class IdentityCache:
     def _lasting(self, labels: str) -> Identity | None:
         """Return the identity of canonical labels, unless it is marked for garbage collection."""
         identity = self._numbers.get(labels)
-        return None if identity in self._marks else identity
+        return None if identity in self.marks else identity
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
         """Apply a write of an etcd key, and return the resulting row changes."""
@@ -210,7 +198,7 @@ class IdentityCache:
             self._begin_use(key, Identity(int(key.removeprefix(keys.identity_refs).partition("/")[0])))
         elif key.startswith(keys.identities_unused):
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
-            self._marks[identity] = revision
+            self.marks[identity] = revision
             return self._prefix_changes(identity)
         elif key.startswith(keys.policy_prefixes):
             policy = _POLICY.decode(value)
@@ -244,7 +232,7 @@ class IdentityCache:
             self._end_use(key)
         elif key.startswith(keys.identities_unused):
             identity = Identity(int(key.removeprefix(keys.identities_unused)))
-            self._marks.pop(identity, None)
+            self.marks.pop(identity, None)
             return self._prefix_changes(identity)
         elif key.startswith(keys.policy_prefixes):
             self._require(key, ())
@@ -330,8 +318,8 @@ class IdentityCache:
 
     def _put_numbering(self, numbering: Numbering, revision: Revision) -> None:
         self.numbering, self.numbering_revision = numbering, revision
-        self.strays = set(filter(self.is_stray, self._canonical))
-        self._numbers |= {labels: number for number, labels in self._canonical.items() if number not in self.strays}
+        self.strays = set(filter(self.is_stray, self.identities))
+        self._numbers |= {labels: number for number, labels in self.identities.items() if number not in self.strays}
 
     def _identity_change(self, identity: Identity) -> Change:
         canonical = self.labels_of(identity)
@@ -339,7 +327,7 @@ class IdentityCache:
 
     def _put_identity(self, identity: Identity, canonical: str, revision: Revision) -> tuple[Change, ...]:
         row = identity_row(canonical)
-        self._canonical[identity] = canonical
+        self.identities[identity] = canonical
         if self.is_stray(identity):
             self.strays.add(identity)
             self._numbers.setdefault(canonical, identity)  # its replacement takes precedence
@@ -350,7 +338,7 @@ class IdentityCache:
 
     def _delete_identity(self, identity: Identity) -> tuple[Change, ...]:
         prefixes = self._prefixes_of(identity)
-        canonical = self._canonical.pop(identity, None)
+        canonical = self.identities.pop(identity, None)
         self._created.pop(identity, None)
         self.strays.discard(identity)
         if canonical is not None and self._numbers.get(canonical) == identity:
@@ -375,7 +363,7 @@ class IdentityCache:
 
     def _prefixes_of(self, identity: Identity) -> tuple[str, ...]:
         """Return the prefixes that have an identity. A pod identity has none."""
-        canonical = self._canonical.get(identity, "")
+        canonical = self.identities.get(identity, "")
         found = sorted(self._addresses_with.get(canonical, ()))
         if identity in node_range():
             found.extend(prefix for prefix, (_, labels) in self._node_of_address.items() if labels == canonical)
@@ -422,11 +410,11 @@ class IdentityCache:
 
     def _begin_use(self, key: str, identity: Identity) -> None:
         self._end_use(key)
-        self._uses[key] = identity
+        self.uses[key] = identity
         self._users[identity] += 1
 
     def _end_use(self, key: str) -> None:
-        identity = self._uses.pop(key, None)
+        identity = self.uses.pop(key, None)
         if identity is None:
             return
         self._users[identity] -= 1

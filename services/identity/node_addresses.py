@@ -56,7 +56,8 @@ class NodeAddresses:
         self._sorted: list[str] = []
         self._servers: set[str] = set()
         self._dirty: set[str] = set()
-        self._pending: dict[str, AddressLabels | None] = {}
+        self.pending: dict[str, AddressLabels | None] = {}
+        """The labels to store, as of the last :meth:`compare`; None deletes them."""
 
     def put_node(self, name: str, row: Node | None) -> None:
         """Apply a node's row, or its removal."""
@@ -116,15 +117,10 @@ class NodeAddresses:
             address = self._dirty.pop()
             desired, stored = self._desired(address), self.stored.get(address)
             if desired == (stored and stored.labels):
-                self._pending.pop(address, None)
+                self.pending.pop(address, None)
             else:
-                self._pending[address] = desired
+                self.pending[address] = desired
         return not self._dirty
-
-    @property
-    def pending(self) -> dict[str, AddressLabels | None]:
-        """The labels to store, as of the last :meth:`compare`; None deletes them."""
-        return self._pending
 
     def _desired(self, address: str) -> AddressLabels | None:
         prefix, owner, is_server = parse_prefix(address), self._owner(address), address in self._servers

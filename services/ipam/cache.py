@@ -90,8 +90,10 @@ class IpamCache:
     def clear(self) -> None:
         """Discard all state before a full reload from etcd."""
         self.encryption.clear()
-        self._nodes: dict[NodeName, Node] = {}
-        self._pools: dict[str, AddressPool] = {}
+        self.nodes: dict[NodeName, Node] = {}
+        """The registered nodes."""
+        self.pools: dict[str, AddressPool] = {}
+        """The pools."""
         self.pool_values: dict[str, bytes] = {}
         """Each pool as etcd stores it, so that a grant can require that it has not changed."""
         self._blocks: dict[str, Block] = {}
@@ -131,23 +133,13 @@ class IpamCache:
 
     def _surviving_rows(self) -> dict[str, bytes]:
         rows = {
-            **{self._keys.node(name): node for name, node in self._nodes.items()},
-            **{self._keys.pool(name): pool.row for name, pool in self._pools.items()},
+            **{self._keys.node(name): node for name, node in self.nodes.items()},
+            **{self._keys.pool(name): pool.row for name, pool in self.pools.items()},
             **self._blocks,
             **{self._keys.node_labels + name: labels for name, labels in self.node_labels.items()},
             **{self._keys.former_grant(name): memory.row for name, memory in self.former_grants.items()},
         }
         return {key: msgspec.json.encode(row) for key, row in rows.items()} | self.encryption.stored
-
-    @property
-    def nodes(self) -> Mapping[NodeName, Node]:
-        """The registered nodes."""
-        return self._nodes
-
-    @property
-    def pools(self) -> Mapping[str, AddressPool]:
-        """The pools."""
-        return self._pools
 
     @property
     def lost_pools(self) -> Mapping[str, AddressPool]:
@@ -156,7 +148,7 @@ class IpamCache:
         A CiliumPodIPPool's pool without blocks is not included, because the object decides whether
         that pool exists.
         """
-        missing = ((name, pool) for name, pool in self._known_pools.items() if name not in self._pools)
+        missing = ((name, pool) for name, pool in self._known_pools.items() if name not in self.pools)
         return {name: pool for name, pool in missing if pool.row.is_configured or self._taken.get(name)}
 
     @property
@@ -170,11 +162,11 @@ class IpamCache:
 
     def pool_of(self, cidr: str) -> str | None:
         """Return the name of the pool that ``cidr`` is a block of, if any."""
-        return next((name for name, pool in self._pools.items() if pool.contains(cidr)), None)
+        return next((name for name, pool in self.pools.items() if pool.contains(cidr)), None)
 
     def is_for_pods(self, address: str) -> bool:
         """Return True if an address is in a pod pool and is not excluded."""
-        return any(pool.block_of(address) and not pool.excludes(address) for pool in self._pools.values())
+        return any(pool.block_of(address) and not pool.excludes(address) for pool in self.pools.values())
 
     def regainable(self, node: NodeName, claimed: Iterable[str] = ()) -> tuple[str, ...]:
         """Return the blocks that a returning node can get back.
@@ -199,7 +191,7 @@ class IpamCache:
 
     def remembered(self, node: NodeName) -> set[str]:
         """Return the blocks that absent nodes other than ``node`` had."""
-        absent = (each.row for other, each in self.former_grants.items() if other not in self._nodes and other != node)
+        absent = (each.row for other, each in self.former_grants.items() if other not in self.nodes and other != node)
         return {cidr for row in absent for cidr in row.cidrs}
 
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
@@ -208,12 +200,12 @@ class IpamCache:
         self.revision = max(self.revision, revision)
         if key.startswith(keys.nodes):
             node = read_node(value)
-            self.encryption.replace_node(self._nodes.get(node.name), node)
-            self._nodes[node.name] = node
+            self.encryption.replace_node(self.nodes.get(node.name), node)
+            self.nodes[node.name] = node
             return (RowChange(NODES, node.name, node),)
         if key.startswith(keys.pools):
             name, row = key.removeprefix(keys.pools), _POOL.decode(value)
-            self._pools[name] = self._known_pools[name] = AddressPool.from_row(name, row)
+            self.pools[name] = self._known_pools[name] = AddressPool.from_row(name, row)
             self.pool_values[name] = value
             self.pools_changed.set()
             return (RowChange(POOLS, name, row),)
@@ -247,11 +239,11 @@ class IpamCache:
         keys = self._keys
         if key.startswith(keys.nodes):
             name = NodeName(key.removeprefix(keys.nodes))
-            self.encryption.replace_node(self._nodes.pop(name, None), None)
+            self.encryption.replace_node(self.nodes.pop(name, None), None)
             return (RowChange(NODES, name, None),)
         if key.startswith(keys.pools):
             pool = key.removeprefix(keys.pools)
-            self._pools.pop(pool, None)
+            self.pools.pop(pool, None)
             self.pool_values.pop(pool, None)
             self.pools_changed.set()
             return (RowChange(POOLS, pool, None),)

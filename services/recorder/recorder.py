@@ -10,6 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -111,14 +112,8 @@ class Recorder:
         self._table = await self._store.load(self._config.distinct_flows)
         log.info("started recording with %d distinct flows loaded", self.flows)
         calls: Calls = {**RECORDER_RECORD.handled_by(self.record), **RECORDER_FLOWS.handled_by(self.list)}
-        never = asyncio.Event()
-        await supervise(
-            {
-                "calls": lambda: serve(self._bus, "recorder", calls, concurrency=self._config.concurrency),
-                "write": self._write,
-            },
-            stop=never,
-        )
+        answer = partial(serve, self._bus, "recorder", calls, concurrency=self._config.concurrency)
+        await supervise({"calls": answer, "write": self._write}, stop=asyncio.Event())
 
     async def list(self, query: ListFlows) -> FlowPage:
         """Handle ``recorder.flows``: return a page of recorded flows."""

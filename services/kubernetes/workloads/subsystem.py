@@ -4,7 +4,7 @@ Agents therefore need no connection to the API server. Only the leader publishes
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -55,9 +55,9 @@ class Workloads:
         for each in (self.pods, self._namespaces, self._nodes):
             await each.complete.wait()
         with (
-            self.pods.subscribe(self._noting(pods), from_now=True),
-            self._namespaces.subscribe(self._noting(namespaces), from_now=True),
-            self._nodes.subscribe(self._noting(nodes)),
+            self.pods.subscribe(partial(self._note, pods), from_now=True),
+            self._namespaces.subscribe(partial(self._note, namespaces), from_now=True),
+            self._nodes.subscribe(partial(self._note, nodes)),
         ):
             backlog: Iterator[str] = iter(self.pods.objects)
             while True:
@@ -88,8 +88,9 @@ class Workloads:
             for publisher in self._publishers:
                 publisher.follow()
 
-    def _noting(self, keys: set[str]) -> Callable[[str], None]:
-        return partial(_note, keys, self._wakeup)
+    def _note(self, changed: set[str], key: str) -> None:
+        changed.add(key)
+        self._wakeup.set()
 
     def _derive_pods(self, pods: Iterable[str]) -> dict[WorkloadKey, Workload | None]:
         rows: dict[WorkloadKey, Workload | None] = {}
@@ -117,11 +118,6 @@ class Workloads:
 def _drain(keys: set[str]) -> Iterator[str]:
     while keys:
         yield keys.pop()
-
-
-def _note(keys: set[str], wakeup: Wakeup, key: str) -> None:
-    keys.add(key)
-    wakeup.set()
 
 
 def _commit(publisher: TablePublisher[K, V], rows: Mapping[K, V | None]) -> None:

@@ -87,15 +87,11 @@ class RealisationLedger:
         self._times: OrderedDict[Revision, dict[NodeName, int]] = OrderedDict()
         """For each recent change, the Unix time in ns at which each node had fully enforced it."""
         self._timed_subjects: dict[Revision, frozenset[Identity]] = {}
-        self._started = Revision(0)
+        self.start_revision = Revision(0)
+        """The revision at which this replica started to record changes."""
         self._newest = Revision(0)
         self._forgotten = Revision(0)
         """The newest change of an identity that is no longer remembered."""
-
-    @property
-    def start_revision(self) -> Revision:
-        """The revision at which this replica started to record changes."""
-        return self._started
 
     @property
     def is_settled(self) -> bool:
@@ -112,7 +108,7 @@ class RealisationLedger:
         here = dict.fromkeys(self._places.on(node) & self._unsettled.keys(), revision)
         self.acknowledge(Acknowledgement(node, here, 0, realised_ns))
         self.set_holders.prove(node, revision)
-        if revision >= self._started:
+        if revision >= self.start_revision:
             self._unproven.discard(node)
 
     @property
@@ -135,7 +131,7 @@ class RealisationLedger:
         self._timed_subjects.clear()
         self._identities.clear()
         self._newest = newest
-        self._started = self._forgotten = revision
+        self.start_revision = self._forgotten = revision
         self._unproven = set(nodes)
         self.set_holders.unknown = set(nodes)
 

@@ -124,5 +124,3 @@ def identities_of(events: Iterable[Event]) -> Iterator[Identity]:
                 yield identity
             case EndpointEvent(_, row) if row is not None:
                 yield row.identity
-            case _:
-                pass

@@ -6,7 +6,7 @@ and certificates become SDS secrets. The verdict for a non-HTTP connection is st
 of an Envoy cluster.
 """
 
-from services.proxy.resources.listeners import listener_name, resources_for
+from services.proxy.resources.listeners import resources_for
 from services.proxy.resources.messages import CLUSTER, LISTENER, ROUTES, SECRET, Message, Resources, pack
 from services.proxy.resources.startup import bootstrap, shared_resources
 
@@ -18,7 +18,6 @@ __all__ = [
     "Message",
     "Resources",
     "bootstrap",
-    "listener_name",
     "pack",
     "resources_for",
     "shared_resources",

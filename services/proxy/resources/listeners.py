@@ -19,11 +19,6 @@ _ANY_ADDRESS: Final = {4: "0.0.0.0", 6: "::"}
 _NAMES_PER_EXPRESSION: Final = 100
 
 
-def listener_name(listener_id: int) -> str:
-    """Return the name of a listener's resource."""
-    return str(listener_id)
-
-
 def resources_for(
     listener: Listener, *, port: int, settings: ProxySettings, secrets: Secrets, directory: Path, slot: int = 0
 ) -> tuple[Resources, tuple[str, ...]]:
@@ -43,7 +38,7 @@ def resources_for(
     if translation.has_tls:
         filters.append(extension("filters.listener.tls_inspector.v3.TlsInspector"))
     resource = {
-        "name": listener_name(listener.id),
+        "name": str(listener.id),
         **first,
         "additional_addresses": others,
         "transparent": True,
