@@ -269,15 +269,13 @@ class Config(Struct, frozen=True, kw_only=True):
         if not 0 < self.event_share <= 1:
             refuse("event_share", self.event_share, "must be a fraction of a CPU core, above 0 and up to 1")
         for name in ("event_limit", "node_event_limit"):
-            if not 0 <= getattr(self, name) <= MAX_EVENTS:
-                refuse(name, getattr(self, name), f"must be 0 to {MAX_EVENTS} events per second")
+            check_range(name, getattr(self, name), 0, MAX_EVENTS, "events per second")
         try:
             node_labels(self.labels)
         except BadLabel as error:
             refuse("labels", ",".join(self.labels), str(error))
         for name in ("nat_quota", "recent_flows"):
-            if not 0 <= getattr(self, name) <= LARGEST_MAP:
-                refuse(name, getattr(self, name), f"must be 0 to {LARGEST_MAP} flows")
+            check_range(name, getattr(self, name), 0, LARGEST_MAP, "flows")
         if self.mesh_nodes < 0:
             refuse("mesh_nodes", self.mesh_nodes, "must be 0 or more nodes")
         if not self.versions:

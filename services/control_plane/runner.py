@@ -4,9 +4,9 @@ import asyncio
 import gc
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
+from cilia.concurrency.notify import finishes_within
 from cilia.diagnostics.logs import open_component_log
 from cilia.diagnostics.metrics import Metrics
 from cilia.errors import BadInput, Failure
@@ -50,10 +50,8 @@ class Runner:
             had_started, self.metrics = self.metrics is not None, None
             if clock() - began > MAX_PAUSE_SECONDS:
                 pause_seconds = FIRST_PAUSE_SECONDS
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_seconds):
-                    await self._stop.wait()
-                    return
+            if await finishes_within(pause_seconds, self._stop.wait()):
+                return
             if had_started:
                 _free_failed_state()
             pause_seconds = min(2 * pause_seconds, MAX_PAUSE_SECONDS)

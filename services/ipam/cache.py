@@ -23,6 +23,7 @@ from cilia.owner.cache import RowChange
 from cilia.owner.pod_pools import check_stored
 from cilia.owner.survivors import Survivors
 from services.ipam.encryption.cache import EncryptionCache
+from services.ipam.errors import NoSuchPool
 from services.ipam.pools import AddressPool
 
 _NODE: Final = msgspec.json.Decoder(Node)
@@ -163,6 +164,16 @@ class IpamCache:
     def pool_of(self, cidr: str) -> str | None:
         """Return the name of the pool that ``cidr`` is a block of, if any."""
         return next((name for name, pool in self.pools.items() if pool.contains(cidr)), None)
+
+    def require_pool_of(self, cidr: str) -> str:
+        """Like :meth:`pool_of`, but raise NoSuchPool if there is none."""
+        if (pool := self.pool_of(cidr)) is None:
+            raise NoSuchPool(cidr, tuple(self.pools))
+        return pool
+
+    def block_key(self, cidr: str) -> str:
+        """Return the etcd key of a block of any pool."""
+        return self._keys.block(self.require_pool_of(cidr), cidr)
 
     def is_for_pods(self, address: str) -> bool:
         """Return True if an address is in a pod pool and is not excluded."""

@@ -124,7 +124,7 @@ class Grants:
                 return Granted(unreported, found.revision)
             cidr = self._block_with(request.address, lost) or self._choose(request.pool, node, lost)
             if not self._within_share(found.row.pod_cidrs, (cidr,)):
-                pool = self._pool(self._pool_of(cidr))
+                pool = self._pool(self.cache.require_pool_of(cidr))
                 raise ShareExhausted(node=node, pool=pool.name, share=pool.share)
             row = msgspec.structs.replace(found.row, pod_cidrs=(*found.row.pod_cidrs, cidr))
             revision = await self._write(row, modified=found.revision, granted=(cidr,), lost=lost)
@@ -255,17 +255,17 @@ class Grants:
             The revision, or None if the row or a block has changed, or a condition failed.
         """
         node = self.keys.node(row.name)
-        blocks = {cidr: self._block_key(cidr) for cidr in granted}
+        blocks = {cidr: self.cache.block_key(cidr) for cidr in granted}
         compare = [absent(node) if modified is None else unchanged(node, modified)]
         compare += [*(absent(key) for key in blocks.values()), *conditions]
         # The cache that chose the blocks may not know yet that their pool was deleted or replaced.
-        pools = dict.fromkeys(map(self._pool_of, granted))
+        pools = dict.fromkeys(map(self.cache.require_pool_of, granted))
         compare += [value_is(self.keys.pool(pool), self.cache.pool_values[pool]) for pool in pools]
         ops = [
             put(node, msgspec.json.encode(row)),
             put(self.keys.former_grant(row.name), msgspec.json.encode(FormerGrant(row.pod_cidrs))),
             *(put(key, self._block_value(cidr, row.name)) for cidr, key in blocks.items()),
-            *(delete(self._block_key(cidr)) for cidr in returned),
+            *(delete(self.cache.block_key(cidr)) for cidr in returned),
         ]
         outcome = await self.etcd.txn(Txn(compare, ops, [get(key) for key in blocks.values()]))
         if outcome.succeeded:
@@ -303,7 +303,7 @@ class Grants:
         """
         had, found = Counter(map(self.cache.pool_of, held)), list[str]()
         for cidr in wanted:
-            name = self._pool_of(cidr)
+            name = self.cache.require_pool_of(cidr)
             had[name] += 1
             if had[name] <= self._pool(name).share:
                 found.append(cidr)
@@ -361,17 +361,8 @@ class Grants:
             raise NoSuchPool(name, tuple(self.cache.pools), field=field)
         return pool
 
-    def _block_key(self, cidr: str) -> str:
-        return self.keys.block(self._pool_of(cidr), cidr)
-
     def _block_value(self, cidr: str, node: NodeName) -> bytes:
-        return msgspec.json.encode(Block(cidr, node, self._pool_of(cidr), time.time_ns()))
-
-    def _pool_of(self, cidr: str) -> str:
-        pool = self.cache.pool_of(cidr)
-        if pool is None:
-            raise NoSuchPool(cidr, tuple(self.cache.pools))
-        return pool
+        return msgspec.json.encode(Block(cidr, node, self.cache.require_pool_of(cidr), time.time_ns()))
 
     async def _retry(
         self, node: NodeName, attempt: Callable[[Registration | None], Awaitable[T | None]], what: str

@@ -17,7 +17,7 @@ from cilia.contracts.tables import Node
 from cilia.errors import TooContended
 from cilia.kvstore import Compare, Etcd, Record, Txn, absent, delete, delete_prefix, get, put, unchanged, value_is
 from services.ipam.cache import IpamCache
-from services.ipam.errors import NodeLives, NoSuchPool
+from services.ipam.errors import NodeLives
 
 ATTEMPTS: Final = 20
 FIRST_PAUSE_SECONDS: Final = 0.002
@@ -96,7 +96,7 @@ class Removal:
         own_keys = (key, self.keys.stale_node(node), self.keys.node_labels + node)
         ops = [
             delete_prefix(self.keys.endpoints_of(node)),
-            *(delete(self._block_key(cidr)) for cidr in freed),
+            *(delete(self.cache.block_key(cidr)) for cidr in freed),
             *([put(key, msgspec.json.encode(rest))] if kept else map(delete, own_keys)),
         ]
         return Txn((unchanged(key, found.mod_revision), *conditions), ops, (get(key),))
@@ -114,9 +114,3 @@ class Removal:
             is_its_own = value_is(key, msgspec.json.encode(block))
             await self.etcd.txn(Txn((is_no_node, is_its_own), (delete(key),)))
         return Revision(outcome.revision)
-
-    def _block_key(self, cidr: str) -> str:
-        pool = self.cache.pool_of(cidr)
-        if pool is None:
-            raise NoSuchPool(cidr, tuple(self.cache.pools))
-        return self.keys.block(pool, cidr)

@@ -22,8 +22,4 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         OwnerConfig.__post_init__(self)
         self.require_positive("round_seconds", "certificate_days", "compaction_hours")
         if not 0 < self.pool_share <= 1:
-            raise BadConfig(
-                "pool_share",
-                self.pool_share,
-                reason="must be a fraction above 0 and at most 1",
-            )
+            raise BadConfig("pool_share", self.pool_share, reason="must be a fraction above 0 and at most 1")
